@@ -50,6 +50,8 @@ class ChangeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     key_note: str = ""
     """The note of the access key, which stays readable after the key is revoked."""
     details: tuple[Detail, ...] = ()
+    holder: str = ""
+    """The person or workload, if the request had a temporary key."""
 
 
 class AuditLog:

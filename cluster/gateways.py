@@ -411,7 +411,7 @@ def _urgent_fields(report: Report) -> tuple[object, ...]:
     return (
         *(report.leader, report.term, report.serving, report.has_quorum, report.trouble),
         *(report.members_version, report.is_removed, report.access_index, report.cluster, report.shortage),
-        *(report.level, report.map_version, report.store_state, report.fenced),
+        *(report.level, report.map_version, report.store_state, report.fenced, report.calendar_offset_ms),
     )
 
 

@@ -33,10 +33,10 @@ class Histogram(msgspec.Struct, array_like=True):
     counts: list[int] = msgspec.field(default_factory=lambda: [0] * (len(LATENCY_S) + 1))
     sum_s: float = 0.0
 
-    def observe(self, seconds: float, count: int = 1) -> None:
-        """Count a duration `count` times."""
-        self.counts[bisect_left(LATENCY_S, seconds)] += count
-        self.sum_s += seconds * count
+    def observe(self, seconds: float) -> None:
+        """Count a duration."""
+        self.counts[bisect_left(LATENCY_S, seconds)] += 1
+        self.sum_s += seconds
 
     def copy(self) -> Histogram:
         """Return a copy."""

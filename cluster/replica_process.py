@@ -97,6 +97,8 @@ class ReplicaProcess:
             peers=lambda: self._peers,
             on_joined=lambda cluster: self._gateways.close_foreign(cluster, self._local),
             gateways=assignment.gateways,
+            storage_key=self._storage_key,
+            key_policy=lambda: assignment.key_policy(self._replica.key_record),
         )
         self._lifecycle = Lifecycle(
             self._name,
@@ -142,6 +144,8 @@ class ReplicaProcess:
         self._ports = (ShardListener(self._accept, self._tls), ShardListener(self._accept_local))
         self._level = self._replica.report().level
         """The level that every open connection is known to support."""
+        self._key_record = self._replica.key_record
+        """The record against which every open connection has been checked."""
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._wakeup_s = self._paused_until_s = -inf
@@ -156,6 +160,12 @@ class ReplicaProcess:
     def has_store(self) -> bool:
         """False while the store is unusable, or is being verified or opened, which takes longer the larger it is."""
         return self._lifecycle.store is not None
+
+    def _storage_key(self) -> str:
+        """Return the id of the key of the store, or of the store that a repair will create."""
+        if (store := self._lifecycle.store) is not None:
+            return store.key_id
+        return self._keys[0].id if self._keys else ""
 
     def _open_store(self) -> DiskStore:
         config = self._config
@@ -317,6 +327,9 @@ class ReplicaProcess:
         if self._closed:
             return
         try:
+            if self._lifecycle.response_tick():
+                self._work_soon()  # the event loop reads the sockets first
+                return
             if self._short_tick():
                 return
             if self._assignment.is_copy:
@@ -334,6 +347,10 @@ class ReplicaProcess:
             self._assignment.record_layout(self._replica)
         report = self._gateways.after_tick()
         self._adopt_level(report.level)
+        if report.key_record is not self._key_record:
+            self._key_record = report.key_record
+            refused = self._handshake.enforced_policy().refused
+            self._peers.close_if(lambda peer: peer.storage_key in refused)
         if report.leader not in (None, self._name) and self._stopping is not None and not self._stopping.done():
             self._stopping.set_result(None)
         # If a tick is scheduled already, it must remain a full tick.
@@ -361,7 +378,7 @@ class ReplicaProcess:
         if level > self._level:
             _log.info("level raised", from_level=self._level, to_level=level)
             self._level = level
-            self._peers.close_below(level)
+            self._peers.close_if(lambda peer: peer.level_max < level)
             self._gateways.close_below(level)
 
     def _short_tick(self) -> bool:

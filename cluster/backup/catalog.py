@@ -91,6 +91,7 @@ class Point(msgspec.Struct, frozen=True):
     base: the number of the snapshot point that it builds on; its own for a snapshot point.
     writer: identifies the process that wrote it. level, queues, messages: as of the snapshot.
     ordered_from: the number from which times have never fallen. They fall only after the clocks were set back.
+    requires_encryption: whether the cluster did. A restore must know that before it writes anything.
     """
 
     number: int
@@ -104,6 +105,7 @@ class Point(msgspec.Struct, frozen=True):
     added_bytes: int
     shards: list[ShardPoint]
     ordered_from: int = 0
+    requires_encryption: bool = False
 
     @property
     def shard_numbers(self) -> list[int]:

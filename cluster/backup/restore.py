@@ -237,7 +237,7 @@ def _build_all(
             raise BackupError(f"point {point.number} lacks a shard of its map. Choose another with --at")
         layout = restoration.layout(before)
         write_members(staging, _found_shard(store, restoration, 0, layout))
-        restored_keys = access_keys.answer(store).keys
+        restored_keys = list(access_keys.answer(store).keys)
     for name in layout.replicas_on(node):
         shard = shard_of(name)
         directory = directory_of(staging, name)

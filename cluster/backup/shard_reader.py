@@ -39,6 +39,8 @@ class ShardReader:
         """The index after which it was last asked to retain the log."""
         self.clock_ms = 0
         """The calendar time in the latest response; 0 if that replica had none."""
+        self.requires_encryption = False
+        """Whether the cluster does, according to the latest response."""
         self._numbers = count(1)
 
     def wait_until(self, until_s: float) -> None:
@@ -108,7 +110,9 @@ class ShardReader:
             response = self.await_response(BackupLogResponse, node, number, feed.monotonic() + REQUEST_TIMEOUT_S)
             if self._is_plain and response is not None and response.is_encrypted:
                 raise PlainBackupError
-            self.clock_ms = self.clock_ms if response is None else response.clock_ms
+            if response is not None:
+                self.clock_ms = response.clock_ms
+                self.requires_encryption = response.requires_encryption
             view = feed.view()
             if response is not None or node not in view.sending or node not in view.sources:
                 return response

@@ -274,6 +274,7 @@ class Writer:
             added_bytes=sum(sizes),
             shards=list(parts),
             ordered_from=ordered_from,
+            requires_encryption=self._readers[0].requires_encryption,
         )
 
     def _add_shard(self, draft: _Draft, shard: int, leader: BackupLogResponse) -> None:
@@ -426,6 +427,7 @@ class Writer:
             writer=self._token,
             added_bytes=sum(sizes),
             shards=list(parts),
+            requires_encryption=self._readers[0].requires_encryption,
         )
         self._commit(point)
         return point

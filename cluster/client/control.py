@@ -54,6 +54,7 @@ from trimaran.storage.levels import NODE_REPORTS_LEVEL
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Outcome, OutcomeT, Query, is_query
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.records.key_record import NO_RECORD, KeyRecord
 
 ELECTION_WAIT_S = 3.0
 """How long a scrub waits for a shard's leader. The other shards' results are reported only afterwards."""
@@ -187,6 +188,11 @@ class ControlClient:
             for name, each in reports.items()
         }
 
+    def key_record(self) -> KeyRecord:
+        """Return the latest record of storage keys and seal keys that any replica has reported. Does no I/O."""
+        latest = max(self.reports().values(), key=lambda report: report.access_index, default=None)
+        return NO_RECORD if latest is None else latest.key_record
+
     def publish_self_checks(self, checks: SelfChecks) -> None:
         """Publish `checks` to all gateways, through the local replica's report."""
         own = self.links.own
@@ -239,6 +245,12 @@ class ControlClient:
         """Return the index of the last entry that created or revoked an access key, or None if no leader is known."""
         link = self.links.of(self.links.leader.name) if self.links.leader is not None else None
         return None if link is None or link.report is None else link.report.access_index
+
+    @property
+    def has_own_data(self) -> bool:
+        """Whether this node's replica has all that it has acknowledged. An empty, partial or damaged one does not."""
+        own = self.links.own.report
+        return own is not None and own.store_state in ("intact", "behind")
 
     async def scrub(self, *, timeout_ms: int) -> int:
         """Ask the leader for a scrub pass. Return a cluster time that precedes its start. Raises `ClusterError`."""

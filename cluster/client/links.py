@@ -16,6 +16,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from trimaran.cluster.client.leader_clock import LeaderClock
 from trimaran.cluster.network.admission import foreign_gateway
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import CLOSED_BEFORE_HELLO, DISCONNECT_AFTER_S, SILENCE_S
@@ -112,6 +113,7 @@ class Links:
         self.members: list[MemberReport] = []
         """The shard's members, without the copies that follow it during a split."""
         self.leader: Leader | None = None
+        self.clock = LeaderClock()
         self.has_old_idempotency_keys = False
         """Whether idempotency records from before a store migration may still exist."""
         self.is_backup = False
@@ -270,6 +272,8 @@ class Links:
                 link.report = report_decoder.decode(payload)
                 link.heard_s = time.monotonic()
                 self._on_report(name, link.report)
+                if self.leader is not None and self.leader.name == name:
+                    self.clock.adopt(link.report, link.heard_s)
                 self._after_report(name, link.report)
 
         def on_lost(connection: Connection) -> None:

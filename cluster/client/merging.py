@@ -1,17 +1,17 @@
 """Merges concurrent requests to one queue into a single operation, and splits its outcome among them.
 
-An operation costs the leader and every replica about the same for one message as for a hundred. Plain sends, acks and
+An operation costs the leader and every replica about the same for one message as for a hundred. Sends, acks and
 single-message receives therefore wait in a merge queue while `IN_FLIGHT_MAX` operations from it are in flight, and are
 then sent together. A request that finds fewer in flight is sent immediately.
 
-    sends      share one block; each request's message ids follow those of the previous request
+    sends      share one block; each request keeps its options and keys, and its message ids follow the previous one's
     acks       concatenate their claims; the outcome counts the stale messages of each claim
     receives   are merged only while there is a backlog; each keeps its own token, so receipts cannot be guessed
 
 A merged operation has one id and takes effect once, however often it is resent. It never long-polls at the leader, so a
 merge queue always makes progress. A receive that gets no message is resubmitted alone. If the merged operation is
 refused, all its requests are resubmitted alone: nothing has changed, and a single request may have caused the refusal.
-Requests with an Idempotency-Key, options or filters are never merged.
+A `Keyed` operation is never merged, nor is a receive with options.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice, repeat
+from itertools import accumulate, islice, repeat
 from typing import TYPE_CHECKING, Literal
 
 from trimaran.cluster.client.errors import ClusterError
@@ -29,8 +29,9 @@ from trimaran.storage.limits import QUEUES_MAX
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.send import Send, Sent, SentRun
+from trimaran.storage.operations.send import Send, SendKey, Sent
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Settled, spans_of
+from trimaran.storage.options import Run, append_runs
 
 if TYPE_CHECKING:
     from typing_extensions import TypeIs
@@ -43,8 +44,8 @@ REQUEST_MESSAGES_MAX = 32
 """Maximum messages of a mergeable request. A larger one would gain nothing from merging."""
 REQUEST_BYTES_MAX = 64 * 1024
 """Maximum size of a mergeable send, for the same reason."""
-IN_FLIGHT_MAX = 2
-"""Operations in flight per merge queue: one travels to the leader while the other is being written."""
+IN_FLIGHT_MAX = 8
+"""Operations in flight per merge queue. With only a few, requests miss the leader's next entry, which costs a sync."""
 NO_BLOCK = memoryview(b"")
 Mergeable = Send | Ack | Receive
 
@@ -188,7 +189,7 @@ class Merging:
     def can_merge(self, operation: Operation, block: bytes) -> TypeIs[Mergeable]:
         """Whether an operation may be merged with others."""
         if type(operation) is Send:
-            return not operation.runs and operation.count <= REQUEST_MESSAGES_MAX and len(block) <= REQUEST_BYTES_MAX
+            return operation.count <= REQUEST_MESSAGES_MAX and len(block) <= REQUEST_BYTES_MAX
         if type(operation) is Receive:
             is_plain = operation.messages_max == 1 and not (operation.consumer or operation.filter or operation.others)
             return is_plain and operation.queue in self._backlogs
@@ -253,7 +254,7 @@ class Merging:
 def _merge_key(operation: Mergeable) -> tuple[object, ...]:
     """Return the key of an operation's merge queue. Operations with the same key can be merged."""
     if type(operation) is Send:
-        return (Send, operation.queue, bool(operation.counted))
+        return (Send, operation.queue, bool(operation.counted), operation.dedup_window_ms)
     if type(operation) is Receive:
         return (Receive, operation.queue, operation.lease_ms)
     assert type(operation) is Ack
@@ -284,31 +285,28 @@ def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
         return first, parts[0].block
     if isinstance(first, Ack):
         return Ack(first.queue, [claim for part in parts for claim in _claims(part)], first.late), b""
-    messages = sum([part.messages for part in parts])
-    counted = [each for part in parts if isinstance(part.operation, Send) for each in part.operation.counted]
-    return Send(first.queue, messages, [], counted), join_blocks([(part.messages, part.block) for part in parts])
+    runs: list[Run] = []
+    counted: list[int] = []
+    keys: list[SendKey] = []
+    count = 0
+    for part in parts:
+        send = part.operation
+        assert type(send) is Send
+        append_runs(runs, count, send.runs, send.count)
+        counted += send.counted
+        keys += [SendKey(count + each.first, each.count, each.key, each.fingerprint, each.owner) for each in send.keys]
+        count += send.count
+    block = join_blocks([(part.messages, part.block) for part in parts])
+    return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys), block
 
 
 def _split(parts: list[MergePart], outcome: Outcome) -> Iterator[Outcome]:
     """Split the outcome of merged sends or acks into one outcome per request."""
     if type(outcome) is Sent:
-        return _split_sent(parts, outcome)
+        counts = [part.messages for part in parts]
+        return outcome.parts(zip(accumulate(counts, initial=0), counts, strict=False))
     assert type(outcome) is Settled
     return _split_settled(parts, outcome) if outcome.stale else repeat(outcome, len(parts))
-
-
-def _split_sent(parts: list[MergePart], sent: Sent) -> Iterator[Sent]:
-    if not sent.runs:
-        message_id = sent.message_id
-        for part in parts:
-            yield Sent(message_id, part.messages, sent.at_ms)
-            message_id += part.messages
-        return
-    each = (SentRun(run.message_id + at, 1, run.duplicate, run.sent_ms) for run in sent.runs for at in range(run.count))
-    for part in parts:
-        runs = list(islice(each, part.messages))
-        new = [run.message_id for run in runs if not run.duplicate]
-        yield Sent(new[0] if new else sent.message_id, len(new), sent.at_ms, runs)
 
 
 def _split_settled(parts: list[MergePart], settled: Settled) -> Iterator[Settled]:

@@ -39,6 +39,7 @@ from trimaran.cluster.network.wire import LocalReadResponse, Report, SelfChecks
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.shards.layout import Layout, socket_name
 from trimaran.cluster.runtime.process import forever
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Operation, Outcome, OutcomeT, is_query
@@ -124,6 +125,16 @@ class ShardRouter:
     def client_of(self, shard: int) -> ShardClient:
         """Return the client of one shard, for its control requests and reports. Use `submit_to` for operations."""
         return self.data_shards[shard] if shard else self.shard_0
+
+    def level_for(self, name: str) -> int:
+        """Return the level of the shard that serves a name, as its replicas report it."""
+        client = self.client_of(self.routes.shard_of(name) if self.data_shards else 0)
+        return max((report.level for report in client.reports().values()), default=LEVEL_MIN)
+
+    def date_ms_for(self, name: str) -> int | None:
+        """Return the calendar time of the shard that serves a name, or None if its leader does not report it."""
+        client = self.client_of(self.routes.shard_of(name)) if self.data_shards else self.shard_0
+        return client.links.clock.date_ms(time.monotonic())
 
     def recovery_count(self, shard: int) -> int:
         """Return how often a shard has been recovered by force, according to its replicas' reports."""

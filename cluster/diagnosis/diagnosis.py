@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from trimaran.cluster.diagnosis.clock_problems import find_clock_problems
-from trimaran.cluster.diagnosis.encryption import Encryption
+from trimaran.cluster.diagnosis.encryption import Encryption, Sealing, find_exposed_files
 from trimaran.cluster.diagnosis.full_stores import find_full_stores
 from trimaran.cluster.diagnosis.known_damage import find_known_damage
 from trimaran.cluster.diagnosis.outage import Outage
@@ -129,10 +129,14 @@ class Diagnosis:
 
     def _find_notes(self, status: Status) -> list[Finding]:
         """Return the findings that `Status.warnings` leaves out, because scripts wait for those to clear."""
+        checks = self._view.shard_0.self_checks()
+        record = self._view.shard_0.key_record()
         return [
             *find_known_damage(status),
             *find_upgrade_notes(status),
-            *Encryption(status, self._view.shard_0.self_checks()).findings(),
+            *Encryption(status, checks, record).findings(),
+            *Sealing(status, checks, record).findings(),
+            *find_exposed_files(checks),
             *find_change_notes(self._view.shard_map),
             *find_removed_replicas(self._removed_holders(status).keys()),
         ]

@@ -1,4 +1,4 @@
-"""Judges the nodes' storage keys: the progress of an adoption or a rotation, and each node's next step."""
+"""Judges the nodes' storage keys and seal keys: the progress of an adoption or rotation, and each node's next step."""
 
 from __future__ import annotations
 
@@ -6,17 +6,18 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Literal, NamedTuple
 
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY, Finding
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.wire import NodeKeys, SelfChecks
-from trimaran.storage.levels import ENCRYPTION_LEVEL
+from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
+from trimaran.storage.records.key_record import KEYS_MAX, NO_RECORD, KeyKind, KeyRecord
 
 ClusterState = Literal["off", "incomplete", "complete"]
 NodeState = Literal["off", "current", "behind", "key-missing", "unknown"]
 
-_RESTART = "Restart the node when trimaran cluster may-stop allows it."
-_COPY = "Give it the same key file as the other nodes, as its storage_key, and keep the key that it uses in that file."
-_KEEP_RUNNING = "Stop no node until the key is back in its file. If no copy of it exists, take a backup now."
+STATUS = "trimaran encryption status"
+_FINISH = "Run trimaran cluster upgrade finish."
+_KEEP_RUNNING = "Do not stop it until the key is back in its file. If no copy of it exists, take a backup now."
 
 
 class Verdict(NamedTuple):
@@ -27,22 +28,39 @@ class Verdict(NamedTuple):
     remedy: str = ""
 
 
-class Encryption:
-    """The storage keys of all nodes, as one gateway sees them."""
+class KeyUse:
+    """The keys of one kind on all nodes, as one gateway sees them."""
 
-    def __init__(self, status: Status, checks: Mapping[str, SelfChecks | None]) -> None:
-        self._level = status.level
-        self.nodes: dict[str, NodeKeys | None] = {
-            node.name: found.storage_keys if node.reachable and (found := checks.get(node.name)) else None
-            for node in status.nodes
-        }
+    kind: KeyKind
+
+    def __init__(self, status: Status, checks: Mapping[str, SelfChecks | None], record: KeyRecord = NO_RECORD) -> None:
+        self.record = record
+        self.history = record.of(self.kind)
+        self.level = status.level
+        self._checks = {node.name: checks.get(node.name) if node.reachable else None for node in status.nodes}
+        self._connection_errors = {node.name: node.trouble for node in status.nodes if not node.reachable}
+        self.nodes = {name: None if each is None else self._keys_in(each) for name, each in self._checks.items()}
         known = [keys for keys in self.nodes.values() if keys is not None]
-        replaced = {key for keys in known for key in keys.configured[1:]}
+        replaced = {key for keys in known for key in keys.configured[1:]} | set(self.history.retired)
         current = Counter(key for keys in known for key in keys.configured[:1])
         current = current or Counter(key for keys in known for key in keys.stores.values() if key)
         self.key_id = max(current, key=lambda key: (key not in replaced, current[key], key), default="")
-        """The key that all stores should have: one that no file has replaced, and then the most common."""
-        self.verdicts = {name: self._judge(keys) for name, keys in self.nodes.items()}
+        """The key that all nodes should use: one that nothing has replaced, and then the most common."""
+        if self.key_id in self.history.retired:
+            self.key_id = self.history.current
+        self.other_key_ids = sorted({key for keys in known for key in keys.configured} - {self.key_id})[: KEYS_MAX - 1]
+        self.verdicts = {name: self._judge(name, keys) for name, keys in self.nodes.items()}
+
+    def _keys_in(self, checks: SelfChecks) -> NodeKeys | None:
+        raise NotImplementedError
+
+    def _judge(self, name: str, keys: NodeKeys | None) -> Verdict:
+        raise NotImplementedError
+
+    def _unknown(self, name: str) -> Verdict:
+        cause = "is stopped, is refused, is converting its data, or runs an older release"
+        trouble = self._connection_errors.get(name)
+        return Verdict("unknown", cause, f"The last connection failed: {trouble}." if trouble else "")
 
     @property
     def state(self) -> ClusterState:
@@ -51,24 +69,101 @@ class Encryption:
             return "off"
         return "complete" if all(each.state == "current" for each in self.verdicts.values()) else "incomplete"
 
-    def _judge(self, keys: NodeKeys | None) -> Verdict:
+    def next_step(self, name: str) -> str | None:
+        """Return the reason for a node's state, and the remedy."""
+        _, cause, remedy = self.verdicts[name]
+        return f"{name} {cause}. {remedy}".strip() if cause else None
+
+
+class Sealing(KeyUse):
+    """The seal keys. A wrong or unreadable one is reported by its node (`api.access.seal_check`)."""
+
+    kind = "seal"
+
+    def _keys_in(self, checks: SelfChecks) -> NodeKeys | None:
+        return checks.seal_keys
+
+    def _judge(self, name: str, keys: NodeKeys | None) -> Verdict:
+        checks = self._checks[name]
+        if keys is None or checks is None:
+            return self._unknown(name)
+        copy = "Copy the cluster's seal key file to it; no restart is needed."
+        if keys.file_error:
+            return Verdict("key-missing", f"has its seal key only in memory: {keys.file_error}", copy)
+        if not self.key_id:
+            return Verdict("off")
+        if checks.trouble is not None:
+            return Verdict("behind", f"is not ready: {checks.trouble}", copy)
+        if not self._has_current(keys):
+            remedy = f"{copy} If it is lost, see trimaran keys reset --help."
+            return Verdict("behind", f"lacks the current seal key {self.history.current}", remedy)
+        for notice in checks.notices:
+            if (notice.code, notice.node) == (WRONG_SEAL_KEY, name):
+                return Verdict("behind", notice.what.removeprefix(f"{name} "), notice.remedy)
+        if keys.configured[:1] != [self.key_id]:
+            return Verdict("behind", f"lacks the seal key {self.key_id} as the first in its file", copy)
+        if checks.seal_fingerprint.hex() != self.key_id:
+            remedy = _FINISH if self.level < KEY_RECORD_LEVEL else "It switches when every node has the new one."
+            return Verdict("behind", f"still seals with the key {checks.seal_fingerprint.hex()}", remedy)
+        return Verdict("current")
+
+    def _has_current(self, keys: NodeKeys) -> bool:
+        return self.history.current in ("", *keys.configured)
+
+    @property
+    def is_everywhere(self) -> bool:
+        """Whether every member has `key_id` as its first key, in a file with the current key and no trouble."""
+        return bool(self.key_id) and all(
+            checks is not None
+            and checks.trouble is None
+            and checks.seal_keys is not None
+            and checks.seal_keys.configured[:1] == [self.key_id]
+            and self._has_current(checks.seal_keys)
+            and not checks.seal_keys.file_error
+            for checks in self._checks.values()
+        )
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield a finding for each node that holds up a rotation."""
+        if any(keys is not None and keys.configured[1:] for keys in self.nodes.values()):
+            for name, (state, cause, remedy) in self.verdicts.items():
+                if state == "behind":
+                    yield Finding("seal-key-behind", "note", f"{name} {cause}", remedy, STATUS, node=name)
+
+
+class Encryption(KeyUse):
+    """The storage keys."""
+
+    kind = "storage"
+
+    def _keys_in(self, checks: SelfChecks) -> NodeKeys | None:
+        return checks.storage_keys
+
+    def _judge(self, name: str, keys: NodeKeys | None) -> Verdict:
+        restart = f"Restart the node{' when trimaran cluster may-stop allows it' if len(self.nodes) > 2 else ''}."
         if keys is None:
-            return Verdict("unknown", "is stopped, is converting its data, or runs an older release")
+            return self._unknown(name)
         if keys.file_error:
             return Verdict("key-missing", f"would not start again: {keys.file_error}", _KEEP_RUNNING)
         if missing := sorted(set(keys.stores.values()) - {"", *keys.configured}):
             return Verdict("key-missing", f"would not start again: its key file lacks {missing[0]}", _KEEP_RUNNING)
+        if not self.key_id and self.record.requires_encryption:
+            remedy = "Give it a storage_key and restart it, or run trimaran encryption require --off."
+            return Verdict("behind", "has no storage key, although the cluster requires encryption", remedy)
         if not self.key_id:
             return Verdict("off")
         if keys.configured[:1] != [self.key_id]:
             has = f"has the storage key {keys.configured[0]}" if keys.configured else "has no storage key"
-            return Verdict("behind", f"{has}, but the current one is {self.key_id}", f"{_COPY} {_RESTART}")
+            holder = next((n for n, each in self.nodes.items() if each and each.configured[:1] == [self.key_id]), "")
+            source = f"the key file of {holder}" if holder else "a file with that key first"
+            copy = f"Give it {source} as its storage_key, and keep the key that it uses in that file."
+            return Verdict("behind", f"{has}, but the current one is {self.key_id}", f"{copy} {restart}")
         if outdated := set(keys.stores.values()) - {self.key_id}:
             cause = f"stores messages {_protection(outdated)}"
-            if "" in outdated and self._level < ENCRYPTION_LEVEL:
-                return Verdict("behind", cause, f"Run trimaran cluster upgrade finish. {_RESTART}")
+            if "" in outdated and self.level < ENCRYPTION_LEVEL:
+                return Verdict("behind", cause, f"{_FINISH} {restart}")
             attempt = f"At its last start, {keys.conversion_error}. " if keys.conversion_error else ""
-            return Verdict("behind", cause, attempt + _RESTART)
+            return Verdict("behind", cause, attempt + restart)
         if damaged := {path: key for path, key in keys.damaged.items() if key != self.key_id}:
             remedy = f"When all nodes are ready, delete {', '.join(damaged)} in its data directory."
             return Verdict("behind", f"keeps a damaged store {_protection(set(damaged.values()))}", remedy)
@@ -77,9 +172,23 @@ class Encryption:
     def findings(self) -> Iterator[Finding]:
         """Yield a finding for each node that lags behind, or that lacks a key which it needs."""
         for name, (state, cause, remedy) in self.verdicts.items():
-            if state in ("behind", "key-missing"):
-                code = "encryption-behind" if state == "behind" else "storage-key-missing"
-                yield Finding(code, "warning", f"{name} {cause}", remedy, "trimaran encryption status", node=name)
+            if state == "behind":
+                yield Finding("encryption-behind", "warning", f"{name} {cause}", remedy, STATUS, node=name)
+            elif state == "key-missing":
+                yield Finding("storage-key-missing", "critical", f"{name} {cause}", remedy, STATUS, node=name)
+        if self.state == "complete" and self.record.requires_encryption is None and self.level >= KEY_RECORD_LEVEL:
+            what = "Encryption is not required, so an empty node without a storage key would store messages readably"
+            remedy = "Require it. To keep it optional without this note, add --off."
+            yield Finding("encryption-optional", "note", what, remedy, "trimaran encryption require")
+
+
+def find_exposed_files(checks: Mapping[str, SelfChecks | None]) -> Iterator[Finding]:
+    """Yield a finding for each node with secret files that other users of its machine can read or write."""
+    for name, each in checks.items():
+        if each is not None and each.exposed_files:
+            what = f"On {name}, every user can read or write {', '.join(each.exposed_files)}"
+            remedy = "Give each file to the node's user, with the mode 600. Rotate a key that others may have read."
+            yield Finding("key-file-exposed", "warning", what, remedy, node=name)
 
 
 def _protection(key_ids: set[str]) -> str:

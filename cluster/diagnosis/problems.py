@@ -15,13 +15,14 @@ from trimaran.cluster.network.wire import Report
 
 BEHIND_ENTRIES = 10_000
 """A node that lacks more entries than this is reported as behind. A busy cluster writes that many in seconds."""
+TLS_FILES_UNUSABLE = "tls-files-unusable"
 WRONG_SEAL_KEY = "wrong-seal-key"
 RECOVER_COMMAND = "trimaran recover --data DIRECTORY"
 """It only describes the data of a stopped node."""
 
 Severity = Literal["critical", "warning", "note"]
-"""critical: some clients are not being served. warning: one more failure, or a few more hours, would make it critical.
-note: for information only.
+"""critical: some clients are not being served, or a node would not survive a restart. warning: one more failure, or a
+few more hours, would make it critical. note: for information only.
 """
 SEVERITIES: tuple[Severity, ...] = ("critical", "warning", "note")
 
@@ -129,7 +130,7 @@ def find_upgrade_notes(status: Status) -> Iterator[Finding]:
     possible = min((node.level_max or 0 for node in status.nodes), default=0)
     if possible > status.level:
         what = f"The upgrade is not finished: the cluster is at level {status.level}, and all nodes support {possible}"
-        remedy = "Finish it to turn on the new rules and features. Until then, any node can go back."
+        remedy = "Finish it to turn on the new rules and features. Until then, a rollback may be possible."
         yield Finding("upgrade-not-finished", "note", what, remedy, "trimaran cluster upgrade finish")
 
 

@@ -9,6 +9,7 @@ from trimaran.cluster.diagnosis.outage import Outage
 from trimaran.cluster.diagnosis.own_replicas import OwnReplicas
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.wire import Report, SelfChecks
+from trimaran.storage.records.key_record import KeyRecord
 from trimaran.storage.records.shards import ShardMap
 
 
@@ -30,6 +31,9 @@ class ShardView(Protocol):
 
     def self_checks(self) -> dict[str, SelfChecks | None]:
         """Return the self-checks of each connected member, or None for one that has not published yet."""
+
+    def key_record(self) -> KeyRecord:
+        """Return the latest record of storage keys and seal keys."""
 
 
 class DataShardView(ShardView, Protocol):

@@ -214,12 +214,17 @@ class Leadership:
             self.lingers_until_s = now_s + self._tuning.linger_s
 
     @property
+    def has_lingering_requests(self) -> bool:
+        """Whether requests are waiting for the entries in flight to be applied."""
+        return bool(self._pending) and self._monotonic() < self.lingers_until_s
+
+    @property
     def _has_pending(self) -> bool:
         """Whether any requests are waiting for an entry, or for filter matching."""
         return bool(self._pending or self._costly.is_due or self._matching.is_due or self._router.routed)
 
     def _due_requests(self, now_s: float, at_ms: int, is_full: bool) -> list[GatewayRequest]:
-        """Return the requests to propose now, in order of arrival.
+        """Return the requests to propose now, in order of arrival but with the receives last.
 
         Receives for which no message is ready are parked instead, and costly requests wait for their turn.
         """
@@ -276,6 +281,9 @@ class Leadership:
             bytes_left -= len(request.raw)
             cost_left -= cost
         self._costly.fill(chosen, self._engine.last_index + 1, cost_left, bytes_left + reserved_bytes)
+        # A receive claims as many messages as it may take, so no other is woken for the sends behind it. Their messages
+        # would wait for the next entry.
+        chosen.sort(key=lambda request: request.receive is not None)
         if self.receives.dispatcher:
             sends = [inner for request in chosen if type(inner := request.operation.inner) is Send]
             chosen += self.receives.served_by(sends, cost_left)

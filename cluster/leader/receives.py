@@ -143,13 +143,13 @@ class Receives:
         """Remove and return up to `limit` waiting receives that these sends will serve.
 
         They are proposed after the sends in the same entry, which saves an entry. A receive that gets nothing, because
-        a send was refused, goes back to waiting.
+        a send was refused or was a duplicate, goes back to waiting.
         """
         incoming: dict[str, int] = {}
         served: list[GatewayRequest] = []
         for send in sends:
-            if not send.runs and self.dispatcher.has_line(send.queue):
-                incoming[send.queue] = incoming.get(send.queue, 0) + send.count
+            if self.dispatcher.has_line(send.queue) and (messages := _count_immediate(send)):
+                incoming[send.queue] = incoming.get(send.queue, 0) + messages
         for name, messages in incoming.items():
             queue = find_queue(self._state, name)
             if queue is not None and queue.settings.delivers_immediately:
@@ -266,6 +266,11 @@ class Receives:
         if type(request.operation) is Keyed and is_key_remembered(self._state, request.operation.key):
             return True
         return is_remembered(self._state, request.session, request.seq)
+
+
+def _count_immediate(send: Send) -> int:
+    """Return how many messages of a send have no delay or delivery time of their own."""
+    return send.count - sum([run.count for run in send.runs if run.options.delay_ms > 0 or run.options.at_ms])
 
 
 def _rounded_up(deadline_s: float) -> float:

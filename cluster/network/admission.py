@@ -9,6 +9,12 @@ revealing their ID. A node whose name was removed is refused with that reason.
 Only members are accepted, as replicas or as gateways, with one exception. A replica without a leader may have been down
 while all other members were replaced. It therefore also accepts unknown names that present the right cluster ID,
 because one of them may be the current leader.
+
+If the cluster requires encryption, a replica without a storage key, or with a retired one, is refused. Every entry,
+snapshot and repair needs a connection, so it stores nothing. An empty replica cannot know the requirement, so the
+others enforce it. A replica that breaks the requirement itself enforces nothing, so that a cluster which was restored
+without a key still serves. The later of two replicas' records decides, or one that lags could never learn that the
+requirement was lifted. Founders must all have a key, or all have none.
 """
 
 from __future__ import annotations
@@ -18,7 +24,9 @@ from typing import NamedTuple
 
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership
+from trimaran.cluster.raft.names import node_of
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.records.key_record import KeyPolicy
 
 
 class Refusal(NamedTuple):
@@ -38,6 +46,8 @@ class LocalView(NamedTuple):
     clusters: the cluster IDs of the configured nodes that have sent a hello and are not blank.
     level: the level that this replica has applied. level_max: the highest level that it supports.
     gateways: in a data shard, the nodes of the cluster. Their gateways connect although they are not its members.
+    storage_key, key_policy: as in this replica's `Hello`.
+    rejection: the reason why it has recently refused a configured replica. It only explains a refusal.
     """
 
     node: str
@@ -51,6 +61,9 @@ class LocalView(NamedTuple):
     level: int = LEVEL_MIN
     level_max: int = LEVEL_MAX
     gateways: Collection[str] | None = None
+    storage_key: str | None = None
+    key_policy: KeyPolicy = KeyPolicy()
+    rejection: str | None = None
 
 
 def refuse(hello: Hello, local: LocalView) -> Refusal | None:
@@ -78,6 +91,8 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
             removed=True,
         )
     if hello.role == "replica":
+        if (is_same or hello.blank or local.is_blank) and (refusal := _refuse_storage_key(hello, local)):
+            return refusal
         if hello.blank and not local.is_blank:
             return _refuse_blank(hello, local)
         if local.is_blank and not hello.blank and (hello.name in local.configured or hello.cluster in local.clusters):
@@ -110,6 +125,37 @@ def _too_old(name: str, level_max: int, level: int) -> Refusal:
     )
 
 
+def _refuse_storage_key(hello: Hello, local: LocalView) -> Refusal | None:
+    if hello.storage_key is None or local.storage_key is None:
+        return None
+    ours = local.key_policy
+    theirs = hello.key_policy
+    if hello.storage_key in ours.refused and ours.version >= theirs.version:
+        return _wrong_storage_key(hello.name, hello.storage_key)
+    if local.storage_key in theirs.refused and theirs.version >= ours.version:
+        return _wrong_storage_key(local.node, local.storage_key)
+    if hello.blank and local.is_blank and local.shard == 0 and bool(hello.storage_key) != bool(local.storage_key):
+        keyed, keyless = map(node_of, (hello.name, local.node) if hello.storage_key else (local.node, hello.name))
+        return Refusal(
+            f"{keyed} and {keyless} are both new, but only {keyed} has a storage key: give {keyless} the same file as "
+            "its storage_key, and restart it"
+        )
+    return None
+
+
+def _wrong_storage_key(name: str, key_id: str) -> Refusal:
+    has = "has no storage key: give it the other nodes' key file as its storage_key"
+    if key_id:  # even an empty store has that key, and needs it for its conversion
+        has = (
+            f"has the retired storage key {key_id}: put the other nodes' key at the top of its key file, keep the "
+            "retired one below it"
+        )
+    return Refusal(
+        f"the cluster requires encryption, but {node_of(name)} {has}, and restart it. To lift the requirement, run "
+        "trimaran encryption require --off"
+    )
+
+
 def _refuse_blank(hello: Hello, local: LocalView) -> Refusal | None:
     """Refuse a blank replica unless it has a member's name and address."""
     expected = local.membership.members.get(hello.name)
@@ -130,7 +176,8 @@ def _refuse_blank(hello: Hello, local: LocalView) -> Refusal | None:
 def _refuse_other_cluster(hello: Hello, local: LocalView) -> Refusal:
     if hello.role == "gateway":
         if local.is_blank:
-            return Refusal(f"{local.node} is empty, and has not found a leader to join yet")
+            cause = f": {local.rejection}" if local.rejection else ""
+            return Refusal(f"{local.node} is empty, and has not found a leader to join yet{cause}")
         return Refusal(foreign_gateway(hello.name, local.node))
     if hello.name in local.removed:
         return Refusal(

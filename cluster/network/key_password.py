@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import base64
 import hmac
+import json
 import os
 from contextlib import suppress
 from pathlib import Path
+
+from trimaran.storage.base import seal_file
 
 VARIABLE = "_TRIMARAN_NODE_KEY_PASSWORD"
 
@@ -22,11 +24,11 @@ def share_with_children(seal_key: bytes) -> None:
 
 
 def find_passwords(seal_key_file: str) -> list[bytes]:
-    """Return the passwords to try: that of the seal key in the file, and the inherited one."""
-    found = []
+    """Return the passwords to try: those of the seal keys in the file, and the inherited one."""
+    found: list[bytes] = []
     with suppress(OSError, ValueError):
-        # Lenient decoding skips white space, a byte order mark, and the zero bytes of UTF-16 and UTF-32.
-        found.append(derive_password(base64.b64decode(Path(seal_key_file).read_bytes())))
+        content = Path(seal_key_file).read_bytes()
+        found += map(derive_password, seal_file.parse(content.decode(json.detect_encoding(content))))
     if inherited := os.environ.get(VARIABLE):
         found.append(inherited.encode())
     return found

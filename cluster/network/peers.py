@@ -133,10 +133,10 @@ class Peers:
         if node in self._dialled:
             self._dialled[node].close()
 
-    def close_below(self, level: int) -> None:
-        """Close the connections to replicas that do not support `level`."""
+    def close_if(self, is_refused: Callable[[Hello], bool]) -> None:
+        """Close the connections to the replicas whose hellos are no longer acceptable."""
         for connection in [*self._dialled.values(), *self._inbound.values()]:
-            if connection.peer is not None and connection.peer.level_max < level:
+            if connection.peer is not None and is_refused(connection.peer):
                 connection.close()
 
     def announce(self, hello: Hello) -> None:

@@ -181,6 +181,11 @@ class Tls(WatchedCertificates):
         return self._loaded.client_context
 
 
+def check_files(files: TlsFiles, node: str) -> None:
+    """Raise `TlsError` if a node could not start with these files."""
+    _load(files, node)
+
+
 def warn_if_world_readable(key: str) -> None:
     """Log a warning if a secret key file is world-readable."""
     with suppress(OSError):

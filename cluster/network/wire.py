@@ -27,6 +27,7 @@ from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.operations.entry import OutcomeT_co, Query
+from trimaran.storage.records.key_record import NO_RECORD, KeyPolicy, KeyRecord
 
 VERSION = 7
 """The protocol version in a hello. It never changes, because releases are distinguished by levels (`storage.levels`).
@@ -59,6 +60,9 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     level: the level that a replica has applied. level_max: the highest level that the sender supports. migrated_index:
     the entry at which a replica's state was migrated (`cluster.replica.migration`), if it was. is_backup: the
     "gateway" is a backup process, for which a stopping node does not wait.
+
+    storage_key: the id of the key of a replica's store; empty without encryption, and None from releases up to 0.3.0.
+    key_policy: the values of `storage_key` that the replica refuses.
     """
 
     version: int
@@ -74,6 +78,8 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     level_max: int = LEVEL_MIN
     migrated_index: int | None = None
     is_backup: bool = False
+    storage_key: str | None = None
+    key_policy: KeyPolicy = KeyPolicy()
 
 
 class MemberReport(msgspec.Struct, array_like=True, frozen=True):
@@ -124,6 +130,9 @@ class NodeKeys(msgspec.Struct, array_like=True, frozen=True):
     configured: those in its key file, the current one first. file_error: the reason if that file is unusable.
     stores, damaged: the key of each store and of each store that was set aside, by path in the data directory.
     conversion_error: the reason why a store was not converted when the node started.
+    is_beside_data: whether the file is on the same file system as the data directory.
+
+    For seal keys, only `configured` and `file_error` are set.
     """
 
     configured: list[str] = []
@@ -131,14 +140,17 @@ class NodeKeys(msgspec.Struct, array_like=True, frozen=True):
     damaged: dict[str, str] = {}
     file_error: str = ""
     conversion_error: str = ""
+    is_beside_data: bool = False
 
 
 class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     """The results of a node's checks of its own files, published by its first gateway through the replica's reports.
 
-    seal_fingerprint: identifies its seal key; empty if it has none. trouble: why the node is not ready, or None.
+    seal_fingerprint: of the key that it seals with; empty if it has none. trouble: why it is not ready, or None.
     push_allow: its setting of that name, normalized. http_port: its port for clients, which pushers refuse to call.
     push_options: its other push settings that all nodes should share; empty if they have their defaults.
+    issuers: a digest of the settings of each of its OIDC issuers, by name.
+    seal_keys: None from releases up to 0.3.0. exposed_files: its secret files that other users can read or write.
     """
 
     seal_fingerprint: bytes = b""
@@ -148,6 +160,9 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     push_allow: str = ""
     http_port: int = 0
     push_options: str = ""
+    issuers: dict[str, bytes] = {}
+    seal_keys: NodeKeys | None = None
+    exposed_files: list[str] = []
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]
@@ -192,6 +207,9 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it lastingly differs.
     slow_sync_ms: while its disk is slow, the least that each of its latest syncs has taken.
     is_stopping: whether it only waits for its node's gateways and pusher to finish.
+    key_record: in shard 0, the applied record of storage keys and seal keys, as of `access_index`.
+    clock_ms: on a serving leader, the cluster time; 0 from releases up to 0.3.0. calendar_offset_ms: how far the
+    calendar is ahead of it.
     """
 
     node: str
@@ -225,6 +243,9 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     clock_skews_s: dict[str, int] = {}
     slow_sync_ms: int = 0
     is_stopping: bool = False
+    key_record: KeyRecord = NO_RECORD
+    clock_ms: int = 0
+    calendar_offset_ms: int = 0
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -445,7 +466,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
 
     is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its calendar time.
     data_shards: in shard 0, those of the applied map. is_encrypted: whether its store is.
-    calendar: gives the dates of the entries.
+    calendar: gives the dates of the entries. requires_encryption: in shard 0, whether the cluster does.
     """
 
     number: int
@@ -457,6 +478,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     data_shards: list[int] = []
     is_encrypted: bool = False
     calendar: Calendar = Calendar()
+    requires_encryption: bool = False
 
 
 class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):

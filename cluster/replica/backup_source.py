@@ -28,6 +28,7 @@ from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.dates import read_calendar
+from trimaran.storage.lookup import read_key_record
 from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 from trimaran.storage.placement import find_ownership, read_shard_map
 
@@ -192,7 +193,8 @@ class BackupSource:
         shards = self._data_shards()
         is_encrypted = self._store.is_encrypted
         status = (engine.applied_index, is_current, calendar.date_of(self._clock.now_ms()), shards, is_encrypted)
-        return BackupLogResponse(request.number, engine.name, entries, *status, calendar)
+        is_required = bool(read_key_record(self._store).requires_encryption)
+        return BackupLogResponse(request.number, engine.name, entries, *status, calendar, is_required)
 
     def _continues(self, request: BackupLogRequest) -> bool:
         """Whether the applied log continues the backup's. After a rollback of the disks it is shorter, or differs.

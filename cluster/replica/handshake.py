@@ -22,6 +22,7 @@ from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.identity import new_cluster_id
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import EngineStub, RepairStub
+from trimaran.storage.records.key_record import KeyPolicy
 
 _log = structlog.get_logger()
 
@@ -42,9 +43,13 @@ class Handshake:
         replica: Callable[[], Replica | RepairStub],
         peers: Callable[[], Peers],
         on_joined: Callable[[str], None],
-        gateways: Callable[[], Collection[str] | None] = lambda: None,
+        gateways: Callable[[], Collection[str] | None],
+        storage_key: Callable[[], str],
+        key_policy: Callable[[], KeyPolicy],
     ) -> None:
-        """`gateways()` returns `LocalView.gateways`. `on_joined` gets the id of an existing cluster on joining."""
+        """`on_joined` gets the id of an existing cluster on joining. The later ones return fields of `LocalView`."""
+        self._storage_key = storage_key
+        self._key_policy = key_policy
         self._node = node
         self._shard = shard
         self._configured = configured
@@ -88,7 +93,14 @@ class Handshake:
             report.level,
             report.level_max,
             replica.migrated_index,
+            storage_key=self._storage_key(),
+            key_policy=self.enforced_policy(),
         )
+
+    def enforced_policy(self) -> KeyPolicy:
+        """Return the storage keys that this replica refuses: none if the cluster refuses its own."""
+        policy = self._key_policy()
+        return KeyPolicy(policy.version) if self._storage_key() in policy.refused else policy
 
     # --- peers --------------------------------------------------------------------------------------------------------
 
@@ -162,6 +174,9 @@ class Handshake:
             report.level,
             report.level_max,
             self._gateways() if hello.role == "gateway" else None,
+            self._storage_key(),
+            self.enforced_policy(),
+            self.rejection_reason,
         )
         refusal = refuse(hello, local)
         if refusal is None:

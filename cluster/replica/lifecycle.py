@@ -11,6 +11,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from math import inf
 from pathlib import Path
+from typing import TypeVar
 
 import structlog
 
@@ -51,6 +52,7 @@ LOSS_REMEDY = (
 )
 
 _log = structlog.get_logger()
+_T = TypeVar("_T")
 
 
 class TickResult(Enum):
@@ -192,6 +194,13 @@ class Lifecycle:
 
     def short_tick(self) -> float:
         """Run `Replica.short_tick`. Return -inf if the store may be damaged: a full tick must then run first."""
+        return self._run_if_intact(lambda replica: replica.short_tick(), -inf)
+
+    def response_tick(self) -> bool:
+        """Run `Replica.response_tick`. Return False if the store may be damaged."""
+        return self._run_if_intact(lambda replica: replica.response_tick(), False)
+
+    def _run_if_intact(self, tick: Callable[[Replica], _T], otherwise: _T) -> _T:
         if (
             isinstance(self.replica, Replica)
             and not self._repairs.inbox
@@ -199,10 +208,10 @@ class Lifecycle:
             and self._damage.record is None
         ):
             try:
-                return self.replica.short_tick()
+                return tick(self.replica)
             except (BadChecksumError, DamageError) as error:
                 self.report_damage(error)
-        return -inf
+        return otherwise
 
     def tick(self) -> TickResult:
         """Run a tick, and replace the replica if necessary. Raises `StorageFailure` if the disk has failed."""

@@ -215,7 +215,7 @@ def _latest_layout(data: Path, store: Store, founders: Membership) -> Layout:
         return layout
     membership = summarize(store, founders).membership
     nodes = {name: address for name, address in membership.members.items() if not shard_of(name)}
-    return Layout(membership.cluster, nodes, shard_map)
+    return Layout(membership.cluster, nodes, shard_map, layout.key_policy)
 
 
 def _open(stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Identity, name: str) -> SurvivorShard:

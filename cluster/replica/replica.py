@@ -6,7 +6,8 @@ durable needs no tick (`receive_now`). A tick is one store transaction:
     handle queued events → run the engine → propose one entry → send it to the followers
     → respond to committed requests → commit with fsync → only then send acknowledgements and votes
 
-Under load, most ticks are *short* (`short_tick`): they run these steps and skip all housekeeping.
+Under load, most ticks are *short* (`short_tick`): they run these steps and skip all housekeeping. If requests
+are waiting for the next entry, a leader responds in a tick of its own before it proposes (`response_tick`).
 
 A replica that is not the leader drops requests. The gateway learns the leader from the replica's report, and resends
 them there.
@@ -49,6 +50,7 @@ from trimaran.storage import machine
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.lookup import read_key_record
 from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused
@@ -92,6 +94,8 @@ class Replica:
         self.clock = clock or ClusterClock(monotonic)
         self.shard_map = read_shard_map(store)
         """The applied shard map. It is empty except in shard 0."""
+        self.key_record = read_key_record(store)
+        """The applied record of storage keys and seal keys. It is empty except in shard 0."""
         self._outbox = Outbox(host.post, host.answer, host.answer_change)
         self._outbox.calendar = read_calendar(store)
         self._disk_space = ClusterDiskSpace(reserve_bytes)
@@ -305,6 +309,8 @@ class Replica:
         # held until the next tick, so that it does not arrive before that report.
         if access_index == self._access_index:
             self._outbox.release_outcomes()
+        else:
+            self.key_record = read_key_record(self._store)
         self._access_index = access_index
         if leadership is not None and is_healthy:
             leadership.compute_next_due()
@@ -323,15 +329,10 @@ class Replica:
         engine = self.engine
         leadership = self._leadership
         now_s = self._monotonic()
-        if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
+        if self._needs_full_tick():
             return now_s
         if leadership is None:
             return self._follow_short_tick(now_s)
-        # A leader without free space must try a handover before it refuses anything, which needs a full tick.
-        if self._upgrades.holds_requests or not (
-            self._is_serving and leadership.has_only_data_entries and self._disk_space.has_local_space
-        ):
-            return now_s
         self._store.begin()
         engine.commit()
         self._outbox.release_outcomes()
@@ -341,6 +342,32 @@ class Replica:
         if engine.commit_index > engine.applied_index or not engine.is_leader:
             return now_s
         return min(now_s + self._tuning.defer_s, leadership.next_wakeup())
+
+    def response_tick(self) -> bool:
+        """Apply a leader's committed entries and respond, if requests linger behind them. Return whether it did.
+
+        The caller must then read its input, and run another tick. The requests that arrived meanwhile thus join the
+        next entry, instead of waiting for its sync.
+        """
+        leadership = self._leadership
+        if leadership is None or not leadership.has_lingering_requests:
+            return False
+        if not self.engine.can_commit() or self._needs_full_tick():
+            return False
+        self._store.begin()
+        self.engine.commit()
+        self._outbox.release_outcomes()
+        self._commit()
+        return True
+
+    def _needs_full_tick(self) -> bool:
+        if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
+            return True
+        # A leader without free space must try a handover before it refuses anything, which needs a full tick.
+        return self._leadership is not None and (
+            self._upgrades.holds_requests
+            or not (self._is_serving and self._leadership.has_only_data_entries and self._disk_space.has_local_space)
+        )
 
     def _follow_short_tick(self, now_s: float) -> float:
         if not self._inbox:
@@ -579,6 +606,9 @@ class Replica:
             is_at_size_limit=disk_space.size_limit is not None,
             clock_skews_s=self._timekeeper.wall_clocks.skews_s,
             slow_sync_ms=round(1000 * engine.syncs.slow_s),
+            key_record=self.key_record,
+            clock_ms=self.clock.now_ms() if serving else 0,
+            calendar_offset_ms=self._outbox.calendar.offset_ms,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

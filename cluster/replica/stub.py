@@ -16,6 +16,7 @@ from trimaran.cluster.raft.messages import Message, ResetApproved
 from trimaran.cluster.replica.reset import ResetPoll
 from trimaran.cluster.replica.scrub import ScrubCounters
 from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.records.key_record import NO_RECORD
 
 
 class EngineStub:
@@ -47,6 +48,7 @@ class RepairStub:
 
     has_work = False
     migrated_index = None
+    key_record = NO_RECORD
 
     def __init__(
         self,

@@ -1,20 +1,28 @@
-"""The entries that a leader logs on its own for an upgrade: a level raise, or the decision after a migration."""
+"""The entries that a leader logs on its own for an upgrade: a level raise, or the decision after a migration.
+
+A new cluster whose founders have a storage key requires encryption before it serves a request.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Set
 
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.migration import MigrationAgreement
 from trimaran.storage.base.protocols import Store
+from trimaran.storage.levels import KEY_RECORD_LEVEL
 from trimaran.storage.operations.entry import encode_entry, encode_item
+from trimaran.storage.operations.key_record import RequireEncryption
+from trimaran.storage.operations.levels import RaiseLevel
 
 
 class Upgrades:
     """Coordinates one replica's `Levels` and `MigrationAgreement`. The migration is always decided first."""
 
     def __init__(self, store: Store, engine: Engine, connected: Set[str], levels: Levels) -> None:
+        self._store = store
         self._engine = engine
         self._levels = levels
         self.migration = MigrationAgreement(store, engine, connected)
@@ -45,3 +53,8 @@ class Upgrades:
         if operation is not None:
             index = engine.propose(encode_entry(now_ms, [encode_item(0, 0, operation)]))
             self._proposed = (engine.current_term, index)
+            is_founding = self._levels.is_founding and shard_of(engine.name) == 0
+            is_recordable = isinstance(operation, RaiseLevel) and operation.level >= KEY_RECORD_LEVEL
+            # Founders are all encrypted or all not (`cluster.network.admission`).
+            if is_founding and is_recordable and self._store.is_encrypted:
+                engine.propose(encode_entry(now_ms, [encode_item(0, 0, RequireEncryption(True))]))

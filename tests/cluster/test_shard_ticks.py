@@ -72,6 +72,34 @@ def test_leader_reads_responses_after_a_slow_fsync_before_timing_out_followers(
     assert isinstance(cluster.answer(seq), Sent)
 
 
+@pytest.mark.parametrize("is_full_tick_due", [False, True])
+def test_request_that_arrives_while_the_leader_responds_joins_the_next_entry(
+    cluster: DiskCluster, shard: ReplicaProcess, is_full_tick_due: bool
+) -> None:
+    engine = cluster.replicas[cluster.leader].engine
+
+    def acknowledge() -> None:
+        cluster._deliver()
+        for name in cluster.replicas.keys() - {engine.name}:
+            cluster._tick(name)
+        cluster._deliver()
+
+    first = cluster.ask(Send("jobs", 1), BLOCK)
+    shard._tick()
+    lingering = cluster.ask(Send("jobs", 1), BLOCK)
+    acknowledge()
+    if is_full_tick_due:
+        shard._tick_soon()
+    shard._tick()
+    assert isinstance(cluster.answer(first), Sent)
+    assert shard._scheduled
+    late = cluster.ask(Send("jobs", 1), BLOCK)
+    shard._tick()
+    acknowledge()
+    shard._tick()
+    assert [type(cluster.answer(seq)) for seq in (lingering, late)] == [Sent, Sent]
+
+
 @pytest.mark.parametrize(("tick_s", "pause_s", "ticks"), [(TICK_S, 0, 2), (STALL_S, 0, 1), (STALL_S, PAUSE_S, 2)])
 def test_event_loop_runs_without_ticks_for_a_moment_after_a_stall(
     cluster: DiskCluster, shard: ReplicaProcess, tick_s: float, pause_s: float, ticks: int

@@ -19,6 +19,7 @@ from trimaran.cluster.replica.side_files import read_members, remove_side_files
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.records.key_record import KeyPolicy, KeyRecord
 
 FENCED_POLL_S = 0.005
 """Interval at which a copy that has reached the fence looks for the decision. Clients are waiting for it."""
@@ -42,7 +43,7 @@ class Assignment:
         self.peers = config.peers
         self.listen = config.listen
         self._configured_nodes = config.peers
-        self._recorded: tuple[Replica, int, int] | None = None
+        self._recorded: tuple[Replica, int, int, KeyRecord] | None = None
         self._due_s = -inf
         if config.replica:
             port = self._layout.shard_map.replicas.get(self.name)
@@ -102,6 +103,10 @@ class Assignment:
         """Return the nodes whose gateways may connect, or None if those are this shard's own members."""
         return read_layout(self._data).nodes if shard_of(self.name) else None
 
+    def key_policy(self, applied: KeyRecord) -> KeyPolicy:
+        """Return the storage keys that the cluster refuses. Only shard 0 has applied a record of them."""
+        return read_layout(self._data).key_policy if shard_of(self.name) else applied.policy
+
     def prepare(self, store: DiskStore) -> bool:
         """Prepare a data shard's store for its role, or return False if it cannot be used."""
         return prepare_store(store, self.name, self.cluster, self._layout.shard_map)
@@ -146,11 +151,11 @@ class Assignment:
         memberships = replica.engine.memberships
         if not shard_map.version or shard_of(self.name):
             return
-        state = replica, shard_map.version, memberships.version
+        state = replica, shard_map.version, memberships.version, replica.key_record
         if state == self._recorded or time.monotonic() < self._due_s:
             return
         nodes = {name: address for name, address in memberships.latest.members.items() if not shard_of(name)}
-        layout = Layout(memberships.latest.cluster, nodes, shard_map)
+        layout = Layout(memberships.latest.cluster, nodes, shard_map, replica.key_record.policy)
         # A replica that replays its log passes through old maps, which must not bring back retired replicas.
         if layout != self._layout and shard_map.version >= self._layout.shard_map.version:
             try:

@@ -14,6 +14,7 @@ import msgspec
 
 from trimaran.cluster.raft.names import change_of, node_of, replica_name, shard_of
 from trimaran.storage.base.private_files import write_atomically
+from trimaran.storage.records.key_record import KeyPolicy
 from trimaran.storage.records.shards import ShardMap
 
 FILE = "shards.json"
@@ -26,6 +27,8 @@ class Layout(msgspec.Struct, frozen=True):
     cluster: str = ""
     nodes: dict[str, str] = {}
     shard_map: ShardMap = ShardMap()
+    key_policy: KeyPolicy = KeyPolicy()
+    """The storage keys that the replicas of data shards refuse."""
 
     def address(self, replica: str, port: int) -> str:
         """Return the address of a replica: the host of its node, with its own port."""

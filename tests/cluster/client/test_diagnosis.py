@@ -103,7 +103,7 @@ async def test_empty_replica_of_release_0_2_0_is_not_taken_for_the_last_copy(
     router: OfflineRouter, trouble: str
 ) -> None:
     router.stop("n4.3.3")
-    router.report("n2.3.3", **LEADERLESS | {"trouble": trouble})
+    router.report("n2.3.3", **LEADERLESS | {"trouble": trouble}, store_state=None)
     router.report("n3.3.3", **LEADERLESS, store_state="intact")
     assert "Keep the data of n3," in only(router).remedy
     assert "on n3 run trimaran recover" in only(router).remedy

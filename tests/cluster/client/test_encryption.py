@@ -6,14 +6,15 @@ import pytest
 
 from trimaran.cluster.diagnosis.encryption import Encryption
 from trimaran.cluster.network.wire import NodeKeys, SelfChecks
+from trimaran.storage.records.key_record import NO_RECORD, KeyHistory, KeyRecord, RecordedKey
 
 PLAIN, OLD, NEW = NodeKeys([], {"s": ""}), NodeKeys(["old"], {"s": "old"}), NodeKeys(["new", "old"], {"s": "new"})
 
 
-def judged(*nodes, level=9, is_reachable=True):
+def judged(*nodes, level=9, is_reachable=True, record=NO_RECORD):
     checks = {f"n{number}": SelfChecks(storage_keys=keys) for number, keys in enumerate(nodes, 1)}
-    listed = [SimpleNamespace(name=name, reachable=is_reachable or name == "n1") for name in checks]
-    return Encryption(SimpleNamespace(level=level, nodes=listed), checks)
+    listed = [SimpleNamespace(name=name, reachable=is_reachable or name == "n1", trouble="a key") for name in checks]
+    return Encryption(SimpleNamespace(level=level, nodes=listed), checks, record)
 
 
 @pytest.mark.parametrize(
@@ -21,10 +22,12 @@ def judged(*nodes, level=9, is_reachable=True):
     [
         (PLAIN, "encryption-behind", "has no storage key"),
         (OLD, "encryption-behind", "the current one is new"),
+        (OLD, "encryption-behind", "the key file of n1"),
         (NodeKeys(["new", "old"], {"s": "new", "t": "old"}), "encryption-behind", "under the old key old"),
         (NodeKeys(["new"], {"s": ""}, conversion_error="no space"), "encryption-behind", "last start, no space"),
         (NodeKeys(["new"], {"s": "new"}, {"s/damaged": ""}), "encryption-behind", "delete s/damaged"),
         (NodeKeys(["new"], {"s": "old"}), "storage-key-missing", "lacks old"),
+        (NodeKeys(["new"], {"s": "old"}), "storage-key-missing", "Do not stop it"),
         (NodeKeys([], {"s": "new"}, file_error="no such file"), "storage-key-missing", "no such file"),
     ],
 )
@@ -41,6 +44,10 @@ def test_rotation_is_complete_only_if_every_node_is_known():
     assert not [found for each in cases for found in each.findings()]
 
 
+def test_refused_node_is_shown_with_the_refusal():
+    assert judged(NEW, NEW, is_reachable=False).next_step("n2").endswith("failed: a key.")
+
+
 def test_unfinished_upgrade_is_the_first_step():
     assert "upgrade finish" in judged(NodeKeys(["new"], {"s": ""}), level=8).verdicts["n1"].remedy
 
@@ -49,3 +56,33 @@ def test_replacement_for_a_lost_key_is_current_from_its_first_node_on():
     lost = NodeKeys([], {"s": "old"}, file_error="no such file")
     assert judged(lost, lost, NodeKeys(["new"], {"s": "new"})).verdicts["n3"].state == "current"
     assert judged(lost).state == "incomplete"
+
+
+def test_node_that_could_not_start_again_is_critical():
+    assert next(judged(NodeKeys(["new"], {"s": "old"})).findings()).severity == "critical"
+
+
+@pytest.mark.parametrize(
+    ("keys", "level", "is_required", "codes"),
+    [
+        (NEW, 10, None, ["encryption-optional"]),
+        (NEW, 9, None, []),
+        (NEW, 10, False, []),
+        (NEW, 10, True, []),
+        (PLAIN, 10, None, []),
+        (PLAIN, 10, True, ["encryption-behind"]),
+    ],
+)
+def test_requirement_of_encryption_is_advised_until_it_is_decided(keys, level, is_required, codes):
+    found = judged(keys, level=level, record=KeyRecord(requires_encryption=is_required))
+    assert [each.code for each in found.findings()] == codes
+
+
+def test_retired_storage_key_is_behind_even_as_a_majority():
+    history = KeyHistory([RecordedKey("new", "current", 0), RecordedKey("old", "retired", 0)])
+    found = judged(NodeKeys(["new"], {"s": "new"}), OLD, OLD, record=KeyRecord(history))
+    assert [each.state for each in found.verdicts.values()] == ["current", "behind", "behind"]
+
+
+def test_single_node_is_not_told_to_wait_for_may_stop():
+    assert judged(NodeKeys(["new"], {"s": ""})).verdicts["n1"].remedy == "Restart the node."

@@ -13,7 +13,6 @@ from tests.cluster.client.fake_shard import RulesShard, connected
 from trimaran.cluster.client.client import ShardClient, _Call
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import (
-    IN_FLIGHT_MAX,
     MERGED_BYTES_MAX,
     MERGED_MESSAGES_MAX,
     REQUEST_BYTES_MAX,
@@ -22,20 +21,30 @@ from trimaran.cluster.client.merging import (
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.connection import Connection
 from trimaran.storage.block import encode_block, messages_in
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import BACKLOG_MESSAGES, CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.entry import Item, Keyed, Operation, Outcome
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.refusals import BODY_TOO_LARGE, QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.send import Send, Sent
+from trimaran.storage.operations.refusals import BODY_TOO_LARGE, IDEMPOTENCY_MISMATCH, QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.send import Send, SendKey, Sent, SentRun
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack, Settled
 from trimaran.storage.options import Options, Run
 from trimaran.storage.settings import QueueSettings
+
+IN_FLIGHT_MAX = 2
+
+
+@pytest.fixture(autouse=True)
+def _fix_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The expected message ids depend on the number of operations that are sent without waiting."""
+    monkeypatch.setattr("trimaran.cluster.client.merging.IN_FLIGHT_MAX", IN_FLIGHT_MAX)
 
 
 @pytest.fixture
 async def shard(tmp_path: Path) -> AsyncIterator[RulesShard]:
     shard = RulesShard()
+    shard.level = LEVEL_MAX
     await shard.start(tmp_path / "s")
     yield shard
     shard.server.close()
@@ -199,13 +208,75 @@ async def test_merged_sends_each_get_their_own_duplicates(shard: RulesShard, cli
     sent = [send(client, b"a"), send(client, b"b", b"a", b"first 0"), send(client, b"c")]
     await until(lambda: client.in_flight == len(first) + len(sent))
     shard.release()
-    found = [
-        [(run.message_id, run.duplicate) for run in each.runs]
-        for each in await outcomes(sent)
-        if isinstance(each, Sent)
-    ]
-    assert found == [[(3, False)], [(4, False), (3, True), (1, True)], [(5, False)]]
+    now_ms = shard.now_ms
+    runs = [SentRun(4, 1, False, now_ms), SentRun(3, 1, True, now_ms), SentRun(1, 1, True, now_ms)]
+    assert await outcomes(sent) == [Sent(3, 1, now_ms), Sent(4, 1, now_ms, runs), Sent(5, 1, now_ms)]
     await asyncio.gather(*first)
+
+
+async def merged(shard: RulesShard, client: ShardClient, sends: list[Send]) -> list[Outcome]:
+    """Submit sends that wait together behind two others, and return their outcomes."""
+    first = await fill(shard, client)
+    blocks = [encode_block([(b"x", b"")] * each.count) for each in sends]
+    sent = [asyncio.create_task(client.submit(*each, timeout_ms=5000)) for each in zip(sends, blocks, strict=True)]
+    await until(lambda: client.in_flight == len(first) + len(sent))
+    shard.asked.clear()
+    shard.release()
+    await asyncio.gather(*first)
+    return await outcomes(sent)
+
+
+def with_key(number: int, count: int = 1) -> Send:
+    return Send("q", count, keys=[SendKey(0, count, bytes([number]) * 16, bytes(16), "")])
+
+
+async def retried(client: ShardClient, number: int) -> Outcome:
+    keyed = Keyed(bytes([number]) * 16, bytes(16), Send("q", 1))
+    return (await client.submit(keyed, encode_block([(b"x", b"")]), timeout_ms=5000)).outcome
+
+
+async def test_merged_sends_each_keep_their_options(shard: RulesShard, client: ShardClient) -> None:
+    plain, later, urgent = Options(), Options(delay_ms=1000), Options(priority=9)
+    sends = [Send("q", 2), Send("q", 1, [Run(1, later)]), Send("q", 3, [Run(2, later), Run(1, urgent)]), Send("q", 1)]
+    await merged(shard, client, sends)
+    assert shard.asked == [Send("q", 7, [Run(2, plain), Run(3, later), Run(1, urgent), Run(1, plain)])]
+    assert list(await received(client, 10)) == [8, 1, 2, 3, 4, 9]
+
+
+@pytest.mark.parametrize("options", [Options(dedup_id="d"), Options(key="k", unique=True)], ids=["dedup_id", "unique"])
+async def test_merged_send_is_a_duplicate_of_its_neighbour(
+    shard: RulesShard, client: ShardClient, options: Options
+) -> None:
+    await client.submit(PutQueue("q", QueueSettings(dedup_window_ms=60_000)), timeout_ms=5000)
+    same, now_ms = Send("q", 1, [Run(1, options)]), shard.now_ms
+    found = await merged(shard, client, [same, same, Send("q", 1)])
+    assert found == [Sent(3, 1, now_ms), Sent(4, 0, now_ms, [SentRun(3, 1, True, now_ms)]), Sent(4, 1, now_ms)]
+    assert len(shard.asked) == 1
+
+
+async def test_sends_are_merged_only_with_the_same_dedup_window(shard: RulesShard, client: ShardClient) -> None:
+    runs = [Run(1, Options(dedup_id="d"))]
+    shard.is_holding = True
+    block = encode_block([(b"x", b"")])
+    sends = [client.submit(Send("q", 1, runs, [], window_ms), block, timeout_ms=5000) for window_ms in (0, 1000) * 2]
+    sent = list(map(asyncio.create_task, sends))
+    await until(lambda: len(shard.held) == 2)
+    shard.release()
+    assert [each.count for each in await outcomes(sent) if isinstance(each, Sent)] == [1, 1, 1, 0]
+
+
+async def test_merged_sends_each_keep_their_keys(shard: RulesShard, client: ShardClient) -> None:
+    first, _, last = await merged(shard, client, [with_key(1), Send("q", 2), with_key(2, count=2)])
+    assert len(shard.asked) == 1
+    assert [await retried(client, 1), await retried(client, 2)] == [first, last]
+    assert last == Sent(6, 2, shard.now_ms)
+
+
+async def test_merged_send_with_a_used_key_is_the_only_one_refused(shard: RulesShard, client: ShardClient) -> None:
+    await retried(client, 1)
+    found = await merged(shard, client, [with_key(2), with_key(1), with_key(2), Send("q", 1)])
+    refused = Refused(IDEMPOTENCY_MISMATCH)
+    assert found == [Sent(4, 1, shard.now_ms), refused, refused, Sent(5, 1, shard.now_ms)]
 
 
 async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, client: ShardClient) -> None:
@@ -230,7 +301,6 @@ async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, cl
 KEYED = Keyed(bytes(16), bytes(16), Send("q", 1))
 ALONE = {
     "under a key": (KEYED, encode_block([(b"x", b"")])),
-    "with options": (Send("q", 1, [Run(1, Options(key="k"))]), encode_block([(b"x", b"")])),
     "large": (Send("q", 1), encode_block([(b"x" * REQUEST_BYTES_MAX, b"")])),
 }
 

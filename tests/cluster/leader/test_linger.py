@@ -11,7 +11,9 @@ from tests.storage.test_access_keys import ADMIN
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.queues import GetQueue, PutQueue
+from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send, Sent
+from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.settings import QueueSettings
 
 
@@ -36,12 +38,16 @@ def under_way(cluster: MemoryCluster) -> int:
     return engine.last_index - engine.commit_index
 
 
-def acknowledge(cluster: MemoryCluster) -> None:
-    """Let the followers acknowledge what they were sent, and tick the leader. No time passes."""
+def sync_followers(cluster: MemoryCluster) -> None:
+    """Let the followers acknowledge what they were sent. No time passes."""
     cluster._deliver()
     for name in sorted(cluster.replicas.keys() - {cluster.leader}):
         cluster.replicas[name].tick()
     cluster._deliver()
+
+
+def acknowledge(cluster: MemoryCluster) -> None:
+    sync_followers(cluster)
     cluster.replicas[cluster.leader].tick()
 
 
@@ -53,6 +59,47 @@ def test_first_request_is_proposed_immediately_and_later_ones_batched(cluster: M
     assert under_way(cluster) == 1
     acknowledge(cluster)
     assert [type(cluster.answer(seq)) for seq in others] == [Sent] * 4
+
+
+@pytest.mark.parametrize("is_waiting", [True, False])
+def test_receive_takes_the_messages_of_all_sends_in_its_entry(cluster: MemoryCluster, is_waiting: bool) -> None:
+    cluster.do(Send("jobs", 1), encode_block([(b"x", b"")]))
+    cluster.do(Receive("jobs", 1, 60_000, 4))
+    receive = Receive("jobs", 10, 0, 5, 20_000)
+    if is_waiting:
+        seq = cluster.ask(receive)
+    cluster.ask(Nack("jobs", [Claim(4, 1, 1)], 0))
+    cluster.replicas[cluster.leader].tick()
+    if not is_waiting:
+        seq = cluster.ask(receive)
+    send(cluster)
+    acknowledge(cluster)
+    acknowledge(cluster)
+    received = cluster.answer(seq)
+    assert isinstance(received, Received)
+    assert sum(each.count for each in received.deliveries) == 2
+
+
+@pytest.mark.parametrize(("is_committed", "is_lingering"), [(True, True), (True, False), (False, True)])
+def test_response_tick_runs_only_for_a_commit_with_requests_behind_it(
+    cluster: MemoryCluster, is_committed: bool, is_lingering: bool
+) -> None:
+    seq = send(cluster)
+    if is_lingering:
+        send(cluster)
+    if is_committed:
+        sync_followers(cluster)
+    has_run = cluster.replicas[cluster.leader].response_tick()
+    assert has_run == isinstance(cluster.answer(seq), Sent) == (is_committed and is_lingering)
+
+
+def test_response_tick_leaves_a_new_access_key_to_a_full_tick(cluster: MemoryCluster) -> None:
+    leader, seq = cluster.replicas[cluster.leader], cluster.ask(CreateAccessKey(ADMIN, b"sealed", ["admin"], ["*"]))
+    leader.tick()
+    send(cluster)
+    sync_followers(cluster)
+    assert not leader.response_tick()
+    assert cluster.answer(seq) is None
 
 
 def test_slow_links_keep_several_entries_in_flight(cluster: MemoryCluster) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.memory_cluster import STEP_S, MemoryCluster
+from tests.cluster.memory_cluster import START_MS, STEP_S, MemoryCluster
 from trimaran.cluster.leader import receives
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed
@@ -19,6 +19,7 @@ from trimaran.storage.operations.registrations import (
 )
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Settled
+from trimaran.storage.options import Options, Run
 from trimaran.storage.settings import QueueSettings, Rate
 
 WAIT_MS = 20_000
@@ -201,12 +202,15 @@ def bodies(cluster: MemoryCluster, asked: list[int]) -> list[int]:
     return [len(outcome.deliveries) if isinstance(outcome, Received) else -1 for outcome in outcomes]
 
 
-def test_long_poll_is_served_in_the_same_entry_as_the_send() -> None:
+@pytest.mark.parametrize(
+    "runs", [[], [Run(1, Options(priority=1, dedup_id="a")), Run(1, Options(delay_ms=0))]], ids=["plain", "options"]
+)
+def test_long_poll_is_served_in_the_same_entry_as_the_send(runs: list[Run]) -> None:
     cluster = ready(QueueSettings(), 0)
     requested = waiting_for(cluster, 1, 2, 3)
     engine = cluster.replicas[cluster.leader].engine
     before = engine.last_index
-    cluster.do(Keyed(bytes(16), bytes(16), Send("q", 2)), encode_block([(b"x", b"")] * 2))
+    cluster.do(Keyed(bytes(16), bytes(16), Send("q", 2, runs)), encode_block([(b"x", b"")] * 2))
     assert engine.last_index == before + 1
     assert bodies(cluster, requested) == [1, 1, -1]
 
@@ -226,6 +230,17 @@ def test_long_poll_is_not_proposed_with_a_send_that_cannot_serve_it(settings: Qu
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
     assert metrics.operations == before + 1
     assert bodies(cluster, requested) == [-1]
+
+
+@pytest.mark.parametrize("later", [Options(delay_ms=5000), Options(at_ms=START_MS + 60_000)], ids=["delay", "at"])
+def test_long_poll_is_not_proposed_for_a_message_that_is_due_later(later: Options) -> None:
+    cluster = ready(QueueSettings(), 0)
+    requested = waiting_for(cluster, 1, 2)
+    metrics = cluster.replicas[cluster.leader].metrics
+    before = metrics.operations
+    cluster.do(Send("q", 2, [Run(1, later), Run(1, Options())]), encode_block([(b"x", b"")] * 2))
+    assert metrics.operations == before + 2
+    assert bodies(cluster, requested) == [1, -1]
 
 
 def test_long_poll_keeps_waiting_after_a_refused_send() -> None:

@@ -10,6 +10,7 @@ import pytest
 from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership
+from trimaran.storage.records.key_record import KeyPolicy
 
 MEMBERS = Membership("c1", {"n1": "one:1", "n2": "two:1"}, {"n3": "three:1"}, ("old",))
 
@@ -92,6 +93,7 @@ def test_blank_replica_accepts_only_configured_nodes() -> None:
     refusal = refuse(hello("n2", role="gateway"), mine)
     assert refusal is not None
     assert refusal.detail == "n1 is empty, and has not found a leader to join yet"
+    assert refuse(hello("n2", role="gateway"), mine._replace(rejection="a key")).detail.endswith("yet: a key")
 
 
 def test_refusal_does_not_reveal_cluster_id() -> None:
@@ -115,3 +117,36 @@ def test_level_above_the_own_release_names_this_node_as_too_old() -> None:
     refusal = refuse(hello("n2", level=99, level_max=99), here())
     assert refusal is not None
     assert "install the release of the other nodes on n1" in refusal.detail
+
+
+REQUIRED, LIFTED, UNKNOWN = KeyPolicy(1, ["", "retired"]), KeyPolicy(2), KeyPolicy()
+
+
+@pytest.mark.parametrize(
+    ("keys", "policies", "reason"),
+    [
+        (("new", ""), (REQUIRED, UNKNOWN), "n2 has no storage key"),
+        (
+            ("new", "retired"),
+            (REQUIRED, UNKNOWN),
+            "n2 has the retired storage key retired: put the other nodes' key at the top",
+        ),
+        (("new", ""), (REQUIRED, KeyPolicy(1)), "n2 has no storage key"),
+        (("", "new"), (UNKNOWN, REQUIRED), "n1 has no storage key"),
+        (("new", "after a lost key"), (REQUIRED, UNKNOWN), ""),
+        (("new", ""), (REQUIRED, LIFTED), ""),
+        (("", "new"), (LIFTED, REQUIRED), ""),
+        (("new", ""), (UNKNOWN, UNKNOWN), ""),
+    ],
+)
+@pytest.mark.parametrize("is_blank", [False, True])
+def test_required_encryption_refuses_a_replica_by_the_later_record(keys, policies, reason, is_blank) -> None:
+    peer = hello("n2", blank=is_blank, storage_key=keys[1], key_policy=policies[1])
+    refusal = refuse(peer, here()._replace(storage_key=keys[0], key_policy=policies[0]))
+    assert reason in refusal.detail if reason else refusal is None
+
+
+@pytest.mark.parametrize(("key", "is_refused"), [("", True), ("another", False), (None, False)])
+def test_founders_must_all_have_a_storage_key_or_none(key, is_refused) -> None:
+    refusal = refuse(hello("n2", blank=True, storage_key=key), here(is_blank=True)._replace(storage_key="new"))
+    assert "only n1 has a storage key" in refusal.detail if is_refused else refusal is None
