@@ -39,11 +39,16 @@ class GatewayContext:
         """The cluster's level, as last reported to this process."""
         return self.router.status().level
 
+    def known_message_ids(self) -> MessageIds | None:
+        """Like `message_ids`, but return None instead of asking the cluster."""
+        is_outdated = self._awaits_sequences and self.level >= SEQUENCE_NUMBERS_LEVEL
+        return self._ids if time.monotonic() < self._ids_expire_s and not is_outdated else None
+
     async def message_ids(self) -> MessageIds:
         """Return the id format for a send or receive that is about to be submitted. Raises `ClusterError`."""
+        if (known := self.known_message_ids()) is not None:
+            return known
         now_s = time.monotonic()
-        if now_s < self._ids_expire_s and not (self._awaits_sequences and self.level >= SEQUENCE_NUMBERS_LEVEL):
-            return self._ids
         state = await self._fetch()
         if state is not None:
             sequences_ms = state.sequences_ms if isinstance(state, AwsStateWithSequences) else None

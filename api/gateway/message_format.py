@@ -12,6 +12,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.gateway.message_options import Delay, OptionsIn, OptionsOut, Priority, options_out
+from trimaran.api.gateway.tracing import TRACEPARENT, Trace, derived_attributes
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody
@@ -146,34 +147,42 @@ class ListedOut(MessageOut):
     webhook_id: NotRequired[Annotated[str, describe("Its id in push requests, if push is on. Not in lists.")]]
 
 
-def encode_message(message: MessageIn | PackedMessageIn, field: str, routing_key: str = "") -> tuple[bytes, bytes]:
+def encode_message(
+    message: MessageIn | PackedMessageIn, field: str, routing_key: str = "", trace: Trace | None = None
+) -> tuple[bytes, bytes]:
     """Return a message's body and properties in their stored form. Raises `Problem`.
 
-    `routing_key` is set if the message is published to a topic.
+    `routing_key` is set if the message is published to a topic. `trace` is that of the request.
     """
     body = message.body
     if isinstance(message, MessageIn) and message.body_base64 is not UNSET:
         if body is not UNSET:
             raise invalid(f"{field}.body", "cannot be combined with body_base64", "Send only one of them.")
         body = message.body_base64
-    has_attributes = message.attributes is not UNSET or message.attribute_types is not UNSET
+    has_attributes = message.attributes is not UNSET or message.attribute_types is not UNSET or trace
     if type(body) is str:
         if not has_attributes and not routing_key:  # the common case
             return body.encode(), b""
-        return body.encode(), encode_attributes(Properties(routing_key=routing_key), message, field)
+        return body.encode(), encode_attributes(Properties(routing_key=routing_key), message, field, trace)
     if type(body) is bytes:
         if not has_attributes and not routing_key:
             return body, _BINARY_ONLY
-        return body, encode_attributes(Properties(True, routing_key=routing_key), message, field)
+        return body, encode_attributes(Properties(True, routing_key=routing_key), message, field, trace)
     if body is UNSET:
         raise invalid(f"{field}.body", "a message needs a body", "Give body, body_json, or body_base64.")
     raise invalid(f"{field}.body", "a body must be a string or bytes", "Send it as str or bin.")
 
 
 def encode_attributes(
-    properties: Properties, params: MessageIn | PackedMessageIn | ChangeIn | PackedChangeIn, field: str
+    properties: Properties,
+    params: MessageIn | PackedMessageIn | ChangeIn | PackedChangeIn,
+    field: str,
+    trace: Trace | None = None,
 ) -> bytes:
-    """Encode `properties` with its attributes replaced by the request's. Raises `Problem`."""
+    """Encode `properties` with its attributes replaced by the request's. Raises `Problem`.
+
+    `trace` is added unless the attributes have their own, or would then exceed a limit.
+    """
     attributes: dict[str, Any] = {} if params.attributes is UNSET else params.attributes
     types: dict[str, AttributeType] = {}
     if attributes:
@@ -182,6 +191,10 @@ def encode_attributes(
         for name, kind in params.attribute_types.items():
             attributes[name] = _typed(attributes.get(name), kind, f"{field}.attribute_types.{name}")
             types[name] = AttributeType(kind)
+    if trace and TRACEPARENT not in attributes and len(traced := {**attributes, **trace}) <= ATTRIBUTES_MAX:
+        kept = encode_properties(msgspec.structs.replace(properties, attributes=traced, types=types))
+        if len(kept) <= PROPERTIES_BYTES_MAX:
+            return kept
     kept = encode_properties(msgspec.structs.replace(properties, attributes=attributes, types=types))
     if len(kept) > PROPERTIES_BYTES_MAX:
         detail = f"attributes take {len(kept)} bytes, at most {PROPERTIES_BYTES_MAX} are allowed"
@@ -237,6 +250,8 @@ def decode_message(stored: StoredMessage, *, raw: bool) -> dict[str, Any]:
         return {"attributes": {}, "body" if raw else "body_base64": data[:body_bytes].tobytes()}
     properties = decode_properties(kept)
     attributes = properties.attributes
+    if properties.system and len(traced := attributes | derived_attributes(properties)) <= ATTRIBUTES_MAX:
+        attributes = traced
     out: dict[str, Any] = {"attributes": attributes}
     if properties.binary:
         out["body" if raw else "body_base64"] = bytes(stored.body)

@@ -8,6 +8,7 @@ the response. A protocol supplies its errors and the digests of its idempotency 
 from __future__ import annotations
 
 import hashlib
+import math
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -17,7 +18,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.audit import with_details
-from trimaran.api.access.key_cache import KEYS
+from trimaran.api.access.key_cache import KEYS, UnknownKeysError
 from trimaran.api.access.rights import AccessErrors, Grant
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.late_deliveries import LEASE_S_MIN, replace_if_expired
@@ -25,12 +26,16 @@ from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserv
 from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
+from trimaran.storage.levels import SEND_KEYS_LEVEL
+from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.send import Send, SendKey
+from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 from trimaran.storage.rights import Need
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
@@ -45,7 +50,7 @@ class IdempotencyKey(Protocol):
         """Whether to submit without the key if too many keys are stored, or if another request has used it."""
 
     def digests(self, operation: Operation, owner: str) -> Digests:
-        """Return the name under which the outcome is stored for the access key `owner`, and the fingerprint."""
+        """Return the name under which the outcome is stored for `owner`, a `Grant.principal`, and the fingerprint."""
 
     def format_2_digests(self) -> Digests | None:
         """Return the digests that the release with store format 2 computed, or None if it had no such key."""
@@ -82,13 +87,25 @@ class Submitter:
         client was authenticated with keys that may be out of date.
         """
         grant = self._grant
-        if grant.error is not None and not local:
+        if grant.error is not None and (not local or isinstance(grant.error, UnknownKeysError)):
             raise grant.error
         if (need := grant.missing(operation)) is not None:
             raise self._errors.forbidden(grant, need)
         if (excess := grant.excess(operation)) is not None:
             raise self._errors.too_many(excess)
         return grant.bound(operation)
+
+    def with_keys(self, send: Send, places: list[tuple[int, int]], keys: list[IdempotencyKey]) -> Send | None:
+        """Add the idempotency keys of the requests in a combined send, given the position and count of their messages.
+
+        Returns None if the cluster cannot store them together, because an upgrade is not finished or was recent.
+        """
+        if self.client.shard_0.has_old_idempotency_keys or self.client.level_for(send.queue) < SEND_KEYS_LEVEL:
+            return None
+        owner = self._grant.owner
+        principal = self._grant.principal
+        stored = [SendKey(*at, *key.digests(send, principal), owner) for at, key in zip(places, keys, strict=True)]
+        return msgspec.structs.replace(send, keys=stored)
 
     def submit(
         self,
@@ -106,6 +123,8 @@ class Submitter:
         """
         assert not block or operation.traits.message_count, "an operation with a block needs the trait message_count"
         operation = self.authorize(operation)
+        if (access_key := self._grant.key) is not None and access_key.temporary is not None:
+            operation = _ending_by(operation, access_key.temporary.expires_s)
         if audited is None:
             return self._execute(reservation, operation, block, key, as_error)
         return with_details(audited, operation, partial(self._execute, reservation, operation, block, key, as_error))
@@ -124,8 +143,8 @@ class Submitter:
         if key is not None:
             # The request that creates the first access key is anonymous, but its retry may use the new key. Without an
             # owner, both have the same digests.
-            owner = "" if type(plain) is CreateAccessKey else grant.owner
-            digests = key.digests(plain, owner)
+            owner, principal = ("", "") if type(plain) is CreateAccessKey else (grant.owner, grant.principal)
+            digests = key.digests(plain, principal)
             operation = _with_stable_token(plain, digests[0])
             if client.shard_0.has_old_idempotency_keys and (old := key.format_2_digests()) is not None:
                 digests = await choose_digests(client, digests, old, self._timeout_ms)
@@ -148,6 +167,15 @@ class Submitter:
         if len(reply.block) > UNCOUNTED_BYTES:
             reserve_for_reply(reservation, reply, client, operation)
         return reply
+
+
+def _ending_by(operation: _O, expires_s: int) -> _O:
+    """Shorten a long poll, so that it ends when its temporary key expires."""
+    wait_ms = wait_ms_of(operation)
+    left_ms = max(0, math.ceil((expires_s - time.time()) * 1000))
+    if wait_ms < 0:  # the queue's default, which only the leader knows
+        return operation if left_ms >= WAIT_MS_MAX else with_wait(operation, 0)
+    return operation if wait_ms <= left_ms else with_wait(operation, left_ms)
 
 
 def _with_stable_token(operation: Operation, name: bytes) -> Operation:

@@ -1,1 +1,1 @@
-"""The HTTP layer under every API: connections, the hot path, request parsing, errors and memory limits."""
+"""The HTTP layer under every API: connections, request parsing, errors and memory limits."""

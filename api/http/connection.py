@@ -124,14 +124,19 @@ class Connection(RequestHandler):
         super().data_received(data)
         if self._request_count != heads:
             self._body = self._messages[-1][1]
-            _cancel(self._head_timer)
-            self._head_timer = None
+            self._end_head()
         elif self._head_timer is None and self._waiter is not None and not self._waiter.done():
             self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
             self._unchecked_bytes = 0
         self._unchecked_bytes += len(data)
         if self._unchecked_bytes > UNCOUNTED_BYTES and not self._force_close:
             self._check_buffered(len(data))
+
+    def _end_head(self) -> None:
+        """Cancel the deadline of a head that is complete."""
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+            self._head_timer = None
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Keep the connection open if the client may still be waiting for a response. See `api.http.half_close`."""
@@ -261,7 +266,7 @@ class Connection(RequestHandler):
 
     def _upgrade(self, successor: asyncio.Protocol) -> None:
         """Pass the connection to another protocol, and let aiohttp's tasks end without closing it."""
-        if self.transport is None or self._is_half_closed or self._force_close or self._messages or self._paused:
+        if self.transport is None or self._is_half_closed or self._force_close or self._messages or self.writing_paused:
             self.force_close()
             return
         _cancel(self._head_timer)

@@ -70,7 +70,7 @@ class RequestKey(msgspec.Struct, gc=False):
 
 async def read_request_key(request: web.Request) -> RequestKey | None:
     """Return the request's Idempotency-Key, or None. Raises `Problem`."""
-    key = idempotency_key(request)
+    key = idempotency_key(request.headers)
     if key is None:
         return None
     scope = KeyScope(request)

@@ -33,14 +33,14 @@ class Meter:
         self._durations: dict[str, Histogram] = {}
         self._refusals: dict[str, int] = {}
 
-    def record_request(self, route: str, status: int, seconds: float, count: int = 1) -> None:
-        """Count finished requests. `route` is their method and route pattern."""
+    def record_request(self, route: str, status: int, seconds: float) -> None:
+        """Count a finished request. `route` is its method and route pattern."""
         statuses = self._requests.get(route)
         if statuses is None:
             statuses = self._requests.setdefault(route, {})
             self._durations[route] = Histogram()
-        statuses[status] = statuses.get(status, 0) + count
-        self._durations[route].observe(seconds, count)
+        statuses[status] = statuses.get(status, 0) + 1
+        self._durations[route].observe(seconds)
 
     def record_refusal(self, problem: str) -> None:
         """Count a refused request or connection by its problem type."""

@@ -14,6 +14,7 @@ from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.legacy import LEGACY, LEGACY_PROBLEM_TYPES
 from trimaran.api.http.meter import PROBLEM
 from trimaran.api.http.refusal_table import REFUSALS
+from trimaran.api.input.queue_settings import large_body_remedy
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.limits import FILTER_NESTING_MAX
@@ -146,6 +147,7 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
         case refusals.BODY_TOO_LARGE:
             members["field"] = f"{where}.body"
             detail = f"{members['field']}: the queue accepts bodies of at most {refusal.limit} bytes."
+            members["remedy"] = large_body_remedy(refusal.limit)
         case refusals.DIFFERENT_SHARDS:
             detail = f"{refusal.detail}."
         case refusals.LABELS_LIMIT:

@@ -35,7 +35,8 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.BODY_TOO_LARGE: (
         413,
         "A message body is too large",
-        "Send a smaller body, or raise the queue's body_bytes_max.",
+        "Store the body elsewhere and send a reference to it: see docs/use/large-payloads.md. Only a body_bytes_max "
+        "below 1 MiB can be raised.",
     ),
     refusals.MALFORMED: (400, "The operation is malformed", "Send it as /openapi.json describes."),
     refusals.DAMAGED: (
@@ -81,11 +82,15 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.ACCESS_KEY_NOT_FOUND: (404, "There is no such access key", "GET /v1/keys lists them."),
     refusals.ACCESS_KEY_EXISTS: (409, "The access key already exists", "Retry the request to generate another id."),
     refusals.ACCESS_KEY_LIMIT: (409, "There are too many access keys", "Revoke those that are not needed."),
-    refusals.FIRST_ADMIN: (409, "The first access key must be an admin key", "Create a key with the role admin first."),
+    refusals.FIRST_ADMIN: (
+        409,
+        "The first access key must be an admin key",
+        "Create a key with the role admin, and without a trust, first.",
+    ),
     refusals.LAST_ADMIN: (
         409,
         "Cannot revoke the last admin key while other keys exist",
-        "Create another admin key first, or revoke all other keys first.",
+        "Create another admin key without a trust first, or revoke all other keys first.",
     ),
     refusals.QUEUE_FULL: (
         507,
@@ -160,6 +165,11 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "Create it with PUT /v1/topics/{topic}/subscriptions/{subscription}.",
     ),
     refusals.SUBSCRIPTION_LIMIT: (409, "A topic has too many subscriptions", "Delete some, or use another topic."),
+    refusals.SUBSCRIPTION_FORBIDDEN: (
+        403,
+        "The subscription leads to a queue that the access key does not manage",
+        "Give your subscription another name, or use a key that manages the topic.",
+    ),
     refusals.SUBSCRIPTION_CHANGED: (409, "The subscription was changed concurrently", "GET it, and retry the update."),
     refusals.LABELS_LIMIT: (
         413,
@@ -195,7 +205,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.RETRY_FORBIDDEN: (
         403,
         "The access key does not cover the dead letter's source queue",
-        "Use a key whose queue patterns match both queues.",
+        "Use a key that may also send to that queue.",
     ),
     refusals.REDRIVE_NOT_FOUND: (
         404,

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import importlib
 import json
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from types import ModuleType
@@ -19,10 +19,12 @@ from multidict import CIMultiDict
 
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.encoder import ChunkedJson
+from trimaran.api.http.lone_surrogates import decode_repaired
 from trimaran.api.http.memory_budget import BUDGET_BYTES_MIN, reservation_of
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
 from trimaran.api.input.admin_key import AdminKey
+from trimaran.api.input.issuers import IssuerSettings
 from trimaran.api.input.json_errors import choices_at, syntax_error
 from trimaran.api.input.proxy import Proxy
 from trimaran.api.input.text import as_utf8
@@ -65,12 +67,16 @@ class RequestBody(msgspec.Struct, forbid_unknown_fields=True):
         """
         return 1
 
+    def essence(self) -> RequestBody:
+        """Return the request without its informative texts, in which lone surrogates are replaced and not refused."""
+        return self
+
 
 _W = TypeVar("_W", bound=msgspec.Struct)
 _P = TypeVar("_P", bound=msgspec.Struct)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class HttpSettings:
     """Timeouts and limits of a gateway's HTTP server. `trimaran.node.config` explains their values."""
 
@@ -95,6 +101,7 @@ class HttpSettings:
     push_response_bytes: int = 0
     admin_key: AdminKey | None = None
     applies_definitions: bool = False
+    oidc: Mapping[str, IssuerSettings] = dataclasses.field(default_factory=dict)
 
 
 MESSAGE_ID_MAX = 2**53 - 1
@@ -209,7 +216,8 @@ def _too_slow(limit_ms: int) -> Problem:
 
 def too_large(limit: int) -> Problem:
     """Return the problem for a request of more than `limit` bytes."""
-    return invalid("$", f"a request may have at most {limit} bytes", "Send smaller batches.", limit, 413)
+    remedy = "Send smaller batches. If a single value is too large, store it elsewhere and send a reference to it."
+    return invalid("$", f"a request may have at most {limit} bytes", remedy, limit, 413)
 
 
 async def read(request: web.Request, kind: type[_W]) -> _W:
@@ -261,8 +269,10 @@ def parse(data: bytes, kind: type[_W], form: str = JSON) -> _W:
     if not data.startswith(b'{"'):
         data = json_in_utf8(data)
     decoded = _decoded(data, kind, msgspec.json)
-    if data.count(b":") > 1 and _may_repeat_members(data, decoded.members() if isinstance(decoded, RequestBody) else 1):
-        _refuse_repeated_members(data)
+    if (colons := data.count(b":")) > 1:
+        members = decoded.members() if isinstance(decoded, RequestBody) else 1
+        if colons > members and _may_repeat_members(data, members):
+            _refuse_repeated_members(data)
     return decoded
 
 
@@ -299,6 +309,11 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
     except RecursionError:
         raise too_deep() from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        essence = getattr(kind, "essence", RequestBody.essence)
+        if essence is not RequestBody.essence:
+            repaired: _W | None = decode_repaired(data, _decoder(kind, form), essence, in_json=form is msgspec.json)
+            if repaired is not None:
+                return repaired
         if form is msgspec.msgpack:
             raise invalid("$", "this is not msgpack", "Send one map.") from None
         raise invalid("$", f"this is not JSON: {syntax_error(data, error)}", "Send one JSON object in UTF-8.") from None
@@ -323,12 +338,11 @@ def _may_repeat_members(data: bytes, members: int) -> bool:
     Every member has a colon that follows an unescaped quote, or whitespace. A colon after an escaped quote is part of a
     string, unless the backslash is itself escaped.
     """
-    if data.count(b":") <= members:
-        return False
-    if b'\\\\":' in data:
-        return True
-    colons = data.count(b'":') - data.count(b'\\":') + sum(data.count(spaced) for spaced in _SPACED_COLONS)
-    return colons > members
+    colons = data.count(b'":') - data.count(b'\\":')
+    for spaced in _SPACED_COLONS:
+        if spaced[0] in data:  # a search for one byte is much faster
+            colons += data.count(spaced)
+    return colons > members or b'\\\\":' in data
 
 
 def _refuse_repeated_members(data: bytes) -> None:
@@ -351,9 +365,9 @@ def _unreadable(detail: str, remedy: str) -> Problem:
     return Problem(415, "media-type", "The content cannot be read", detail, remedy=remedy)
 
 
-def idempotency_key(request: web.Request) -> str | None:
+def idempotency_key(headers: Mapping[str, str]) -> str | None:
     """Return the Idempotency-Key, or None. Raises `Problem`."""
-    header = request.headers.get("Idempotency-Key")
+    header = headers.get("Idempotency-Key")
     if header is None:
         return None
     key = header[1:-1] if len(header) > 1 and header[0] == header[-1] == '"' else header

@@ -6,17 +6,16 @@ head and for sending a response. `api.http.request` enforces the deadline for th
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
+from collections.abc import Callable
 from typing import Any
 
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.drain import Drain
-from trimaran.api.http.hot_batches import Batches
-from trimaran.api.http.hot_connection import HotConnection
-from trimaran.api.http.hot_path import Shortcuts
-from trimaran.api.http.memory_budget import MemoryBudget
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, MemoryBudget
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.public_url import PUBLIC_URL
@@ -25,10 +24,12 @@ from trimaran.cluster.runtime.process import RateLimitedWarning
 
 READ_BUFFER_BYTES = 64 * 1024
 """aiohttp's read buffer size. It buffers twice this much of a body that no handler reads yet, plus one more read."""
+Connect = Callable[..., RequestHandler]
+"""Creates an `api.http.connection.Connection`, given the server and aiohttp's options."""
 
 
 class GuardedServer(web.Server):
-    """Creates a `HotConnection` for each accepted socket, and limits their number.
+    """Creates a connection for each accepted socket, and limits their number.
 
     `clients` are the connections that are still open. aiohttp's own list keeps a lost connection until its task ends.
     """
@@ -39,12 +40,14 @@ class GuardedServer(web.Server):
         settings: HttpSettings,
         drain: Drain,
         meter: Meter,
-        shortcuts: Shortcuts,
+        connect: Connect,
         **options: Any,
     ) -> None:
-        super().__init__(plain.request_handler, request_factory=plain.request_factory, **options)
-        self.shortcuts = shortcuts
-        self.batches = Batches(meter)
+        # With `handler_cancellation`, a disconnect cancels the client's long poll.
+        super().__init__(plain.request_handler, request_factory=plain.request_factory, handler_cancellation=True)
+        self._connect = connect
+        self._options = options
+        self.hot_bytes_max = min(UNCOUNTED_BYTES, settings.request_bytes_max)
         self.settings = settings
         self.drain = drain
         self.meter = meter
@@ -80,7 +83,7 @@ class GuardedServer(web.Server):
 
     def __call__(self) -> RequestHandler:
         """Create the protocol for a new connection."""
-        return HotConnection(self, loop=self._loop, **self._kwargs)
+        return self._connect(self, loop=asyncio.get_running_loop(), **self._options)
 
 
 def _too_many(status: int, detail: str, limit: int, remedy: str) -> Problem:
@@ -92,13 +95,13 @@ class GuardedRunner(web.AppRunner):
     """Runs an application on a `GuardedServer`."""
 
     def __init__(
-        self, app: web.Application, settings: HttpSettings, drain: Drain, meter: Meter, shortcuts: Shortcuts
+        self, app: web.Application, settings: HttpSettings, drain: Drain, meter: Meter, connect: Connect
     ) -> None:
         super().__init__(app, access_log=None, shutdown_timeout=settings.request_timeout_ms / 1000)
         self._settings = settings
         self._drain = drain
         self._meter = meter
-        self._shortcuts = shortcuts
+        self._connect = connect
 
     async def _make_server(self) -> web.Server:
         plain = await super()._make_server()
@@ -109,8 +112,7 @@ class GuardedRunner(web.AppRunner):
             self._settings,
             self._drain,
             self._meter,
-            self._shortcuts,
-            handler_cancellation=True,  # a disconnect cancels the client's long poll
+            self._connect,
             access_log=None,
             auto_decompress=False,
             read_bufsize=READ_BUFFER_BYTES,

@@ -1,201 +1,135 @@
-"""Combines the plain sends, or the plain acks, that one caller's streams make to one queue in one event-loop iteration.
-
-A batch is one request with one task, which costs a frame much less than a request of its own. The acks of a pooled
-receive also collapse into few claims. A refused batch has had no effect, and one frame may be the cause, so its frames
-then run alone.
-"""
+"""Starts the requests of one caller's streams. Sends and acks go to the batcher (`api.gateway.batcher`)."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
-from functools import partial
-from typing import Any, ClassVar
+from collections.abc import Awaitable
+from typing import Any, TypeVar
 
-from trimaran.api.gateway.submit import Submit, submit_with
-from trimaran.api.http.decoder import INLINE_BYTES
+from trimaran.api.gateway.batcher import AckPart, Batcher, Part
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
-from trimaran.api.http.problem import Problem
-from trimaran.api.http.request import parse
 from trimaran.api.native.messages import send, settle
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
-from trimaran.api.stream.requests import KINDS, respond
-from trimaran.cluster.client.merging import MERGED_MESSAGES_MAX
-from trimaran.cluster.runtime.time_slices import time_slice
+from trimaran.api.stream.requests import KINDS, read_options, respond
 
 ACK_HOLD_S = 0.01
 """The longest that an ack without an id waits for a send, and the longest gap between sends that count as frequent."""
-_Part = tuple[Channel, int, bytes]
-"""A frame in a batch: its channel, its id and its body."""
+_T = TypeVar("_T")
 
 
-class Batch(ABC):
-    """The frames of one request. It accepts more until its task starts."""
+class _Frame:
+    """A request of a stream, as a member of a batch (`api.gateway.batcher.Member`)."""
 
-    frame_type: ClassVar[type[frames.Request]]
+    __slots__ = (
+        "_body",
+        "_channel",
+        "_id",
+        "_name",
+        "_options",
+        "_started_s",
+        "_type",
+        "caller",
+        "grant",
+        "kind",
+        "reservation",
+    )
 
-    def __init__(self, batcher: Batcher, queue: str) -> None:
-        self._batcher = batcher
-        self._caller = batcher.caller
-        self.queue = queue
-        self._started_s = time.monotonic()
-        self.parts: list[_Part] = []
-        self.size = 0
-        self._caller.start(self._run())
-
-    @abstractmethod
-    def _items(self, body: bytes, form: str) -> Sequence[Any] | None:
-        """Return a frame's messages or receipts, or None if it must run alone. Raises `Problem`."""
-
-    @abstractmethod
-    async def _execute(self, submit: Submit, items: list[Any]) -> list[Any]:
-        """Make the request, and return a result for each item."""
-
-    @abstractmethod
-    def _response(self, results: list[Any]) -> object:
-        """Return the response to a frame with these results."""
-
-    async def _run(self) -> None:
-        caller = self._caller
-        kind = KINDS[self.frame_type]
-        if self.frame_type is frames.Ack and all(channel.may_hold_acks and not id_ for channel, id_, _ in self.parts):
-            await self._batcher.hold_acks()
-        self._batcher.close(self)
-        if time_slice.is_used_up():
-            await time_slice.wait_for_next()
-        try:
-            kind.check_name(caller, self.queue)
-        except Problem:  # each frame gets its own error, and no body is decoded
-            self._run_alone(self.parts)
-            return
-        items: list[Any] = []
-        combined = list(self._combine(items))
-        try:
-            if not caller.is_current():
-                await caller.refresh()
-            if not items or caller.grant.throttle is not None:  # a quota counts each frame
-                self._run_alone([part for part, _ in combined])
-                return
-            submit = partial(submit_with, caller.submitter, caller.reservation, None)
-            results = await caller.traced(kind.route, self._execute(submit, items))
-        except Exception as error:
-            if isinstance(error, Problem) and error.status != 401:
-                self._run_alone([part for part, _ in combined])
-                return
-            for (channel, frame_id, body), _ in combined:
-                channel.write("error", frame_id, caller.refuse(kind.route, error, self._started_s))
-                channel.end_request(len(body))
-        else:
-            caller.meter.record_request(kind.route, kind.status, time.monotonic() - self._started_s, len(combined))
-            for (channel, frame_id, body), own in combined:
-                if frame_id:
-                    channel.write("ok", frame_id, self._response(results[own]))
-                channel.end_request(len(body))
-
-    def _combine(self, items: list[Any]) -> Iterator[tuple[_Part, slice]]:
-        """Collect the frames' items, and yield each frame with the place of its own. Start the other frames alone."""
-        for part in self.parts:
-            try:
-                own = self._items(part[2], part[0].encoding.form)
-            except Exception:  # the frame fails again when it runs alone, and its error is reported then
-                own = None
-            if own is None or len(items) + len(own) > MERGED_MESSAGES_MAX:
-                self._run_alone([part])
-            else:
-                items += own
-                yield part, slice(len(items) - len(own), len(items))
-
-    def _run_alone(self, parts: list[_Part]) -> None:
-        for channel, frame_id, body in parts:
-            self._caller.start(respond(self._caller, channel, self.frame_type, frame_id, self.queue, body))
-
-
-class _Sends(Batch):
-    frame_type = frames.Send
-
-    def _items(self, body: bytes, form: str) -> Sequence[Any] | None:
-        return send.plain_messages(body, form)
-
-    async def _execute(self, submit: Submit, items: list[Any]) -> list[Any]:
-        return (await send.send(submit, self.queue, items, "$")).messages
-
-    def _response(self, results: list[Any]) -> object:
-        return send.SentOut(results)
-
-
-class _Acks(Batch):
-    frame_type = frames.Ack
-
-    def _items(self, body: bytes, form: str) -> Sequence[Any] | None:
-        params = parse(body, settle.AckIn, form)
-        return None if params.notes else params.receipts
-
-    async def _execute(self, submit: Submit, items: list[Any]) -> list[Any]:
-        params = settle.AckIn(sorted(items))  # consecutive messages of one lease become one claim
-        acked = await settle.ack(submit, self.queue, params, self._caller.client)
-        results = {each.receipt: each for each in acked.results}
-        return [results[receipt] for receipt in items]
-
-    def _response(self, results: list[Any]) -> object:
-        return settle.ResultsOut(results)
-
-
-_BATCHES: dict[type[frames.Request], type[Batch]] = {frames.Send: _Sends, frames.Ack: _Acks}
-
-
-class Batcher:
-    """Starts the requests of one caller's streams, and has the batches that still accept frames."""
-
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, channel: Channel, frame: frames.Request) -> None:
         self.caller = caller
-        self._open: dict[tuple[type[frames.Request], str], Batch] = {}
-        self._sent_s = -ACK_HOLD_S
-        self._held_acks: asyncio.Future[None] | None = None
-        self._hold_timer: asyncio.TimerHandle
-
-    def start_request(self, channel: Channel, frame: frames.Request) -> None:
-        """Start a request, in a batch if possible. Its task writes the response."""
-        caller = self.caller
+        self.grant = caller.grant
+        self.reservation = caller.reservation
+        self._channel = channel
+        self._type = type(frame)
+        self.kind = KINDS[self._type]
+        self._id = frame.id
+        self._name = frame.name
+        self._options = frame.options
         # Copy the body, so that a slow request does not keep its whole WebSocket message in memory.
-        body = bytes(frame.body)
-        frame_type = type(frame)
-        size = len(body)
+        self._body = bytes(frame.body)
+        self._started_s = time.monotonic()
+
+    def prepare(self) -> Part | None:
+        if self.grant is not self.caller.grant or not self.caller.is_current():
+            return None
+        self.kind.check_name(self.caller, self._name)
+        form = self._channel.encoding.form
+        key = trace = None
+        if self._options is not None:
+            key, trace = read_options(self.kind, self._name, self._body, self._options)
+            if trace and self.caller.tracer is not None:  # the request needs a span of its own
+                return None
+        if self._type is frames.Ack:
+            return None if key else settle.part_of(self._name, self._body, form)
+        return send.part_of(self._name, send.batch_of(send.parse_send(self._body, form))[0], trace, key)
+
+    def run_alone(self) -> None:
+        self.caller.start(
+            respond(self.caller, self._channel, self._type, self._id, self._name, self._body, self._options)
+        )
+
+    def succeed(self, part: Part, result: Any) -> None:
+        self.caller.meter.record_request(self.kind.route, self.kind.status, time.monotonic() - self._started_s)
+        if self._id:
+            document = settle.acked(part, result) if type(part) is AckPart else send.SentOut(send.sent_messages(result))
+            self._channel.write("ok", self._id, document)
+        self._channel.end_request(len(self._body))
+
+    def fail(self, error: Exception) -> None:
+        self._channel.write("error", self._id, self.caller.refuse(self.kind.route, error, self._started_s))
+        self._channel.end_request(len(self._body))
+
+
+class FrameBatcher(Batcher):
+    """The batcher of a gateway's streams."""
+
+    def traced(self, first: _Frame, work: Awaitable[_T]) -> Awaitable[_T]:
+        """See `Batcher`."""
+        return first.caller.traced(first.kind.route, work)
+
+
+class Requests:
+    """The requests of one caller's streams.
+
+    While sends are frequent, acks without an id wait for the next one, and share its log entry instead of delaying it.
+    """
+
+    def __init__(self, caller: Caller, batcher: Batcher) -> None:
+        self.caller = caller
+        self._batcher = batcher
+        self._sent_s = -ACK_HOLD_S
+        self._held_acks: list[_Frame] = []
+        self._hold: asyncio.Task[None] | None = None
+
+    def start(self, channel: Channel, frame: frames.Request) -> None:
+        """Start a request, in a batch if possible. Its task writes the response."""
+        request = _Frame(self.caller, channel, frame)
+        size = len(frame.body)
         channel.begin_request(size)
-        if frame_type is not frames.Ack or frame.id:
-            self._release_acks(is_send=frame_type is frames.Send)
-        is_plain = frame.options is None and size <= UNCOUNTED_BYTES and size <= caller.request_bytes_max
-        if not is_plain or frame_type not in _BATCHES or caller.grant.throttle is not None:
-            caller.start(respond(caller, channel, frame_type, frame.id, frame.name, body, frame.options))
-            return
-        batch = self._open.get((frame_type, frame.name))
-        if batch is None or len(batch.parts) >= MERGED_MESSAGES_MAX or batch.size + size > INLINE_BYTES:
-            batch = self._open[frame_type, frame.name] = _BATCHES[frame_type](self, frame.name)
-        batch.parts.append((channel, frame.id, body))
-        batch.size += size
-
-    def close(self, batch: Batch) -> None:
-        """Add no more frames to a batch, because its request is about to start."""
-        if self._open.get((batch.frame_type, batch.queue)) is batch:
-            del self._open[batch.frame_type, batch.queue]
-
-    async def hold_acks(self) -> None:
-        """While sends are frequent, wait for the next one. Acks then share its log entry instead of delaying it."""
-        if time.monotonic() - self._sent_s < ACK_HOLD_S:
-            if self._held_acks is None:
-                loop = asyncio.get_running_loop()
-                self._held_acks = loop.create_future()
-                self._hold_timer = loop.call_later(ACK_HOLD_S, self._release_acks)
-            await self._held_acks
-
-    def _release_acks(self, *, is_send: bool = False) -> None:
-        """Let the held acks go, with the request that is about to start."""
+        is_send = type(frame) is frames.Send
+        is_ack = type(frame) is frames.Ack
         if is_send:
             self._sent_s = time.monotonic()
-        if self._held_acks is not None:
-            self._hold_timer.cancel()
-            self._held_acks.set_result(None)
-            self._held_acks = None
+        if self._hold is not None and (frame.id or not is_ack):
+            self._hold.cancel()
+            self._release_acks()
+        if not (is_send or is_ack) or size > UNCOUNTED_BYTES or size > self.caller.request_bytes_max:
+            request.run_alone()
+        elif is_ack and not frame.id and channel.may_hold_acks and time.monotonic() - self._sent_s < ACK_HOLD_S:
+            if self._hold is None:
+                self._hold = self.caller.start(self._release_acks_later())
+            self._held_acks.append(request)
+        else:
+            self._batcher.add(request)
+
+    async def _release_acks_later(self) -> None:
+        await asyncio.sleep(ACK_HOLD_S)
+        self._release_acks()
+
+    def _release_acks(self) -> None:
+        self._hold = None  # the traceback of a cancelled task refers to this object
+        for request in self._held_acks:
+            self._batcher.add(request)
+        self._held_acks.clear()

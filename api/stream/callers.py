@@ -1,7 +1,13 @@
-"""The identity that streams share: an access key, or an address while the cluster has no keys."""
+"""The identity that streams share: an access key, a holder of its temporary keys, or an address if there are no keys.
+
+All temporary keys of one holder share batches and pools. Their caller therefore never expires: each stream keeps the
+expiry of its own key (`Channel.expires_s`).
+"""
 
 from __future__ import annotations
 
+import asyncio
+import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
@@ -10,7 +16,7 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import ACCESS_PROBLEMS, no_key, revoked
 from trimaran.api.access.key_cache import KEYS
-from trimaran.api.access.rights import Grant
+from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.http.memory_budget import Reservation
@@ -27,6 +33,13 @@ TRACER = web.RequestKey[Tracer]("tracer")
 _T = TypeVar("_T")
 
 
+def shared_key(key: AccessKey | None) -> AccessKey | None:
+    """Return a key without the parts in which the temporary keys of one holder differ."""
+    if key is None or key.temporary is None:
+        return key
+    return key._replace(secret="", temporary=key.temporary._replace(id=key.id, expires_s=sys.maxsize))
+
+
 class Caller:
     """The streams of one identity on this gateway, and the grant with which they make requests."""
 
@@ -35,16 +48,19 @@ class Caller:
         app: web.Application,
         grant: Grant,
         reservation: Reservation,
-        start: Callable[[Coroutine[Any, Any, None]], object],
+        start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
         """`reservation` is empty, and names the caller's account. `start` runs a task: see `Streams.start`."""
         self.app = app
         self.client = app[CLIENT]
         self.meter = app[METER]
         self.start = start
-        self.grant = grant
-        self.submitter = Submitter(app, grant, ACCESS_PROBLEMS)
+        self._first_key = grant.key
+        """The key of the first stream. Even after its expiry, it shows whether the stored key is unchanged."""
+        self.grant = grant._replace(key=shared_key(grant.key))
+        self.submitter = Submitter(app, self.grant, ACCESS_PROBLEMS)
         self.reservation = reservation
+        self.last_checked: object = None
         self.tracer: Tracer | None = None
         self.streams: set[Channel] = set()
         self.request_bytes_max = app[SETTINGS].request_bytes_max
@@ -57,18 +73,18 @@ class Caller:
     async def refresh(self) -> None:
         """Renew the grant, or close the caller's streams and raise `Problem`. Also raises `ClusterError`."""
         cache = self.app[KEYS]
-        key = self.grant.key
+        key = self._first_key
         key_set = await cache.current()
         if key is None:
             is_valid = not key_set.keys
             problem = no_key
         else:
-            is_valid = key.id in key_set.keys and await cache.find(key.id, key_set) == key
+            is_valid = key.id in key_set.keys and await cache.find(key.presented_id, key_set) == key
             problem = revoked
         if not is_valid:
             self.close_streams(problem())
             raise problem()
-        self.grant = Grant(key, None, key_set.throttle, key_set.changed_index)
+        self.grant = Grant(self.grant.key, None, key_set.throttle, key_set.changed_index)
         self.submitter = Submitter(self.app, self.grant, ACCESS_PROBLEMS)
 
     def close_streams(self, problem: Problem) -> None:

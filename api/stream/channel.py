@@ -10,6 +10,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, cast
 
+from trimaran.api.access.authentication import expired
 from trimaran.api.http.client_sockets import limit_unread_time
 from trimaran.api.http.connection import CLOSE_DELAY_S
 from trimaran.api.http.encoder import WRITE_BYTES
@@ -64,6 +65,8 @@ class Channel(asyncio.Protocol, ABC):
         self.heard_s = time.monotonic()
         self.respond_by_s = inf
         """Shortly before the first lease ends that has begun since the client was last heard from."""
+        self.expires_s = inf
+        """When the stream's temporary key expires, by the wall clock."""
         self._pinged_s = -inf
         self._silence_ms = 0
         """The limit that the client has chosen, if any."""
@@ -369,6 +372,13 @@ class Channel(asyncio.Protocol, ABC):
         if not self._is_lost:
             self._set_reading(True)
             self._set_timer(CLOSE_DELAY_S, self._transport.abort)
+
+    def close_if_expired(self, wall_s: float) -> bool:
+        """Close the stream if its temporary key has expired, and return whether it has."""
+        if self.expires_s > wall_s:
+            return False
+        self.close(CloseCode.UNAUTHORIZED, expired())
+        return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the stream. Messages that only wait for a time slice are still handled: they may have the last acks."""

@@ -8,6 +8,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.http.lone_surrogates import decode_repaired
 from trimaran.api.http.request import JSON, MSGPACK
 from trimaran.api.native.messages.receive import ConsumerIn
 from trimaran.api.stream.websocket import BINARY, TEXT, CloseCode, violation
@@ -28,8 +29,8 @@ SILENCE_MS = 3 * PING_INTERVAL_MS
 SILENCE_MS_MIN = 10_000
 SILENCE_MS_MAX = 12 * 3600 * 1000
 RETURN_AFTER_MS_MAX = 60_000
-FEATURES = ["one_per_group", "return_after_ms", "silence_ms"]
-"""The fields of a subscription that older releases refuse."""
+FEATURES = ["one_per_group", "return_after_ms", "silence_ms", "complete", "input", "renew", "ping"]
+"""The fields of a subscription, and the frames, that older releases refuse. With `renew`, `Auth` renews a stream."""
 LIMITS = {
     "message_bytes_max": MESSAGE_BYTES_MAX,
     "frames_max": FRAMES_MAX,
@@ -63,7 +64,7 @@ class _Frame(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=Fal
 
 
 class Auth(_Frame):
-    """Authenticates the stream."""
+    """Authenticates the stream, or renews it with a later temporary key."""
 
     credentials: Credentials
 
@@ -96,6 +97,14 @@ class Extend(Request):
     """Extends leases."""
 
 
+class Complete(Request):
+    """Completes a workflow's step."""
+
+
+class Input(Request):
+    """Reads the input of a workflow's step. Its HTTP equivalent is a GET."""
+
+
 class Subscribe(_Frame):
     """Starts a subscription with the frame's id. `body` is a `SubscribeIn`."""
 
@@ -116,6 +125,10 @@ class Unsubscribe(_Frame):
     subscription: FrameId
 
 
+class Ping(_Frame):
+    """Asks for an `ok`. The WebSocket of browsers and Node.js can neither send nor see the protocol's own pings."""
+
+
 class SubscribeIn(ConsumerIn):
     """The body of `Subscribe`."""
 
@@ -124,7 +137,7 @@ class SubscribeIn(ConsumerIn):
     silence_ms: Annotated[int, msgspec.Meta(ge=SILENCE_MS_MIN, le=SILENCE_MS_MAX)] | UnsetType = UNSET
 
 
-Frame = Auth | Send | Publish | Ack | Nack | Extend | Subscribe | Credit | Unsubscribe
+Frame = Auth | Send | Publish | Ack | Nack | Extend | Complete | Input | Subscribe | Credit | Unsubscribe | Ping
 
 
 class Encoding(NamedTuple):
@@ -143,11 +156,18 @@ class Encoding(NamedTuple):
         try:
             frames = self.decode(payload)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            detail = f"A message is not an array of frames: {str(error)[:_ECHO_CHARACTERS_MAX]}"
-            raise violation(CloseCode.MALFORMED, detail) from None
+            repaired = decode_repaired(bytes(payload), self.decode, _without_nack_bodies, in_json=self.form == JSON)
+            if repaired is None:
+                detail = f"A message is not an array of frames: {str(error)[:_ECHO_CHARACTERS_MAX]}"
+                raise violation(CloseCode.MALFORMED, detail) from None
+            frames = repaired
         if len(frames) > FRAMES_MAX:
             raise violation(CloseCode.TOO_LARGE, f"A WebSocket message may have at most {FRAMES_MAX} frames.")
         return frames
+
+
+def _without_nack_bodies(frames: list[Frame]) -> list[Frame]:
+    return [msgspec.structs.replace(each, body=msgspec.Raw()) if type(each) is Nack else each for each in frames]
 
 
 DEFAULT_SUBPROTOCOL = "trimaran.v1.json"

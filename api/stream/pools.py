@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from contextlib import suppress
 from math import inf
 from typing import Any, NamedTuple
@@ -29,7 +29,7 @@ from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.encoder import encode_document
 from trimaran.api.http.memory_budget import Reservation, check_capacity
 from trimaran.api.http.problem import Problem, refused
-from trimaran.api.native.messages.receive import delivered
+from trimaran.api.native.messages.receive import delivered, lease_fields
 from trimaran.api.stream.callers import Caller, retry_after_s
 from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.runtime.time_slices import time_slice
@@ -81,10 +81,24 @@ class Source(NamedTuple):
 class Pools:
     """The pools of one caller's subscriptions."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, counts: Counter[str]) -> None:
+        """`counts` has the gateway's number of subscriptions for each account."""
         self.caller = caller
         self.by_key: dict[object, Pool] = {}
-        self.subscription_count = 0
+        self._counts = counts
+
+    @property
+    def subscription_count(self) -> int:
+        """The number of subscriptions of the caller's access key, with those of all holders of its temporary keys."""
+        return self._counts[self.caller.reservation.account]
+
+    def count(self, change: int) -> None:
+        """Count a subscription that has begun or ended."""
+        account = self.caller.reservation.account
+        self.caller.meter.subscriptions += change
+        self._counts[account] += change
+        if not self._counts[account]:
+            del self._counts[account]
 
     def join(self, subscription: StreamSubscription, source: Source, *, may_share: bool) -> None:
         """Start the deliveries to a subscription."""
@@ -156,8 +170,7 @@ class Pool:
     def add(self, subscription: StreamSubscription) -> None:
         """Add a member."""
         self._members.add(subscription)
-        self._pools.subscription_count += 1
-        self._caller.meter.subscriptions += 1
+        self._pools.count(1)
         subscription.pool = self
         subscription.change_credit(0)
 
@@ -165,8 +178,7 @@ class Pool:
         """Remove a member. The pool ends with its last one."""
         self.offer(subscription, 0)
         self._members.remove(subscription)
-        self._pools.subscription_count -= 1
-        self._caller.meter.subscriptions -= 1
+        self._pools.count(-1)
         subscription.pool = None
         if not self._members:
             del self._pools.by_key[self._key]
@@ -267,7 +279,7 @@ class Pool:
                 sizes = list(map(_size_of, messages)) if is_divided else None
                 hold_s = min(HOLD_S, self._source.lease_s / 4 or HOLD_S)
                 has_waited = False
-                while (dealt := self._deal(messages, dealt, sizes)) < len(messages) and self._turns:
+                while (dealt := self._deal(outcome, messages, dealt, sizes)) < len(messages) and self._turns:
                     has_waited = True
                     if not await self._wait_for_member(arrived_s + hold_s):
                         break
@@ -313,7 +325,7 @@ class Pool:
             encoded.append(msgspec.Raw(await encode_document(message)))
         return encoded
 
-    def _deal(self, messages: list[Any], start: int, sizes: list[int] | None) -> int:
+    def _deal(self, outcome: Received, messages: list[Any], start: int, sizes: list[int] | None) -> int:
         """Give the members that can take them equal shares of the messages from `start` on. Return the next position.
 
         `sizes` is None if the messages are one piece.
@@ -323,8 +335,10 @@ class Pool:
         share = 0
         left_in_round = 0
         now_s = time.monotonic()
+        wall_s = time.time()
         passed_over = list[StreamSubscription]()
         respond_by_s = now_s + self._respond_within_s
+        lease = lease_fields(self._caller.client, self._source.receive, outcome)
         while turns and dealt < len(messages):
             if not left_in_round:
                 share = max(1, (len(messages) - dealt) // len(turns))
@@ -332,6 +346,8 @@ class Pool:
             left_in_round -= 1
             member, _ = turns.popitem(last=False)
             channel = member.channel
+            if channel.close_if_expired(wall_s):
+                continue
             if channel.respond_by_s <= now_s:
                 channel.challenge()  # the challenge withdraws the member's credit
                 continue
@@ -348,7 +364,7 @@ class Pool:
                 turns[member] = None
             if respond_by_s < channel.respond_by_s:
                 channel.respond_by_s = respond_by_s
-            channel.write("messages", member.id, {"messages": own})
+            channel.write("messages", member.id, {"messages": own, **lease})
             if sizes is not None:  # an immediate write shows whether the client keeps up
                 channel.write_now()
         for member in passed_over:

@@ -9,9 +9,10 @@ from typing import Any
 from trimaran.api.gateway.submit import submit_with
 from trimaran.api.gateway.tracing import trace_attributes
 from trimaran.api.http.decoder import INLINE_BYTES
-from trimaran.api.http.idempotency import KeyScope
+from trimaran.api.http.idempotency import KeyScope, RequestKey
 from trimaran.api.http.request import JSON, check_existing_name, check_idempotency_key, parse, parse_large, too_large
 from trimaran.api.native.messages import publish, send, settle
+from trimaran.api.native.workflows import results
 from trimaran.api.stream import frames
 from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
@@ -29,14 +30,17 @@ class _Kind:
         self.path = path
         self.status = status
         self.resource = "topic" if "topics" in path else "queue"
-        self.right = Right.SEND if name in ("send", "publish") else Right.RECEIVE
+        self.right = {"send": Right.SEND, "publish": Right.SEND, "input": Right.READ}.get(name, Right.RECEIVE)
         self.in_json = in_json
         self.packed = packed or in_json
 
     def check_name(self, caller: Caller, name: str) -> None:
         """Raise `Problem` unless `name` is valid, and the caller may make this request for it."""
-        check_existing_name(name, self.resource, self.resource)
-        caller.submitter.require(Need(self.right, name))
+        checked = self, name, caller.grant
+        if checked != caller.last_checked:  # consecutive frames are usually alike
+            check_existing_name(name, self.resource, self.resource)
+            caller.submitter.require(Need(self.right, name))
+            caller.last_checked = checked
 
 
 KINDS: dict[type[frames.Request], _Kind] = {
@@ -45,6 +49,8 @@ KINDS: dict[type[frames.Request], _Kind] = {
     frames.Ack: _Kind("ack", "/v1/queues/{}/ack", 200, settle.AckIn),
     frames.Nack: _Kind("nack", "/v1/queues/{}/nack", 200, settle.NackIn),
     frames.Extend: _Kind("extend", "/v1/queues/{}/extend", 200, settle.ExtendIn),
+    frames.Complete: _Kind("complete", "/v1/queues/{}/complete", 204, results.CompleteStepIn),
+    frames.Input: _Kind("input", "", 200, results.StepInputIn),
 }
 
 
@@ -89,12 +95,16 @@ async def _execute(
         params = parse(body, wanted, form)
     else:
         params = await parse_large(caller.app, caller.reservation.account, body, wanted, form)
-    keyed = None
-    if (key := options.idempotency_key) is not None:
-        check_idempotency_key(key, "idempotency_key")
-        keyed = KeyScope.of_post(kind.path.format(name)).request_key(key, body)
+    if kind.in_json is results.StepInputIn:
+        # The reply may need memory, which the caller's shared reservation would never release.
+        reservation = caller.reservation.sibling()
+        try:
+            query = partial(submit_with, caller.submitter, reservation, None)
+            return await results.read_small_input(query, name, params, caller.grant)
+        finally:
+            reservation.end()
+    keyed, trace = read_options(kind, name, body, options)
     submit = partial(submit_with, caller.submitter, caller.reservation, keyed)
-    trace = trace_attributes(options.traceparent, options.tracestate) if options.traceparent else {}
     if kind.in_json is send.SendIn:
         return await send.send(submit, name, *send.batch_of(params), trace)
     if kind.in_json is publish.PublishIn:
@@ -103,4 +113,18 @@ async def _execute(
         return await settle.ack(submit, name, params, caller.client)
     if kind.in_json is settle.NackIn:
         return await settle.nack(submit, name, params, caller.client)
+    if kind.in_json is results.CompleteStepIn:
+        await results.complete(submit, name, params)
+        return {}
     return await settle.extend(submit, name, params, caller.client)
+
+
+def read_options(
+    kind: _Kind, name: str, body: bytes, options: frames.RequestOptions
+) -> tuple[RequestKey | None, dict[str, str]]:
+    """Return a frame's idempotency key, and its trace context as attributes. Raises `Problem`."""
+    keyed = None
+    if (key := options.idempotency_key) is not None:
+        check_idempotency_key(key, "idempotency_key")
+        keyed = KeyScope.of_post(kind.path.format(name)).request_key(key, body)
+    return keyed, trace_attributes(options.traceparent, options.tracestate) if options.traceparent else {}

@@ -11,13 +11,14 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from trimaran.api.access.authentication import no_key, sign_in
-from trimaran.api.access.rights import Grant
+from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.gateway.submit import submit_with
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, to_problem
 from trimaran.api.http.request import MSGPACK, REQUEST_BODY_BYTES_MAX, SETTINGS, check_existing_name, parse, too_large
 from trimaran.api.native.messages.receive import receive_of
 from trimaran.api.stream import frames
+from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.pools import PIECE_BYTES, Pools, Source
 from trimaran.api.stream.streams import OpenStream, Streams
 from trimaran.api.stream.subscriptions import StreamSubscription, Subscriptions
@@ -28,6 +29,7 @@ from trimaran.storage.limits import CONSUMER_BYTES_MAX, fits
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.rights import Need, Right
 
+AUTH = "STREAM auth"
 SUBSCRIBE = "STREAM subscribe"
 SHUTTING_DOWN = "this node is shutting down"
 
@@ -43,7 +45,7 @@ class Stream(OpenStream):
         self.address = reservation_of(request).address
         self.subscriptions = Subscriptions()
         self._upgrade: tuple[web.Request, Grant | None] | None = request, grant
-        """The upgrade request, which is kept only until the stream is authenticated."""
+        """The upgrade request, which is kept only while an `auth` frame can have an effect."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the hello."""
@@ -58,7 +60,10 @@ class Stream(OpenStream):
 
     def _authenticate(self, request: web.Request, grant: Grant) -> None:
         self.shared = self._streams.shared_by(request, grant)
-        self._upgrade = None
+        if grant.key is not None and grant.key.temporary is not None:
+            self.expires_s = grant.key.temporary.expires_s
+        else:
+            self._upgrade = None
         caller = self.shared.caller
         caller.streams.add(self)
         self.admit(caller.reservation.account, frames.MESSAGE_BYTES_MAX)
@@ -72,6 +77,8 @@ class Stream(OpenStream):
             self.suspend(is_suspended=True)
             self._streams.start(self._sign_in(batch[0], batch[1:]))
             return
+        if self.close_if_expired(time.time()):
+            return
         for frame in batch:
             if type(frame) is frames.Credit:
                 subscription = self.subscriptions.get(frame.subscription)
@@ -84,9 +91,13 @@ class Stream(OpenStream):
                     error = ClusterError("not_done", SHUTTING_DOWN)
                     self.write("error", frame.id, shared.caller.refuse("STREAM", error, time.monotonic()))
                 else:
-                    shared.batcher.start_request(self, frame)
+                    shared.requests.start(self, frame)
             elif type(frame) is frames.Subscribe:
                 self._subscribe(shared.pools, frame)
+            elif type(frame) is frames.Auth and self._upgrade is not None:
+                size = len(frame.credentials.key_id) + len(frame.credentials.secret)
+                self.begin_request(size)
+                self._streams.start(self._renew(self._upgrade[0], shared.caller, frame, size))
             else:
                 if type(frame) is frames.Unsubscribe and (ended := self.subscriptions.unsubscribe(frame.subscription)):
                     self._streams.departures.add(ended, ends_leases=False)
@@ -101,12 +112,29 @@ class Stream(OpenStream):
             key = await sign_in(request, frame.credentials.key_id, frame.credentials.secret)
             if self.is_open:
                 self._authenticate(request, Grant(key))  # the first request confirms the key with the cluster
-                self.handle([frame, *following])
+                if frame.id:
+                    self.write("ok", frame.id, {})
+                self.handle(following)
                 self.suspend(is_suspended=False)
         except Exception as error:
-            problem = to_problem(error, "STREAM auth")
+            problem = to_problem(error, AUTH)
             self.write("error", frame.id, problem.document)
             self.close(CloseCode.UNAUTHORIZED if problem.status == 401 else CloseCode.TRY_AGAIN, problem)
+
+    async def _renew(self, request: web.Request, caller: Caller, frame: frames.Auth, size: int) -> None:
+        """Postpone the stream's expiry to that of another temporary key. A refusal leaves the stream as it is."""
+        started_s = time.monotonic()
+        try:
+            key = await sign_in(request, frame.credentials.key_id, frame.credentials.secret)
+            self.expires_s = max(self.expires_s, _renewed_expiry_s(caller.grant, key))
+        except Exception as error:
+            self.write("error", frame.id, caller.refuse(AUTH, error, started_s))
+        else:
+            caller.meter.record_request(AUTH, 200, time.monotonic() - started_s)
+            if frame.id:
+                self.write("ok", frame.id, {})
+        finally:
+            self.end_request(size)
 
     def _subscribe(self, pools: Pools, frame: frames.Subscribe) -> None:
         """Register a subscription at once, so that the next frames can refer to it, and check it in a task."""
@@ -209,6 +237,19 @@ class Stream(OpenStream):
         for subscription in subscriptions:
             self._streams.departures.add(subscription, ends_leases=True)
         self._streams.remove(self, code)
+
+
+def _renewed_expiry_s(grant: Grant, key: AccessKey) -> int:
+    """Return the expiry of `key`. Raises `Problem` unless it is a temporary key of the grant's key and holder."""
+    assert grant.holder is not None
+    if key.id != grant.owner or key.temporary is None:
+        detail = f"The stream uses a temporary key of {grant.owner}, but the auth frame has none of that access key."
+    elif key.temporary.holder.digest != grant.holder.digest:
+        detail = f"The stream's holder is {grant.holder.name}, but the key's is {key.temporary.holder.name}."
+    else:
+        return key.temporary.expires_s
+    remedy = "Renew with a temporary key of the same access key and holder, or open another stream."
+    raise Problem(403, "forbidden", "A stream cannot change its identity", detail, remedy=remedy)
 
 
 def _too_many_subscriptions(holder: str, limit: int) -> Problem:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import time
 from abc import abstractmethod
+from collections import Counter
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any
@@ -21,8 +22,8 @@ from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
-from trimaran.api.stream.batches import Batcher
-from trimaran.api.stream.callers import TRACER, Caller
+from trimaran.api.stream.batches import FrameBatcher, Requests
+from trimaran.api.stream.callers import TRACER, Caller, shared_key
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.departures import Departures
 from trimaran.api.stream.paused_pools import PausedPools
@@ -32,7 +33,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
 
 CHECK_S = 1.0
-"""How often idle streams are checked for silence, for revoked keys and for paused subscriptions."""
+"""How often idle streams are checked for silence, for revoked or expired keys, and for paused subscriptions."""
 SILENCE_CHECK_ROUNDS = 3
 """Only every third check looks at each stream, which takes milliseconds if there are thousands."""
 
@@ -42,7 +43,7 @@ class Shared:
     """The objects that the streams of one caller share."""
 
     caller: Caller
-    batcher: Batcher
+    requests: Requests
     pools: Pools
 
 
@@ -69,7 +70,9 @@ class Streams:
         self.is_draining = self.is_closing = False
         """Whether subscriptions are refused, and whether all requests are."""
         self._callers: dict[object, Shared] = {}
+        self._subscription_counts = Counter[str]()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._batcher = FrameBatcher(app, self.start)
         self._checks: asyncio.Task[None] | None = None
         self._refreshing: dict[Caller, asyncio.Task[None]] = {}
         self.departures = Departures(app[CLIENT], pending_max=2 * self._settings.connections_max)
@@ -107,12 +110,13 @@ class Streams:
         """Return the caller of an authenticated upgrade request, with its batches and pools."""
         reservation = reservation_of(request).sibling()
         reservation.transfer_to(grant.owner or reservation_of(request).address)
-        identity = grant.key or reservation.account
+        identity = shared_key(grant.key) or reservation.account
         if identity not in self._callers:
             confirmed = grant if grant.error is None else Grant(grant.key)
             caller = Caller(self._app, confirmed, reservation, self.start)
             caller.tracer = request.get(TRACER)
-            self._callers[identity] = Shared(caller, Batcher(caller), Pools(caller))
+            pools = Pools(caller, self._subscription_counts)
+            self._callers[identity] = Shared(caller, Requests(caller, self._batcher), pools)
         return self._callers[identity]
 
     async def _check_periodically(self) -> None:
@@ -128,7 +132,11 @@ class Streams:
 
     def check_callers(self) -> None:
         """Close the streams whose keys are no longer valid, even if they are idle."""
-        for caller in (each.caller for each in self._callers.values()):
+        wall_s = time.time()
+        for caller in [each.caller for each in self._callers.values()]:
+            if caller.grant.holder is not None:
+                for stream in list(caller.streams):
+                    stream.close_if_expired(wall_s)
             if (
                 not caller.is_current()
                 and caller.client.shard_0.access_index() is not None
@@ -173,8 +181,10 @@ class Streams:
     async def _close_streams(self) -> None:
         if self._checks is not None:
             self._checks.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks, timeout=self._settings.request_timeout_ms / 1000)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._settings.request_timeout_ms / 1000):
+                while self._tasks:  # a batch may start further tasks
+                    await asyncio.wait(self._tasks)
         had_streams = bool(self.open)
         for stream in list(self.open):
             stream.close(CloseCode.DRAINING)

@@ -10,28 +10,19 @@ from functools import partial
 from types import FrameType
 
 import pytest
-from botocore.auth import SigV4Auth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials
 
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
-from tests.api.test_hot_path_fuzzed import EVENT, Wire, parsed
 from tests.api.test_server import PATIENCE_S, connected, until_closed
 from tests.api.validated_requests import ask, send
+from tests.api.wires import ADMIN, OTHER, SEND, Wire, parsed, request
 from trimaran import AsyncClient
 from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
-from trimaran.api.http import hot_path
-from trimaran.api.http.server import GuardedServer
+from trimaran.api.hot_path import shapes
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
 IDLE_MS, POLL_S = 300, 0.01
-
-
-def request(path: str, body: bytes, *headers: str) -> bytes:
-    lines = (f"POST {path} HTTP/1.1", "Host: localhost", "Content-Type: application/json", *headers)
-    return "\r\n".join((*lines, f"Content-Length: {len(body)}", "\r\n")).encode() + body
 
 
 @pytest.fixture
@@ -42,9 +33,7 @@ async def node() -> AsyncIterator[Gateway]:
 
 
 def known(node: Gateway) -> int:
-    server = node._server._runner.server
-    assert isinstance(server, GuardedServer)
-    return len(server.shortcuts._known)
+    return len(node._server._shortcuts._known)
 
 
 class RawClient:
@@ -182,20 +171,6 @@ async def test_hot_path_sends_connection_close_during_shutdown(node: Gateway) ->
         assert await until_closed(streams[0]) == b""
 
 
-SEND = partial(request, "/v1/queues/jobs/messages", b'{"body":"x"}')
-TRACE = f"traceparent: 00-{'1' * 32}-{'2' * 16}-01"
-ADMIN, OTHER = "THEADMINOFTESTS1", "THEOTHEROFTESTS2"
-
-
-@pytest.fixture
-async def locked() -> AsyncIterator[Gateway]:
-    async with keyed_gateway() as opened:
-        await ask(opened, "PUT", "/v1/queues/jobs", {})
-        for key_id in (ADMIN, OTHER):
-            make_key(opened, key_id, "secret", "admin")
-        yield opened
-
-
 async def statuses(node: Gateway, *asked: bytes) -> list[int]:
     async with connected(node.port) as streams:
         return [int((await RawClient(*streams).ask(each))[0][0][9:12]) for each in asked]
@@ -207,14 +182,6 @@ async def test_hot_path_refuses_a_revoked_key(locked: Gateway) -> None:
     assert known(locked) == 1
     locked.client._apply(RevokeAccessKey(OTHER))
     assert await statuses(locked, requested) == [401]
-
-
-async def test_hot_path_does_not_cache_a_signed_request(locked: Gateway) -> None:
-    signed = AWSRequest("POST", "http://localhost/v1/queues/jobs/messages", data=b'{"body":"x"}')
-    signed.headers["Content-Type"] = "application/json"
-    SigV4Auth(Credentials(OTHER, "secret"), "trimaran", "local").add_auth(signed)
-    requested = SEND(*(f"{name}: {signed.headers[name]}" for name in ("X-Amz-Date", "Authorization")))
-    assert await statuses(locked, requested, requested, requested.replace(b'"x"', b'"y"')) == [201, 201, 401]
 
 
 async def test_hot_path_ends_keyless_access_when_the_first_key_is_created() -> None:
@@ -234,7 +201,7 @@ async def test_rate_limit_counts_both_paths_and_is_not_reset_by_a_wrong_key(
 ) -> None:
     monkeypatch.setattr(key_cache, "Throttle", partial(Throttle, monotonic=lambda: 100.0))
     key = f"Authorization: {basic(OTHER, 'secret')}"
-    hot, usual = SEND(key), SEND(key, TRACE)
+    hot, usual = SEND(key), SEND(key, "Content-Encoding: identity")
     assert await statuses(locked, hot) == [201]
     await ask(locked, "PUT", "/v1/quotas/jobs", {"requests_per_s": 4}, Authorization=basic(ADMIN, "secret"))
     assert await statuses(locked, hot, hot, usual, hot, hot, usual) == [201, 201, 201, 201, 429, 429]
@@ -269,30 +236,12 @@ async def test_idempotency_key_means_the_same_on_both_paths(locked: Gateway) -> 
     wire.close()
 
 
-@pytest.mark.parametrize("key", ["", '"k"', "k ", " k", "k k", "é", "k" * 256])
-async def test_hot_path_leaves_an_unusual_idempotency_key_to_the_parser(node: Gateway, key: str) -> None:
-    wire = Wire(node, "127.0.0.1")
-    await wire.say([SEND("Idempotency-Key: k")])
-    before = parsed(node)
-    await wire.say([SEND(f"Idempotency-Key: {key}")])
-    assert parsed(node) == before + 1
-    wire.close()
-
-
 async def test_hot_path_is_taken_by_the_python_client(node: Gateway) -> None:
     before = parsed(node)
     async with AsyncClient(f"http://127.0.0.1:{node.port}") as client:
         for number in range(10):
             await client.queue("jobs").send(number)
     assert parsed(node) - before < 5
-
-
-@pytest.mark.parametrize(
-    "header", ['Idempotency-Key: "k"', "IDEMPOTENCY-KEY: k", "IDEMPOTENCY-KEY: k\r\nIdempotency-Key: k", TRACE, EVENT]
-)
-async def test_hot_path_does_not_cache_a_head_with_per_request_headers(node: Gateway, header: str) -> None:
-    assert await statuses(node, SEND(header), SEND(header)) == [201, 201]
-    assert known(node) == 0
 
 
 async def test_hot_path_is_bypassed_while_the_client_does_not_read(node: Gateway) -> None:
@@ -368,7 +317,7 @@ async def test_hot_path_closes_the_connection_if_responding_fails(
 ) -> None:
     wire = Wire(node, "127.0.0.1")
     await wire.say([SEND()])
-    monkeypatch.setattr("trimaran.api.http.hot_connection.raw_response", None)
+    monkeypatch.setattr("trimaran.api.hot_path.connection.raw_response", None)
     assert await wire.say([SEND()]) == ([b""], True)
 
 
@@ -378,8 +327,8 @@ async def test_hot_path_shares_a_shortcut_between_body_lengths(node: Gateway) ->
 
 
 async def test_hot_path_cache_is_bounded(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hot_path, "SHORTCUTS_MAX", 4)
-    await statuses(node, *(SEND(f"X-Number: {number}") for number in range(10)))
+    monkeypatch.setattr(shapes, "SHORTCUTS_MAX", 4)
+    await statuses(node, *(SEND(f"X-{number}: 1") for number in range(10)))
     assert known(node) == 4
 
 

@@ -1,7 +1,12 @@
 """The examples in docs/use/streams.md, in Node.js and in Chromium."""
 
 import asyncio
+import json
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from aiohttp import web
@@ -13,10 +18,13 @@ from tests.api.validated_requests import ask
 from tests.console.browser import Browser
 from tests.console.conftest import chromium
 from tests.manual.pages import ROOT, code_blocks
+from tests.processes.nodes import Cluster
 from tests.stream.peer import TIMEOUT_S, counts, streams_of, until
 from trimaran.api.access import sealing
+from trimaran.api.stream import frames
+from trimaran.api.stream.stream import Stream
 from trimaran.storage.operations.access_keys import RevokeAccessKey
-from trimaran.storage.operations.settle import Ack
+from trimaran.storage.operations.settle import Ack, Nack
 
 __all__ = ["chromium"]
 
@@ -24,24 +32,111 @@ CLIENT, SCRIPT, PAGE = (
     block.text for block in code_blocks((ROOT / "docs/use/streams.md").read_text()) if block.language in ("js", "html")
 )
 KEY = "TRIBROWSERBROWSER001"
+PRELUDE = """
+import { once } from "node:events";
+import { connect } from "./stream.mjs";
+const url = process.argv[2];
+const print = (value) => console.log(JSON.stringify(value));
+const caught = (promise) => promise.then(() => null, (error) => ({ ...error }));
+"""
+FAILING = """
+const stream = await connect(url, null, { heartbeatMs: 250 });
+print(await caught(stream.call("send", "nowhere", { body: "x" })));
+await stream.subscribe("jobs", 1, () => { throw new Error("x" + "🚤".repeat(1000)); });
+await once(process.stdin.resume(), "end");
+print(await caught(stream.call("send", "jobs", { body: "after the heartbeats" })));
+stream.close();
+"""
+INTERRUPTED = """
+const stream = await connect(url, null, { heartbeatMs: 1000 });
+const send = () => caught(stream.call("send", "jobs", { body: "x" }));
+print(await send());
+await once(process.stdin, "data");
+const unanswered = send();
+print("sent");
+print([await unanswered, (await stream.failed).message, await send()]);
+print(await caught(connect(url, null, { heartbeatMs: 100 })));
+"""
+
+
+@asynccontextmanager
+async def running(script: str, folder: Path, url: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run a program that imports the page's client, and connects to the node at the HTTP address `url`."""
+    (folder / "stream.mjs").write_text(CLIENT)
+    (folder / "main.mjs").write_text(script)
+    argv = ("node", "--experimental-websocket", "main.mjs", f"ws{url.removeprefix('http')}/v1/stream")
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(*argv, cwd=folder, stdin=pipe, stdout=pipe)
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            yield process
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+
+
+async def printed(process: asyncio.subprocess.Process) -> Any:
+    return json.loads(await process.stdout.readline())
 
 
 @pytest.mark.needs("node")
 async def test_node_example_sends_receives_and_acks(node: Gateway, tmp_path: Path) -> None:
     await ask(node, "PUT", "/v1/queues/orders", {})
-    (tmp_path / "stream.mjs").write_text(CLIENT)
-    (tmp_path / "orders.mjs").write_text(SCRIPT)
-    argv = ("node", "--experimental-websocket", "orders.mjs", f"ws://localhost:{node.port}/v1/stream")
-    process = await asyncio.create_subprocess_exec(*argv, cwd=tmp_path, stdout=asyncio.subprocess.PIPE)
-    try:
-        printed, _ = await asyncio.wait_for(process.communicate(), TIMEOUT_S)
-    finally:
-        if process.returncode is None:
-            process.kill()
+    async with running(SCRIPT, tmp_path, f"http://localhost:{node.port}") as process:
+        output, _ = await process.communicate()
     assert process.returncode == 0
-    assert sorted(printed.decode().splitlines()) == ["received ketch", "received sloop", "received yawl"]
+    assert sorted(output.decode().splitlines()) == ["received ketch", "received sloop", "received yawl"]
     await until(lambda: not streams_of(node)._tasks)
     assert await counts(node, "orders") == (0, 0)
+
+
+@pytest.mark.extended
+@pytest.mark.needs("node")
+@pytest.mark.parametrize(("features", "heartbeat"), [(frames.FEATURES, frames.Ping), ([], frames.Credit)])
+async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_idle(
+    node: Gateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, features: list[str], heartbeat: type
+) -> None:
+    seen, handle = list[frames.Frame](), Stream.handle
+    monkeypatch.setattr(frames, "FEATURES", features)
+    monkeypatch.setattr(Stream, "handle", lambda self, batch: (seen.extend(batch), handle(self, batch)))
+
+    def nacks() -> list[Nack]:
+        return [each for each in node.client.asked if type(each) is Nack]
+
+    await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x"})
+    async with running(PRELUDE + FAILING, tmp_path, f"http://localhost:{node.port}") as process:
+        error = await printed(process)
+        assert (error["status"], error["type"]) == (404, "urn:trimaran:queue-not-found")
+        await until(lambda: nacks() and sum(type(each) is heartbeat and each.id > 0 for each in seen) > 4)
+        assert [(each.delay_ms, each.reason[:9]) for each in nacks()] == [(1000, "Error: x🚤")]
+        process.stdin.close()
+        assert await printed(process) is None
+        assert await process.wait() == 0
+
+
+@pytest.mark.extended
+@pytest.mark.processes
+@pytest.mark.needs("node")
+async def test_node_example_rejects_calls_when_its_node_is_frozen_or_killed(tmp_path: Path) -> None:
+    async with Cluster(tmp_path, count=1) as cluster:
+        node = cluster.nodes["n1"]
+        await cluster.ok("n1", "PUT", "/v1/queues/jobs", {})
+        for is_killed in (False, True):
+            async with running(PRELUDE + INTERRUPTED, tmp_path, node.url) as process:
+                assert await printed(process) is None
+                node.signal(signal.SIGSTOP)
+                process.stdin.write(b"\n")
+                assert await printed(process) == "sent"
+                if is_killed:
+                    node.kill()
+                unanswered, cause, later = await printed(process)
+                assert (unanswered["outcome"], later["outcome"]) == ("unknown", "not_done")
+                assert cause.endswith("does not respond") != is_killed, cause
+                assert await printed(process) is not None, "connecting fails too"
+            if not is_killed:
+                node.signal(signal.SIGCONT)
+                await cluster.ready("n1")
 
 
 @web.middleware

@@ -66,6 +66,7 @@ def test_reader_rejects_or_bounds_arbitrary_bytes(data: bytes, at: list) -> None
 
 
 FIELDS = "body body_json messages receipts notes credit filter consumer lease_ms delay_ms attributes group routing_key"
+FIELDS += " receipt result message_id"
 scalars = st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.integers(0, 5000) | st.text(max_size=5)
 values = st.recursive(
     scalars | st.floats() | st.binary(max_size=3) | st.just(["1000000000000000f1"]),
@@ -73,7 +74,7 @@ values = st.recursive(
     max_leaves=6,
 )
 request_bodies = st.dictionaries(st.sampled_from(FIELDS.split()), values, max_size=2) | values
-kinds = st.sampled_from(["send", "publish", "ack", "nack", "extend", "subscribe"])
+kinds = st.sampled_from(["send", "publish", "ack", "nack", "extend", "complete", "input", "subscribe"])
 frames = st.one_of(
     st.tuples(kinds, st.just(0), st.just("jobs") | st.text(max_size=3), request_bodies),
     st.tuples(st.just("credit"), st.just(0), st.integers(0, 5), st.integers(-(2**63), 2**63 - 1)),

@@ -1,5 +1,8 @@
 """Requests on a stream mean the same as by HTTP."""
 
+import asyncio
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
@@ -169,7 +172,7 @@ async def test_stream_sends_of_one_message_become_one_operation_with_separate_id
         await peer.write(*(["send", number, "jobs", body] for number, body in enumerate(sent, 1)))
         responses = [(await peer.take(number, "ok"))[1]["messages"] for number in (1, 2, 3, 4)]
     assert [[each["message_id"] for each in response] for response in responses] == [[1], [2, 3], [4], [5]]
-    assert [each.count for each in node.client.asked if isinstance(each, Send)] == [4, 1]
+    assert [each.count for each in node.client.asked if isinstance(each, Send)] == [5]
 
 
 async def test_stream_send_that_is_refused_does_not_fail_the_others_of_its_batch(node: Gateway) -> None:
@@ -196,18 +199,54 @@ async def test_stream_batch_with_an_unknown_outcome_is_not_repeated(node: Gatewa
 async def test_stream_ack_without_an_id_waits_for_a_send_unless_it_frees_a_message(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, settings: dict, is_held: bool, is_released_by_send: bool
 ) -> None:
+    elapsed = asyncio.Event()
     monkeypatch.setattr(batches, "ACK_HOLD_S", 3600)
+    monkeypatch.setattr(batches, "asyncio", SimpleNamespace(sleep=lambda _: elapsed.wait()))
     await ask(node, "PUT", "/v1/queues/q", settings)
     async with connect(node) as peer:
         await peer.subscribe(1, "q")
         await peer.call("send", "q", {"body": "a"})
         await peer.write(["ack", 0, "q", receipts(await peer.messages(1, 1))])
         [stream] = streams_of(node).open
-        await until(lambda: stream.shared.batcher._held_acks or isinstance(node.client.asked[-1], Ack))
+        await until(lambda: stream.shared.requests._held_acks or isinstance(node.client.asked[-1], Ack))
         assert await counts(node, "q") == (0, is_held)
         if is_released_by_send:
             await peer.call("send", "jobs", {"body": "b"})
         elif is_held:
-            stream.shared.batcher._hold_timer._run()
+            elapsed.set()
         await until(lambda: not stream.in_flight)
         assert await counts(node, "q") == (0, 0)
+        assert stream.shared.requests._hold is None, "a cancelled task would form a reference cycle"
+
+
+async def test_stream_shutdown_waits_for_the_requests_of_a_refused_batch(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await ask(node, "PUT", "/v1/queues/small", {"messages_max": 1})
+    streams, submit = streams_of(node), node.client.submit
+
+    async def slow(*arguments, **options):
+        await until(lambda: streams.is_closing)
+        for _ in range(20):
+            await asyncio.sleep(0)
+        return await submit(*arguments, **options)
+
+    async with connect(node) as peer:
+        monkeypatch.setattr(node.client, "submit", slow)
+        await peer.write(*(["send", number, "small", {"body": "a"}] for number in (1, 2)))
+        await until(lambda: any(stream.in_flight for stream in streams.open))
+        closing = asyncio.create_task(streams.close())
+        assert sorted([(await peer.take(number, "ok", "error"))[0] for number in (1, 2)]) == ["error", "ok"]
+        node.drain.all_closed.set()
+        await closing
+
+
+@pytest.mark.parametrize("subprotocol", [JSON, MSGPACK])
+async def test_ping_is_answered_without_the_cluster(node: Gateway, subprotocol: str) -> None:
+    async with connect(node, subprotocol) as peer:
+        node.client.asked.clear()
+        assert "ping" in peer.hello["features"]
+        await peer.write(["ping", 0])
+        assert await peer.call("ping") == {}
+        assert await peer.call("credit", 0, 0) == {"credit": 0}, "the heartbeat for older nodes"
+        assert (peer.frames, node.client.asked) == ([], [])

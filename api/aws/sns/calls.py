@@ -58,6 +58,9 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.SUBSCRIPTION_LIMIT: lambda refusal: sns(
         "SubscriptionLimitExceededException", f"The topic has reached its limit of {refusal.limit} subscriptions."
     ),
+    refusals.SUBSCRIPTION_FORBIDDEN: lambda _: common(
+        "AccessDeniedException", "The subscription leads to an endpoint that the access key does not manage."
+    ),
     refusals.SUBSCRIPTION_CHANGED: lambda _: common(
         "ServiceUnavailableException", "Another request changed the subscription. Retry the request."
     ),

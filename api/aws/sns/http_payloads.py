@@ -12,6 +12,7 @@ from trimaran.api.access.signing import Signer
 from trimaran.api.access.signing_keys import SigningKeys
 from trimaran.api.aws.sns import confirmations, unsubscribe_urls
 from trimaran.api.aws.sns.notifications import Signing, encode_notification
+from trimaran.api.gateway.tracing import push_headers
 from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.payloads import Message, Payload, SnsEncoder
 from trimaran.storage.properties import decode_properties
@@ -51,6 +52,7 @@ def _payload(signer: Signer, public_url: str, queue: str, endpoint: Endpoint, me
         "x-amz-sns-subscription-arn": f"{arn}:{name}",
     }
     properties = decode_properties(message.stored.properties)
+    headers |= push_headers(properties)
     version = properties.signature_version
     text = properties.variants.get(endpoint.url.partition(":")[0].lower(), properties.variants.get("default"))
     if not version:

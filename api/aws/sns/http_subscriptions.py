@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from contextlib import suppress
 
 import msgspec
@@ -50,7 +49,7 @@ async def subscribe(call: Call, topic_arn: str, queue: str, url: str, attributes
     target = await _find_target(call, queue)
     if target is None or open_endpoint(call.context.seal_file, target) is None:
         is_new = target is None and call.context.level >= SNS_ENDPOINTS_LEVEL
-        details = SnsDetails(topic_arn, call.base(), may_unsubscribe=is_new)
+        details = SnsDetails(topic_arn, call.base, may_unsubscribe=is_new)
         target = await change(call, queue, attributes, Endpoint(url, new_secret(), sns=details))
     else:
         check_unchanged(
@@ -60,7 +59,7 @@ async def subscribe(call: Call, topic_arn: str, queue: str, url: str, attributes
             await do(call, ResumePushTarget(queue))
     if target.is_pending:
         block = confirmation_block(topic_arn, signature_version((await find_topic(call, topic)).labels))
-        await do(call, Send(queue, 1), block, call.idempotency_key(queue))
+        await do(call, Send(queue, 1), block, call.invocation.idempotency_key(queue))
     return target
 
 
@@ -112,7 +111,7 @@ async def _operation(call: Call, queue: str, attributes: dict[str, str], new: En
 
 async def apply_topic_policy(call: Call, topic: str) -> None:
     """Update a topic's subscriptions after its `DeliveryPolicy` has changed. Raises `AwsError`."""
-    call = dataclasses.replace(call, submit=call.submit_unmetered)
+    call = replace(call, submit=call.submit_unmetered)
     for target in await targets_of(call, topic):
         try:
             if open_endpoint(call.context.seal_file, target) is not None:

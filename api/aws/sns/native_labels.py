@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
-from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -69,9 +68,7 @@ async def apply_labels(request: web.Request, put: PutTopic) -> None:
     app = request.config_dict
     services = app[CONTEXT], app[SENDER], app[SUBSCRIPTION_NAMES]
     try:
-        await apply_topic_policy(
-            Call(submit, submit, submitter.require, *services, partial(base_url, request)), put.topic
-        )
+        await apply_topic_policy(Call(submit, submit, submitter.require, *services, base_url(request)), put.topic)
     except AwsError as error:
         detail = f"it is stored, but not all subscriptions have it: {error}"
         raise invalid(

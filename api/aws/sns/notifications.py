@@ -51,7 +51,7 @@ class Signing(NamedTuple):
 async def complete(call: Call, notifications: list[Notification]) -> list[StoredMessage]:
     """Return the messages with their signatures and URLs. Raises `ClusterError`."""
     signer = None if all(is_fifo(each.topic) for each in notifications) else await call.context.signing_keys.signer()
-    signing = Signing(signer, call.base(), call.is_for_dotnet)
+    signing = Signing(signer, call.base, call.is_for_dotnet)
     find = call.subscription_names.find
     names = await asyncio.gather(*(find(each.topic, each.queue, each.publish_id) for each in notifications))
     return await asyncio.to_thread(

@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
@@ -23,8 +23,9 @@ from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import no_dedup_id, refused
 from trimaran.api.aws.sns.checks import TopicMessage, check_publish, check_publish_batch, check_size
 from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP, message_bytes_max, signature_version
-from trimaran.api.aws.sqs.message_format import TRACE, UNNUMBERED
+from trimaran.api.aws.sqs.message_format import UNNUMBERED
 from trimaran.api.gateway.message_ids import MessageIds
+from trimaran.api.gateway.tracing import to_system, trace_in
 from trimaran.storage.block import encode_block
 from trimaran.storage.levels import SNS_LEVEL
 from trimaran.storage.operations import refusals
@@ -92,7 +93,9 @@ async def _publish_all(
     pending = list(messages)
     arn = location.topic_arn(topic)
     while pending:
-        operation, block = _operation(topic, arn, {ids[each]: messages[each] for each in pending}, call.trace, version)
+        operation, block = _operation(
+            topic, arn, {ids[each]: messages[each] for each in pending}, call.invocation.trace, version
+        )
         message_ids = [ids[each] for each in pending]
         outcome = await _submit(call, operation, block, message_ids)
         if isinstance(outcome, Published):
@@ -105,7 +108,7 @@ async def _publish_all(
 
 async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: list[str]) -> Published | Refused:
     """Submit a publish. From level 8 on, a FIFO topic stores the message ids, and returns them for duplicates."""
-    idempotency_key = call.idempotency_key(f"{operation.topic} {operation.count}")
+    idempotency_key = call.invocation.idempotency_key(f"{operation.topic} {operation.count}")
     if is_fifo(operation.topic):
         outcome = (
             await call.submit_unmetered(
@@ -150,38 +153,33 @@ def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str
     stored.
     """
     for entry in entries:
-        if call.invocation is None:
+        if call.invocation.id is None:
             yield str(uuid.uuid4())
         else:
             digest = hashlib.blake2b(
-                f"{topic}\n{call.invocation}\n{entry}".encode(), digest_size=16, key=call.fingerprint
+                f"{topic}\n{call.invocation.id}\n{entry}".encode(), digest_size=16, key=call.invocation.fingerprint
             )
             yield str(uuid.UUID(bytes=digest.digest(), version=4))
 
 
 def _operation(
-    topic: str, arn: str, messages: dict[str, TopicMessage], trace: str | None, version: int
+    topic: str, arn: str, messages: dict[str, TopicMessage], trace: Mapping[str, str], version: int
 ) -> tuple[PublishAll, bytes]:
-    """Build the publish operation, and its block with both forms of each message. Both carry the trace header."""
+    """Build the publish operation, and its block with both forms of each message. Both carry the trace."""
     runs = [Run(1, Options(group=each.group or "", dedup_id=each.dedup_id or "")) for each in messages.values()]
     plain = all(run.options == _PLAIN for run in runs)
-    system = {} if trace is None else {TRACE: trace}
-    raw = [_encode_raw(message, system) for message in messages.values()]
-    enveloped = [
-        (
-            _encode_notification(arn, message_id, message),
-            encode_properties(Properties(system=system, signature_version=version, variants=message.variants)),
-        )
-        for message_id, message in messages.items()
-    ]
+    raw = []
+    enveloped = []
+    for message_id, message in messages.items():
+        values, types = to_native(message.attributes)
+        system = to_system(trace, values)
+        properties = Properties(False, values, types, system, variants=message.variants)
+        raw.append((message.text.encode(), encode_properties(properties)))
+        # A notification has its attributes in its body, where a delivery would not find the trace among them.
+        properties = Properties(system=system | trace_in(values), signature_version=version, variants=message.variants)
+        enveloped.append((_encode_notification(arn, message_id, message), encode_properties(properties)))
     block = encode_block(raw + enveloped)
     return PublishAll(topic, len(messages), runs=[] if plain else runs, enveloped=True), block
-
-
-def _encode_raw(message: TopicMessage, system: dict[str, str]) -> tuple[bytes, bytes]:
-    """Encode the raw form of a message."""
-    values, types = to_native(message.attributes)
-    return message.text.encode(), encode_properties(Properties(False, values, types, system, variants=message.variants))
 
 
 def _encode_notification(arn: str, message_id: str, message: TopicMessage) -> bytes:

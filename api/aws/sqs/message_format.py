@@ -12,6 +12,7 @@ from trimaran.api.aws.calls import invalid, missing, too_long
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
 from trimaran.api.aws.errors import sqs
 from trimaran.api.aws.sqs import shapes
+from trimaran.api.gateway.tracing import TRACEPARENT, X_RAY_ATTRIBUTE, derived_attributes, system_attributes, to_system
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.properties import (
     NONE,
@@ -44,8 +45,6 @@ _NAME = re.compile(r"[\w.-]+")
 """SQS documents only ASCII letters in attribute names, but accepts others too."""
 _RESERVED = re.compile(r"(aws\.|amazon\.|\.)|.*\.$|.*\.\.", re.IGNORECASE | re.DOTALL)
 _FIFO_ID = re.compile(r"[A-Za-z0-9!-/:-@\[-`{-~]{1,128}", re.ASCII)
-TRACE = "AWSTraceHeader"
-"""The system attribute that holds a message's X-Ray trace."""
 
 
 def is_legal(encoded: bytes | memoryview) -> bool:
@@ -70,8 +69,8 @@ class EncodedMessage(NamedTuple):
     md5_of_system_attributes: str | None = None
 
 
-def encode_message(request: shapes.Sendable, trace: str | None = None) -> EncodedMessage:
-    """Validate and encode a message. `trace` is the request's trace header. Raises `AwsError`."""
+def encode_message(request: shapes.Sendable, trace: Mapping[str, str] | None = None) -> EncodedMessage:
+    """Validate and encode a message. `trace` is `Invocation.trace`. Raises `AwsError`."""
     body = request.message_body.encode()
     if not body:
         raise missing("MessageBody")
@@ -84,8 +83,8 @@ def encode_message(request: shapes.Sendable, trace: str | None = None) -> Encode
     system = _system_attributes(request.message_system_attributes or {})
     values, types = to_native(attributes)
     system_values = {name: str(attribute.value) for name, attribute in system.items()}
-    if trace is not None:
-        system_values.setdefault(TRACE, trace)
+    if trace and not system:
+        system_values = to_system(trace, values)
     return _check_size(
         EncodedMessage(
             body,
@@ -168,7 +167,7 @@ def _attribute(name: str, given: shapes.AttributeValue) -> Attribute:
 
 def _system_attributes(given: Mapping[str, shapes.AttributeValue]) -> dict[str, Attribute]:
     for name, value in given.items():
-        if name != TRACE:
+        if name != X_RAY_ATTRIBUTE:
             raise invalid(f"Message system attribute name '{name[:ATTRIBUTE_NAME_MAX]}' is invalid.")
         if value.data_type != "String":
             raise invalid(f"The type of message system attribute '{name}' must be 'String'.")
@@ -256,14 +255,17 @@ def to_sqs_message(
     message = shapes.Message(
         message_id=message_id, receipt_handle=receipt_handle, md5_of_body=md5_of_body(body), body=body.decode()
     )
-    if properties.attributes and (selection.names or selection.prefixes):
-        picked = selection.select_custom(to_sqs(properties.attributes, properties.types))
+    attributes = properties.attributes
+    if TRACEPARENT in selection.names:  # OpenTelemetry asks by name. "All" returns only the attributes that were sent.
+        attributes = attributes | derived_attributes(properties)
+    if attributes and (selection.names or selection.prefixes):
+        picked = selection.select_custom(to_sqs(attributes, properties.types))
         if picked:
             picked = {name: _make_xml_safe(attribute) for name, attribute in picked.items()}
             message.md5_of_attributes = md5_of_attributes(picked)
             message.message_attributes = {name: _value(attribute) for name, attribute in picked.items()}
     if selection.system:
-        message.attributes = selection.select_system({**system, **properties.system}) or None
+        message.attributes = selection.select_system({**system, **system_attributes(properties)}) or None
     return message
 
 

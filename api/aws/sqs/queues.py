@@ -70,7 +70,7 @@ async def create_queue(call: Call, request: shapes.CreateQueue) -> shapes.QueueU
     if differs is not None:
         detail = f"A queue already exists with the same name and a different value for attribute {differs}"
         raise sqs("QueueNameExists", detail)
-    return shapes.QueueUrl(queue_url=call.location.queue_url(call.base(), name))
+    return shapes.QueueUrl(queue_url=call.location.queue_url(call.base, name))
 
 
 async def _find(call: Call, name: str) -> QueueInfo | None:
@@ -188,7 +188,7 @@ async def get_queue_url(call: Call, request: shapes.GetQueueUrl) -> shapes.Queue
         raise no_such_queue()
     await _get(call, request.queue_name)
     location = call.location.at(f"/{request.queue_owner_account_id}/{request.queue_name}")
-    return shapes.QueueUrl(queue_url=location.queue_url(call.base(), request.queue_name))
+    return shapes.QueueUrl(queue_url=location.queue_url(call.base, request.queue_name))
 
 
 async def list_queues(call: Call, request: shapes.ListQueues) -> shapes.QueueUrls:
@@ -201,7 +201,7 @@ async def list_queues(call: Call, request: shapes.ListQueues) -> shapes.QueueUrl
         infos = await _list(call, after, page_size + 1)
         names = [info.queue for info in infos if info.queue.startswith(prefix)]
     (page, token) = _page(names, page_size, request.max_results)
-    base = call.base()
+    base = call.base
     return shapes.QueueUrls(queue_urls=[call.location.queue_url(base, name) for name in page] or None, next_token=token)
 
 
@@ -219,7 +219,7 @@ async def list_dead_letter_source_queues(
         names += [info.queue for info in infos if sends_dead_letters(info, name)]
         after = infos[-1].queue if len(infos) == SCAN_MAX else None
     (page, token) = _page(names, page_size, request.max_results)
-    base = call.base()
+    base = call.base
     location = call.location.at(request.queue_url)
     return shapes.SourceQueueUrls(queue_urls=[location.queue_url(base, each) for each in page], next_token=token)
 
@@ -271,7 +271,9 @@ async def get_queue_attributes(call: Call, request: shapes.GetQueueAttributes) -
 async def purge_queue(call: Call, request: shapes.PurgeQueue) -> None:
     """Delete all messages of a queue immediately. SQS allows this once per minute."""
     name = queue_of_url(request.queue_url)
-    outcome = (await call.submit(PurgeQueue(name, call.pauses), idempotency_key=call.idempotency_key(name))).outcome
+    outcome = (
+        await call.submit(PurgeQueue(name, call.pauses), idempotency_key=call.invocation.idempotency_key(name))
+    ).outcome
     if isinstance(outcome, Refused):
         if outcome.code != refusals.QUEUE_PURGED_RECENTLY:
             raise refused(outcome)
@@ -281,4 +283,4 @@ async def purge_queue(call: Call, request: shapes.PurgeQueue) -> None:
 async def delete_queue(call: Call, request: shapes.DeleteQueue) -> None:
     """Delete a queue. SQS blocks its name for a minute afterwards."""
     name = queue_of_url(request.queue_url)
-    await call.do(DeleteQueue(name, call.pauses), idempotency_key=call.idempotency_key(name))
+    await call.do(DeleteQueue(name, call.pauses), idempotency_key=call.invocation.idempotency_key(name))

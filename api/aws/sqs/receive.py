@@ -58,7 +58,7 @@ async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.
     outcome, block = await call.do(operation, idempotency_key=idempotency_key)
     if idempotency_key is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt leased messages earlier, but all those leases have ended. An empty receive has no `until_ms`.
-        outcome, block = await call.do(operation, idempotency_key=call.idempotency_key(f"{queue} receive"))
+        outcome, block = await call.do(operation, idempotency_key=call.invocation.idempotency_key(f"{queue} receive"))
     parts = await _stored_messages(call, queue, outcome, block, ids)
     messages = await _to_sqs_messages(queue, outcome, iter(parts), selection, call.location.at(request.queue_url), ids)
     return shapes.Received(messages=messages or None)

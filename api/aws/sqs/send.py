@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from trimaran.api.aws.calls import Call, check_range, invalid, missing, refused, too_long
+from trimaran.api.aws.calls import Call, Invocation, check_range, invalid, missing, refused, too_long
 from trimaran.api.aws.errors import AwsError, sqs
 from trimaran.api.aws.names import is_fifo, queue_of_url
 from trimaran.api.aws.sqs import shapes
@@ -18,6 +18,8 @@ from trimaran.api.aws.sqs.message_format import (
     size_of,
 )
 from trimaran.api.aws.sqs.queue_attributes import DEDUP_WINDOW_MS, INTEGERS
+from trimaran.api.gateway.batcher import SendPart
+from trimaran.api.gateway.message_ids import MessageIds
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import GetQueue
@@ -31,22 +33,42 @@ _PLAIN = Options()
 _NONE = (None, None, None)
 
 
+class MessagePart(SendPart, kw_only=True, gc=False):
+    """One message as a part of a batch, with the values that its response needs."""
+
+    message: EncodedMessage
+    ids: MessageIds
+
+
 async def send_message(call: Call, request: shapes.SendMessage) -> shapes.Sent:
     """Send one message."""
+    part = part_of(request, call.invocation, await call.context.message_ids())
+    operation = Send(part.queue, 1, part.runs, part.counted or [], part.dedup_window_ms)
+    reply = await call.do(operation, encode_block(part.items), call.invocation.idempotency_key(part.queue))
+    return sent_shape(part, reply.outcome)
+
+
+def part_of(request: shapes.SendMessage, invocation: Invocation, ids: MessageIds) -> MessagePart:
+    """Validate and encode one message. Raises `AwsError`."""
     queue = queue_of_url(request.queue_url)
     options = _options(queue, request)
-    message = encode_message(request, call.trace)
+    message = encode_message(request, invocation.trace)
     runs = [] if options == _PLAIN else [Run(1, options)]
-    operation = Send(queue, 1, runs, _counted_sizes([message]), _dedup_window_ms(queue))
-    ids = await call.context.message_ids()
-    sent = (await call.do(operation, encode_block([message[:2]]), call.idempotency_key(queue))).outcome
+    key = invocation.idempotency_key(queue)
+    counted = _counted_sizes([message]) if message.properties else None
+    return MessagePart(queue, [message[:2]], runs, key, counted, _dedup_window_ms(queue), message=message, ids=ids)
+
+
+def sent_shape(part: MessagePart, sent: Sent) -> shapes.Sent:
+    """Return the response for one message."""
+    message = part.message
     message_id, sent_ms = next(_ids_and_times(sent))
     return shapes.Sent(
-        message_id=ids.of(queue, message_id, sent_ms),
+        message_id=part.ids.of(part.queue, message_id, sent_ms),
         md5_of_body=message.md5_of_body,
         md5_of_attributes=message.md5_of_attributes,
         md5_of_system_attributes=message.md5_of_system_attributes,
-        sequence_number=ids.queue_sequence(message_id, sent_ms) if is_fifo(queue) else None,
+        sequence_number=part.ids.queue_sequence(message_id, sent_ms) if is_fifo(part.queue) else None,
     )
 
 
@@ -111,7 +133,7 @@ async def send_message_batch(call: Call, request: shapes.SendMessageBatch) -> sh
     failures: list[shapes.FailedEntry] = []
     for entry in request.entries:
         try:
-            messages[entry.id] = encode_message(entry, call.trace), _options(queue, entry)
+            messages[entry.id] = encode_message(entry, call.invocation.trace), _options(queue, entry)
         except AwsError as error:
             failures.append(failed(entry.id, error))
     ids = await call.context.message_ids()
@@ -143,7 +165,9 @@ async def _send_all(
         plain = all(run.options is _PLAIN for run in runs)
         counted = _counted_sizes([messages[entry_id][0] for entry_id in pending])
         operation = Send(queue, len(pending), [] if plain else runs, counted, _dedup_window_ms(queue))
-        outcome = (await call.submit(operation, block, call.idempotency_key(f"{queue} {len(pending)}"))).outcome
+        outcome = (
+            await call.submit(operation, block, call.invocation.idempotency_key(f"{queue} {len(pending)}"))
+        ).outcome
         if isinstance(outcome, Sent):
             return dict(zip(pending, _ids_and_times(outcome), strict=True))
         if outcome.code != refusals.BODY_TOO_LARGE:

@@ -8,6 +8,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.storage.operations.messages import FinalState
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.final_states import DELETED, FORGOTTEN, NEVER_SENT, PURGED
+from trimaran.storage.rights import Right
 from trimaran.storage.work import history
 
 _RESEND = "Send it again if it is still needed."
@@ -18,7 +19,7 @@ _DESCRIPTIONS = {
     history.CANCELLED: ("It was cancelled{at}", _RESEND),
     history.EXPIRED: (
         "It expired{at}",
-        f"{_RESEND} To keep messages longer, raise ttl_ms or the queue's retention_ms.",
+        f"{_RESEND} To keep messages longer, raise ttl_ms or the queue's retention_ms (at most 366 days).",
     ),
     history.DROPPED: (
         "It was evicted from the full queue{at}",
@@ -28,7 +29,7 @@ _DESCRIPTIONS = {
     PURGED: ("It was removed when the queue was purged{at}, or earlier", _RESEND),
     FORGOTTEN: (
         "It was acked, or was removed so long ago that the reason is no longer stored",
-        "To keep histories longer, raise the queue's history_ms.",
+        "To keep histories longer, raise the queue's history_ms (at most 366 days).",
     ),
     NEVER_SENT: (
         "No message has had this id since the queue was created{at}",
@@ -39,7 +40,7 @@ _DESCRIPTIONS = {
 
 def redact(fate: FinalState, grant: Grant) -> FinalState:
     """Remove the destination queue from a final state if the access key may not see that queue."""
-    if not fate.queue or grant.sees(fate.queue):
+    if not fate.queue or grant.may(Right.LOOK, fate.queue):
         return fate
     return FinalState(fate.what, fate.at_ms, fate.why)
 

@@ -53,7 +53,7 @@ from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.records import Event
-from trimaran.storage.rights import Need, Right
+from trimaran.storage.rights import Right
 from trimaran.storage.work.history import ARRIVED, EVENTS, QUEUE_EVENTS
 
 
@@ -230,7 +230,7 @@ async def await_message(request: web.Request) -> web.Response:
     found = reply.outcome
     out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
     # A note may hold the message's result, so it is for the producer and for keys that can read the message.
-    may_read = any(request[GRANT].allows(Need(right, name)) for right in (Right.SEND, Right.READ))
+    may_read = any(request[GRANT].may(right, name) for right in (Right.SEND, Right.READ))
     if may_read and found.note is not None and not found.note.startswith(failed_responses.PREFIX):
         out.note = found.note
     if found.final_state is not None:
@@ -246,7 +246,7 @@ def _event(event: Event, grant: Grant) -> EventOut:
     out = EventOut(timestamp(event.at_ms), event.what, reason=event.why or UNSET)
     if event.what not in QUEUE_EVENTS:
         out.consumer = event.who or UNSET
-    elif grant.sees(event.who):
+    elif grant.may(Right.LOOK, event.who):
         out.queue = event.who or UNSET
         out.message_id = event.message_id or UNSET
     return out

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Annotated
 
@@ -13,7 +13,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.gateway.message_options import read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, query, submit
-from trimaran.api.gateway.tracing import attach_trace, trace_of
+from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
@@ -122,32 +122,31 @@ async def publish_messages(request: web.Request) -> web.Response:
     is_dry_run = choice(request, "dry_run", "false", "true") == "true"
     params = await read_either(request, PublishIn, PackedPublishIn)
     if not is_dry_run:
-        return respond(request, await publish(partial(submit, request), topic, params, trace_of(request)), 201)
-    _, keys, encoded, _ = _encode(params, trace_of(request))
+        return respond(request, await publish(partial(submit, request), topic, params, trace_of(request.headers)), 201)
+    _, keys, encoded, _ = _encode(params, trace_of(request.headers))
     return await _preview(request, topic, [Sample(key, *each) for key, each in zip(keys, encoded, strict=True)])
 
 
 def _encode(
-    params: PublishIn | PackedPublishIn, trace: Mapping[str, str]
+    params: PublishIn | PackedPublishIn, trace: Trace
 ) -> tuple[str, list[str], list[tuple[bytes, bytes]], list[Run]]:
     """Return the template of the messages' JSON paths, their routing keys, their stored forms and their options."""
     batch, place = _publications(params)
-    attach_trace(trace, batch)
     places = [place.format(position=position) for position in range(len(batch))]
     keys = [_routing_key(each.routing_key, f"{at}.routing_key") for each, at in zip(batch, places, strict=True)]
-    encoded = [
-        encode_message(message, at, routing_key) for message, at, routing_key in zip(batch, places, keys, strict=True)
-    ]
+    encoded = [encode_message(message, at, key, trace) for message, at, key in zip(batch, places, keys, strict=True)]
     return place, keys, encoded, read_runs(batch, places)
 
 
 async def publish(
-    submit_operation: Submit, topic: str, params: PublishIn | PackedPublishIn, trace: Mapping[str, str]
+    submit_operation: Submit, topic: str, params: PublishIn | PackedPublishIn, trace: Trace
 ) -> PublishedOut:
-    """Publish a request's messages. `trace` has the attributes to add to messages without a trace context."""
+    """Publish a request's messages. `trace` is that of the request."""
     place, keys, encoded, runs = _encode(params, trace)
     block = encode_block(encoded)
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES - sum(map(len, keys)):
+        if trace:  # the messages may fit without it
+            return await publish(submit_operation, topic, params, {})
         raise too_large(OPERATION_BYTES_MAX)
     operation = Publish(topic, len(encoded), keys if any(keys) else [], runs)
     outcome = (await submit_operation(operation, block, as_problem=partial(_problem, place=place))).outcome

@@ -23,7 +23,7 @@ from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.push.queries import ListOrigins
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.search import FoundMessage
-from trimaran.storage.rights import Need, Right
+from trimaran.storage.rights import Right
 
 WEBHOOK_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII)
 
@@ -61,7 +61,7 @@ async def failed_response_of(request: web.Request, places: list[tuple[str, int]]
     `places` has the message's queue and id, and for a dead letter then those in its source queue.
     """
     for queue, message_id in places if request.config_dict[SETTINGS].push_response_bytes else ():
-        if request[GRANT].allows(Need(Right.MANAGE, queue)):
+        if request[GRANT].may(Right.MANAGE, queue):
             with suppress(ClusterError, Problem):
                 note = (await submit(request, AwaitCompletion(queue, message_id), is_counted=True)).outcome.note
                 if found := open_response(request.config_dict[CONTEXT].seal_file, queue, message_id, note or ""):
@@ -72,7 +72,7 @@ async def failed_response_of(request: web.Request, places: list[tuple[str, int]]
 async def find_by_webhook_id(request: web.Request, queue: str, webhook_id: str, pages_max: int) -> FoundMessage | None:
     """Compare the id with those of a queue's oldest messages, in this node's replica. Raises `ClusterError`.
 
-    The id is a hash, so only a scan finds it. The caller must have checked that the key may see the queue.
+    The id is a hash, so only a scan finds it. The caller must have checked that the key may read the queue.
     """
     ids = await request.config_dict[CONTEXT].message_ids()
     after = 0

@@ -18,7 +18,7 @@ from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN, Drain
 from trimaran.api.http.encoder import encode_list
-from trimaran.api.http.fields import Id, Time, describe, text
+from trimaran.api.http.fields import Count, Id, Time, describe, text
 from trimaran.api.http.idempotency import RequestKey, read_request_key
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.memory_budget import Reservation, check_capacity, reservation_of
@@ -37,6 +37,7 @@ from trimaran.api.native.messages.settle import AckIn, ResultOut, ResultsOut, ac
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.block import messages_in
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, CONSUMER_BYTES_MAX, RECEIVE_BYTES_MAX, WAIT_MS_MAX
@@ -44,6 +45,13 @@ from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.rights import Right
 
 Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the consumer.", least=0)]
+LeaseRemaining = Annotated[
+    Count,
+    describe(
+        "The time left on the lease, by the cluster's clock. Absent without messages, and if the node or its leader "
+        "runs release 0.3.0 or older."
+    ),
+]
 ACK_APPLIED_MS = 1000
 """A receive that waits this long is still waiting when the acks that it carries are applied."""
 
@@ -96,6 +104,7 @@ class ReceivedOut(TypedDict):
     """The received messages, in delivery order. The list is empty if none became available in time."""
 
     messages: list[DeliveredOut]
+    lease_remaining_ms: NotRequired[LeaseRemaining]
     ack_results: NotRequired[Annotated[list[ResultOut], describe("The result for each receipt in `ack`.")]]
     indexing: NotRequired[
         Annotated[bool, describe("The filter has not been applied to all messages yet. Receive again.")]
@@ -159,6 +168,8 @@ async def receive(
     messages = delivered(outcome, block, raw=raw) if outcome.deliveries else []
     if params.body_json and not raw:
         await unquote_json(messages)
+    if messages:
+        about |= lease_fields(submitter.client, operation, outcome)
     if outcome.indexing:
         about |= {"indexing": True, "sifting": True}
     if outcome.timed_out_id:
@@ -203,6 +214,16 @@ async def _poll_and_ack(
         # A failed task refers to this frame through its traceback, so the variable would complete a reference cycle.
         del acking
     return reply, acked
+
+
+def lease_fields(client: ShardRouter, operation: Receive, outcome: Received) -> dict[str, int]:
+    """Return the response field for the time that is left on a lease, if that is known."""
+    now_ms = client.date_ms_for(operation.queue)
+    if now_ms is None:
+        return {}
+    left_ms = max(outcome.until_ms - now_ms, 0)
+    # The gateway's estimate of the time lags by the transit of a report.
+    return {"lease_remaining_ms": operation.lease_ms if 0 < operation.lease_ms < left_ms else left_ms}
 
 
 def delivered(outcome: Received, block: memoryview, *, raw: bool) -> list[dict[str, Any]]:

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import lru_cache, partial
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.batcher import SendPart
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.gateway.message_options import has_options, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, Submit, submit
-from trimaran.api.gateway.tracing import attach_trace, trace_of
+from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Duplicate, Id, Time
-from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
+from trimaran.api.http.idempotency import RequestKey
+from trimaran.api.http.problem import BATCH_PLACE, invalid, refused
 from trimaran.api.http.request import JSON, parse, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.cloud_events import EVENT_TYPES, is_event, read_events
 from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
+from trimaran.cluster.client.merging import REQUEST_MESSAGES_MAX
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import OPERATION_BYTES_MAX
@@ -73,7 +76,7 @@ async def send_messages(request: web.Request) -> web.Response:
         batch, place = await read_events(request)
     else:
         batch, place = batch_of(await read_either(request, SendIn, PackedSendIn))
-    return respond(request, await send(partial(submit, request), name, batch, place, trace_of(request)), 201)
+    return respond(request, await send(partial(submit, request), name, batch, place, trace_of(request.headers)), 201)
 
 
 async def send(
@@ -81,11 +84,13 @@ async def send(
     queue: str,
     batch: Sequence[MessageIn | PackedMessageIn],
     place: str,
-    trace: Mapping[str, str] | None = None,
+    trace: Trace | None = None,
 ) -> SentOut:
     """Send a request's messages. See `encode_batch` for `place` and `trace`."""
     runs, block = await encode_batch(batch, place, trace)
     if len(block) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
+        if trace:  # the messages may fit without it
+            return await send(submit_operation, queue, batch, place)
         raise too_large(OPERATION_BYTES_MAX)
     sent = (
         await submit_operation(Send(queue, len(batch), runs), block, as_problem=partial(refused, place=place))
@@ -104,16 +109,19 @@ def batch_of(params: SendIn | PackedSendIn) -> tuple[Sequence[MessageIn | Packed
     return params.messages, BATCH_PLACE
 
 
-def plain_messages(body: bytes, form: str) -> Sequence[MessageIn | PackedMessageIn] | None:
-    """Return the messages of a request that may be combined with others, or None if it must run alone.
-
-    It must if a message has options. So must an invalid request, which then fails again with its own error.
-    """
-    try:
-        messages, _ = batch_of(parse_send(body, form))
-    except Problem:
+def part_of(
+    queue: str,
+    batch: Sequence[MessageIn | PackedMessageIn],
+    trace: Trace | None = None,
+    key: RequestKey | None = None,
+) -> SendPart | None:
+    """Return a request's messages as a part of a batch, or None if they are too many. Raises `Problem`."""
+    if len(batch) > REQUEST_MESSAGES_MAX:
         return None
-    return None if any(map(has_options, messages)) else messages
+    if len(batch) == 1 and not has_options(batch[0]):  # the common case
+        return SendPart(queue, [encode_message(batch[0], "$", "", trace)], [], key)
+    places = _places("$", len(batch))  # an invalid request runs alone, and gets its exact error then
+    return SendPart(queue, _encode_all(batch, places, trace), read_runs(batch, places), key)
 
 
 def parse_send(body: bytes, form: str) -> SendIn | PackedSendIn:
@@ -122,23 +130,26 @@ def parse_send(body: bytes, form: str) -> SendIn | PackedSendIn:
 
 
 async def encode_batch(
-    batch: Sequence[MessageIn | PackedMessageIn], place: str, trace: Mapping[str, str] | None = None
+    batch: Sequence[MessageIn | PackedMessageIn], place: str, trace: Trace | None = None
 ) -> tuple[list[Run], bytes]:
     """Return the messages' options and their encoded block. Raises `Problem`.
 
-    `place` is the template of a message's JSON path, for errors. `trace` has the attributes to add to messages without
-    a trace context (`api.gateway.tracing`).
+    `place` is the template of a message's JSON path, for errors. `trace` is that of the request.
     """
-    if trace:
-        attach_trace(trace, batch)
     places = _places(place, len(batch))
-    encoded = list(map(encode_message, batch[:MESSAGES_PER_SLICE], places))
+    encoded = _encode_all(batch[:MESSAGES_PER_SLICE], places, trace)
     for first in range(MESSAGES_PER_SLICE, len(batch), MESSAGES_PER_SLICE):
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
         piece = slice(first, first + MESSAGES_PER_SLICE)
-        encoded += map(encode_message, batch[piece], places[piece])
+        encoded += _encode_all(batch[piece], places[piece], trace)
     return read_runs(batch, places), encode_block(encoded)
+
+
+def _encode_all(
+    batch: Sequence[MessageIn | PackedMessageIn], places: Sequence[str], trace: Trace | None
+) -> list[tuple[bytes, bytes]]:
+    return [encode_message(message, place, "", trace) for message, place in zip(batch, places, strict=False)]
 
 
 @lru_cache(maxsize=32)
@@ -150,6 +161,8 @@ def sent_messages(sent: Sent) -> list[SentMessageOut]:
     """Return the id of each sent message, in request order."""
     at = timestamp(sent.at_ms)
     if not sent.runs:
+        if sent.count == 1:
+            return [SentMessageOut(sent.message_id, at)]
         return [SentMessageOut(message_id, at) for message_id in range(sent.message_id, sent.message_id + sent.count)]
     out: list[SentMessageOut] = []
     for run in sent.runs:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Annotated, Literal
 
@@ -10,6 +10,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.batcher import AckPart, Missed
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.message_options import Delay, check_text
 from trimaran.api.gateway.receipts import (
@@ -24,7 +25,7 @@ from trimaran.api.gateway.receipts import (
 from trimaran.api.gateway.submit import Submit, submit
 from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import invalid
-from trimaran.api.http.request import RequestBody, idempotency_key, queue_name, read, respond
+from trimaran.api.http.request import RequestBody, idempotency_key, parse, queue_name, read, respond
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
@@ -40,7 +41,9 @@ ack.
 CLAIMS_PER_OPERATION = ENTRY_COST_MAX
 """Maximum runs of consecutive receipts in one ack or extend operation, if their ids are close together."""
 
-Reason = Annotated[str, text(REASON_BYTES_MAX, "Text for the message's history.", least=0)]
+Reason = Annotated[
+    str, describe(f"Text for the message's history. A longer one is shortened to {REASON_BYTES_MAX} bytes in UTF-8.")
+]
 Notes = Annotated[
     dict[str, Annotated[str, text(NOTE_BYTES_MAX, least=0)]],
     describe("Progress reports or results to attach to the messages, by receipt."),
@@ -66,6 +69,10 @@ class NackIn(RequestBody):
     reason: Reason = ""
     failed: Annotated[bool, describe("If false, the delivery does not count as an attempt.")] = True
     give_up: Annotated[bool, describe("Dead-letter the messages now, even if attempts remain.")] = False
+
+    def essence(self) -> NackIn:
+        """Omit the reason."""
+        return msgspec.structs.replace(self, reason="")
 
 
 class ExtendIn(RequestBody):
@@ -100,7 +107,7 @@ async def ack_messages(request: web.Request) -> web.Response:
     """Ack messages, which removes them from the queue."""
     name = queue_name(request)
     params = await read(request, AckIn)
-    idempotency_key(request)  # validate the header even if no operation is submitted
+    idempotency_key(request.headers)  # validate the header even if no operation is submitted
     return respond(request, await ack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 
@@ -111,11 +118,22 @@ async def ack(submit_operation: Submit, queue: str, params: AckIn, client: Shard
     return _results(params.receipts, parsed, stale, "acked")
 
 
+def part_of(queue: str, body: bytes, form: str) -> AckPart | None:
+    """Return an ack as a part of a batch, or None if it has notes. Raises `Problem`."""
+    params = parse(body, AckIn, form)
+    return None if params.notes else AckPart(queue, params.receipts)
+
+
+def acked(part: AckPart, missed: Mapping[str, Missed]) -> ResultsOut:
+    """Return the response to an ack that was a part of a batch."""
+    return ResultsOut([ResultOut(each, missed.get(each, "acked")) for each in part.items])
+
+
 async def nack_messages(request: web.Request) -> web.Response:
     """Nack messages, so that they are delivered again."""
     name = queue_name(request)
     params = await read(request, NackIn)
-    idempotency_key(request)
+    idempotency_key(request.headers)
     return respond(request, await nack(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 
@@ -128,8 +146,7 @@ async def nack(submit_operation: Submit, queue: str, params: NackIn, client: Sha
 
 
 def check_nack(params: NackIn, place: str) -> None:
-    """Raise `Problem` if the nack's fields are invalid or contradict each other."""
-    check_text(params.reason, REASON_BYTES_MAX, f"{place}.reason", empty=True)
+    """Raise `Problem` if the nack's fields contradict each other."""
     if params.give_up and not params.failed:
         raise invalid(f"{place}.give_up", "cannot be combined with failed: false", "Omit one of them.")
 
@@ -137,14 +154,15 @@ def check_nack(params: NackIn, place: str) -> None:
 def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
     """Build the nack operation for these claims."""
     delay_ms = -1 if params.delay_ms is UNSET else params.delay_ms  # -1: use the queue's backoff
-    return Nack(queue, claims, delay_ms, params.reason, unseen=not params.failed, give_up=params.give_up)
+    reason = params.reason[:REASON_BYTES_MAX].encode()[:REASON_BYTES_MAX].decode(errors="ignore")
+    return Nack(queue, claims, delay_ms, reason, unseen=not params.failed, give_up=params.give_up)
 
 
 async def extend_leases(request: web.Request) -> web.Response:
     """Extend the leases of messages."""
     name = queue_name(request)
     params = await read(request, ExtendIn)
-    idempotency_key(request)
+    idempotency_key(request.headers)
     return respond(request, await extend(partial(submit, request), name, params, request.config_dict[CLIENT]))
 
 

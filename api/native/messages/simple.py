@@ -25,7 +25,7 @@ from trimaran.api.http.request import (
     wants_msgpack,
 )
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.messages.receive import delivered
+from trimaran.api.native.messages.receive import LeaseRemaining, delivered, lease_fields
 from trimaran.api.native.messages.settle import settle
 from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route
 from trimaran.cluster.client.reply import Reply
@@ -79,6 +79,7 @@ class SimpleReceived(TypedDict, total=False):
     content: str
     timestamp: Time
     receipt: str
+    lease_remaining_ms: LeaseRemaining
 
 
 class SimplePage(TypedDict):
@@ -114,12 +115,14 @@ async def send_to_default(request: web.Request) -> web.Response:
 
 async def receive_from_default(request: web.Request) -> web.Response:
     """Receive the next available message, or {} if there is none."""
-    outcome, block = await _on_default(request, Receive(QUEUE, 1, 0, new_token()))
+    operation = Receive(QUEUE, 1, 0, new_token())
+    outcome, block = await _on_default(request, operation)
     found = delivered(outcome, block, raw=False)
     if not found:
         return respond(request, {})
     message = found[0]
-    return respond(request, {**_simple_form(message), "receipt": message["receipt"]})
+    lease = lease_fields(request.config_dict[CLIENT], operation, outcome)
+    return respond(request, {**_simple_form(message), "receipt": message["receipt"], **lease})
 
 
 async def list_default(request: web.Request) -> web.Response:
@@ -141,7 +144,7 @@ async def ack_to_default(request: web.Request) -> web.Response:
     """Ack a message that was received."""
     text = (await read(request, SimpleAck)).receipt
     claims = read_receipts([text]).claims
-    idempotency_key(request)  # validate the header even if no operation is submitted
+    idempotency_key(request.headers)  # validate the header even if no operation is submitted
     stale = await settle(partial(submit, request), claims, lambda piece: Ack(QUEUE, piece), request.config_dict[CLIENT])
     return respond(request, SimpleAcked(text, "stale" if stale else "acked" if claims else "invalid"))
 

@@ -15,7 +15,7 @@ from msgspec import UNSET
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn
 from trimaran.api.gateway.receipts import read_receipts, stale_pairs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit
-from trimaran.api.gateway.tracing import trace_of
+from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Count, QueueName
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, read_either, respond, too_large
@@ -92,6 +92,10 @@ class _SettleSteps(RequestBody):
     nacks: _Steps[NacksIn] = []
     extends: _Steps[ExtendsIn] = []
 
+    def essence(self) -> RequestBody:
+        """Omit the reasons of the nacks."""
+        return msgspec.structs.replace(self, nacks=[nack.essence() for nack in self.nacks])
+
 
 class TransactionIn(_SettleSteps):
     """Steps that run atomically, in this order: acks, nacks, extends, sends."""
@@ -144,12 +148,15 @@ class CommittedOut(msgspec.Struct):
 async def commit_transaction(request: web.Request) -> web.Response:
     """Ack, nack, extend and send atomically."""
     params = await read_either(request, TransactionIn, PackedTransactionIn)
+    return await _commit(request, params, trace_of(request.headers))
+
+
+async def _commit(request: web.Request, params: TransactionIn | PackedTransactionIn, trace: Trace) -> web.Response:
     steps: list[_Step] = []
     for name in ("acks", "nacks", "extends"):
         for number, step in enumerate(getattr(params, name)):
             steps += _settle(step, f"$.{name}[{number}]")
     blocks: list[bytes] = []
-    trace = trace_of(request)
     sends: Sequence[SendsIn | PackedSendsIn] = params.sends
     for number, sending in enumerate(sends):
         place = f"$.sends[{number}]"
@@ -157,7 +164,11 @@ async def commit_transaction(request: web.Request) -> web.Response:
         runs, block = await encode_batch(sending.messages, place + BATCH_PLACE.removeprefix("$"), trace)
         blocks.append(block)
         steps.append(_Step(Send(sending.queue, len(sending.messages), runs), place))
-    _check_limits(steps, sum(map(len, blocks)))
+    _check_limits(steps)
+    if sum(map(len, blocks)) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
+        if trace:  # the messages may fit without it
+            return await _commit(request, params, {})
+        raise too_large(OPERATION_BYTES_MAX)
     operation = Transaction([step.operation for step in steps], [len(block) for block in blocks])
     committed = (await submit(request, operation, b"".join(blocks), as_problem=lambda no: _refused(no, steps))).outcome
     sent = [outcome for outcome in committed.outcomes if isinstance(outcome, Sent)]
@@ -195,7 +206,7 @@ def _operation(params: AcksIn | NacksIn | ExtendsIn, claims: list[Claim]) -> Ack
             return ack_of(params.queue, params, claims)
 
 
-def _check_limits(steps: list[_Step], block_bytes: int) -> None:
+def _check_limits(steps: list[_Step]) -> None:
     if not steps:
         raise invalid("$", "the transaction is empty", "Give acks, nacks, extends or sends.")
     if len(steps) > TRANSACTION_STEPS_MAX:
@@ -211,8 +222,6 @@ def _check_limits(steps: list[_Step], block_bytes: int) -> None:
     if note_bytes > TRANSACTION_NOTE_BYTES_MAX:
         detail = f"notes take {note_bytes} bytes, at most {TRANSACTION_NOTE_BYTES_MAX} are allowed"
         raise invalid("$", detail, "Send large results as messages.", TRANSACTION_NOTE_BYTES_MAX)
-    if block_bytes > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
-        raise too_large(OPERATION_BYTES_MAX)
 
 
 def _check_cost(steps: Sequence[Ack | Nack | Extend]) -> None:

@@ -4,37 +4,50 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import AsyncIterator, Callable
+import itertools
+from collections.abc import AsyncIterator
 from functools import partial
-from math import inf
 from random import Random
-from types import FrameType
+from types import FrameType, SimpleNamespace
 
 import msgspec
 import pytest
 
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
-from tests.api.test_hot_path import ADMIN, OTHER, SEND, request
-from tests.api.test_hot_path_fuzzed import PASSES, REQUEST_BODIES, Wire
+from tests.api.test_hot_path_fuzzed import REQUEST_BODIES
 from tests.api.validated_requests import JSON, MSGPACK, ask
+from tests.api.wires import (
+    ADMIN,
+    OTHER,
+    PATH,
+    QUEUE_URL,
+    SEND,
+    Wire,
+    arrive,
+    document,
+    idle,
+    parsed,
+    request,
+    sending,
+    signed,
+    sqs,
+    statuses,
+    still_clock,
+    together,
+)
 from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
+from trimaran.api.gateway import batcher
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.meter import ABANDONED
-from trimaran.cluster.runtime import time_slices
 from trimaran.storage.operations.access_keys import RevokeAccessKey
-from trimaran.storage.operations.send import Send
 
-PATH, ROUTE = "/v1/queues/jobs/messages", "POST /v1/queues/{queue}/messages"
+__all__ = ["still_clock"]
+
+ROUTE = "POST /v1/queues/{queue}/messages"
 LARGEST = UNCOUNTED_BYTES - len('{"body":""}')
 """The largest message body that takes the hot path."""
-
-
-@pytest.fixture(autouse=True)
-def endless_time_slice(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a slow machine, a gateway would otherwise need more event-loop iterations than `idle` allows."""
-    monkeypatch.setattr(time_slices, "SLICE_S", inf)
 
 
 @pytest.fixture
@@ -45,48 +58,11 @@ async def node() -> AsyncIterator[Gateway]:
         yield opened
 
 
-def sending(document: object, *headers: str) -> bytes:
-    return request(PATH, msgspec.json.encode(document), *headers)
-
-
 async def learn(node: Gateway, asked: bytes, **headers: str) -> None:
     """Give the request's head a shortcut, and remove the traces of that request."""
     assert statuses(await together(node, [asked])) == [201]
     await ask(node, "POST", "/v1/queues/jobs/purge", {}, **headers)
     node.client.asked.clear()
-
-
-async def idle() -> None:
-    for _ in range(PASSES):
-        await asyncio.sleep(0)
-
-
-async def arrive(node: Gateway, asked: list[bytes], before_start: Callable[[list[Wire]], object] = len) -> list[Wire]:
-    """Deliver each request on a connection of its own, all in one event-loop iteration."""
-    wires = [Wire(node, "127.0.0.1") for _ in asked]
-    await idle()
-    for wire, each in zip(wires, asked, strict=True):
-        wire.protocol.data_received(each)
-    before_start(wires)
-    await idle()
-    return wires
-
-
-async def together(node: Gateway, asked: list[bytes]) -> list[Wire]:
-    wires = await arrive(node, asked)
-    for wire in wires:
-        wire.close()
-    await idle()
-    return wires
-
-
-def statuses(wires: list[Wire]) -> list[int]:
-    return [int(wire._written[9:12] or 0) for wire in wires]
-
-
-def document(wire: Wire) -> dict:
-    head, _, body = wire._written.partition(b"\r\n\r\n")
-    return (msgspec.msgpack if MSGPACK.encode() in head else msgspec.json).decode(body)
 
 
 def operation_sizes(node: Gateway) -> list[int]:
@@ -126,14 +102,12 @@ async def test_hot_batch_gives_each_request_the_ids_of_its_own_messages(node: Ga
     assert node._server.meter.read(0).requests[ROUTE] == {201: 1 + len(bodies)}
 
 
-async def test_hot_batch_leaves_out_requests_that_must_run_alone(node: Gateway) -> None:
-    await learn(node, SEND("Idempotency-Key: first"))
-    special = [sending({"body": "late", "delay_ms": 9000}), sending({"bod": 1}), SEND("Idempotency-Key: k")]
-    wires = await together(node, [sending({"body": "a"}), *special, SEND("Idempotency-Key: k"), sending({"body": "b"})])
-    assert statuses(wires) == [201, 201, 400, 201, 201, 201]
-    assert [operation.count for operation in node.client.asked if type(operation) is Send] == [2, 1]
-    assert document(wires[3]) == document(wires[4])
-    assert await confirmed_bodies(node, wires[:4] + wires[5:]) == [["a"], ["late"], [], ["x"], ["b"]]
+async def test_hot_batch_takes_options_and_leaves_out_an_invalid_request(node: Gateway) -> None:
+    asked = [{"body": "a"}, {"body": "late", "delay_ms": 9000}, {"bod": 1}, {"body": "b"}]
+    wires = await together(node, list(map(sending, asked)))
+    assert statuses(wires) == [201, 201, 400, 201]
+    assert operation_sizes(node) == [3]
+    assert await confirmed_bodies(node, wires) == [["a"], ["late"], [], ["b"]]
     assert (await ask(node, "GET", "/v1/queues/jobs"))["delayed"] == 1
 
 
@@ -170,9 +144,7 @@ async def test_hot_batch_with_an_unknown_outcome_is_not_repeated(node: Gateway) 
     assert (counted.requests[ROUTE], counted.refusals) == ({201: 1, 503: 3}, {"cluster-trouble": 3})
 
 
-@pytest.mark.parametrize(
-    ("size", "expected"), [(0, [32, 32, 6]), (1024, [32, 32, 6]), (LARGEST, [6] * 11 + [4])], ids=str
-)
+@pytest.mark.parametrize(("size", "expected"), [(0, [32, 32, 6]), (1024, [32, 32, 6]), (LARGEST, [7] * 10)], ids=str)
 async def test_hot_batch_fits_into_a_merge_queue(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, size: int, expected: list[int]
 ) -> None:
@@ -190,10 +162,10 @@ async def test_hot_batch_fits_into_a_merge_queue(
     assert statuses(wires) == [201] * 70
 
 
-async def test_hot_batch_leaves_out_requests_with_too_many_messages(node: Gateway) -> None:
+async def test_hot_batch_has_a_limited_number_of_messages(node: Gateway) -> None:
     bodies = [[f"{number}"] * count for number, count in enumerate((20, 13, 200, 12))]
     wires = await together(node, [sending({"messages": [{"body": body} for body in each]}) for each in bodies])
-    assert operation_sizes(node) == [32, 13, 200]
+    assert operation_sizes(node) == [20, 200, 25]
     assert len(wires[2]._written) > UNCOUNTED_BYTES
     assert await confirmed_bodies(node, wires) == bodies
     assert node.budget.held == 0
@@ -284,6 +256,50 @@ async def test_hot_batch_respects_access_keys_and_rate_quotas(monkeypatch: pytes
         assert statuses(await together(node, [asked] * 5)) == [201, 201, 201, 429, 429]
         node.client._apply(RevokeAccessKey(OTHER))
         assert statuses(await together(node, [asked])) == [401]
+
+
+async def test_hot_batch_is_not_stopped_by_a_quota_on_another_queue(node: Gateway) -> None:
+    await ask(node, "PUT", "/v1/quotas/other", {"requests_per_s": 1})
+    await learn(node, SEND())
+    assert statuses(await together(node, [SEND()] * 5)) == [201] * 5
+    assert operation_sizes(node) == [5]
+
+
+async def test_hot_batch_does_not_mix_callers_with_different_rights() -> None:
+    async with keyed_gateway() as node:
+        for name in ("jobs", "other"):
+            await ask(node, "PUT", f"/v1/queues/{name}", {})
+        make_key(node, ADMIN, "secret", "admin")
+        make_key(node, OTHER, "secret", "manager", "other")
+        send = partial(sqs, "SendMessage", MessageBody="x")
+        allowed, forbidden = signed(send(), ADMIN), signed(send(), OTHER)
+        assert statuses(await together(node, [allowed, signed(send(QueueUrl=QUEUE_URL[:-4] + "other"))])) == [200] * 2
+        before = parsed(node)
+        assert statuses(await together(node, [allowed, forbidden, allowed])) == [200, 403, 200]
+        assert parsed(node) == before
+
+
+async def test_hot_batch_takes_the_next_request_of_a_connection_while_it_responds(
+    node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The end of the first batch must neither respond to the second request nor start it alone."""
+    released = hold_operations(node, monkeypatch)
+    wires = await arrive(node, [SEND()] * 3)
+    for wire in wires:
+        wire.protocol.data_received(SEND())
+    released.set()
+    await idle()
+    assert operation_sizes(node) == [3, 3]
+    assert [wire._written.count(b"HTTP/1.1") for wire in wires] == [2] * 3
+    assert node._server.meter.read(0).requests[ROUTE] == {201: 7}
+
+
+async def test_hot_batch_ends_with_its_time_slice(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    checks = itertools.count(1)
+    monkeypatch.setattr(batcher, "time_slice", SimpleNamespace(is_used_up=lambda: next(checks) % 3 == 0))
+    wires = await together(node, [sending({"body": letter}) for letter in "abcde"])
+    assert operation_sizes(node) == [2, 2, 1]
+    assert await confirmed_bodies(node, wires) == [[letter] for letter in "abcde"]
 
 
 @pytest.mark.parametrize("form", [JSON, MSGPACK])

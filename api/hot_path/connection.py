@@ -1,0 +1,286 @@
+"""The part of a connection that serves requests on the hot path, past aiohttp's parser."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Any, cast
+
+import structlog
+from aiohttp import web
+from aiohttp.helpers import rfc822_formatted_time
+from aiohttp.http_writer import StreamWriter
+from aiohttp.streams import EMPTY_PAYLOAD
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.aws.protocols import new_request_id
+from trimaran.api.gateway.batcher import Batcher, Part
+from trimaran.api.hot_path import native, sqs
+from trimaran.api.hot_path.shapes import HEAD_BYTES_MAX, Shortcuts, is_exactly
+from trimaran.api.hot_path.shortcut import Content, Headers, Shortcut
+from trimaran.api.http.connection import Connection
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
+from trimaran.api.http.meter import ABANDONED, PROBLEM
+from trimaran.api.http.server import GuardedServer
+from trimaran.cluster.runtime.time_slices import time_slice
+
+BODY_WAIT_S = 0.05
+"""How long the hot path waits for a body that is sent after its head, as by urllib3. Then aiohttp takes over."""
+HEADERS_MAX = 40
+"""Most headers of a head that is worth caching."""
+_log = structlog.get_logger()
+
+
+def shortcut_for(request: web.Request, prefixes: list[str]) -> Shortcut | None:
+    """Return a shortcut for a served request, or None if its shape cannot be reused."""
+    target = request.headers.get("X-Amz-Target")
+    kind = native.KINDS.get(request.match_info.handler) if target is None else sqs.SqsShortcut
+    names = {name.lower() for name in request.headers}
+    if kind is None or (target and target not in sqs.TARGETS) or GRANT not in request or "?" in request.raw_path:
+        return None
+    try:
+        is_reusable = request[GRANT].access_index is not None and len(request.headers) == len(names) <= HEADERS_MAX
+        return kind(request, prefixes) if is_reusable else None
+    except ValueError:
+        return None
+
+
+class HotConnection(Connection):
+    """Serves a request of a known shape itself, one at a time, and passes all other data to aiohttp.
+
+    While it has such a request, it may be a member of a batch (`api.gateway.batcher.Member`).
+    """
+
+    __slots__ = (
+        *("_batcher", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_shortcuts"),
+        *("_content", "_headers", "_is_hot", "_shortcut", "_started_s", "grant"),
+    )
+
+    def __init__(self, server: GuardedServer, shortcuts: Shortcuts, batcher: Batcher, **options: Any) -> None:
+        super().__init__(server, **options)
+        self._shortcuts = shortcuts
+        self._batcher = batcher
+        self._last_data = self._pending_data = b""
+        """The parser's data since it was idle, if that may be one request; and the data that is held back from it."""
+        self._is_parser_idle = True
+        """Whether all data given to the parser has been responded to, so that the parser may be bypassed. aiohttp
+        itself becomes idle one event-loop iteration later, and by then a fast client has sent its next request.
+        """
+        self._is_hot = False
+        self._hot_task: asyncio.Task[None] | None = None
+        self._body_timer: asyncio.TimerHandle | None = None
+
+    # --- choosing the path --------------------------------------------------------------------------------------------
+
+    def _on_request_data(self, data: bytes) -> None:
+        if self._is_hot:
+            self._buffer_pending(data)
+            return
+        held = b"" if self._body_timer is None else self._take_pending()
+        may_bypass = self._is_parser_idle and not (self.writing_paused or self._close or self._force_close)
+        if may_bypass and (known := self._shortcuts.find(self._remote, held + data)) is not None:
+            shortcut, values, body = known
+            text = values[shortcut.length_at]
+            if text.isdecimal() and len(body) <= (length := int(text)) <= self._server.hot_bytes_max:
+                if len(body) < length and not (held or self._server.drain.begun.is_set()):
+                    self._end_head()
+                    self._pending_data = data
+                    self._body_timer = self._loop.call_later(BODY_WAIT_S, lambda: self._parse(self._take_pending()))
+                    return
+                if len(body) == length and (headers := shortcut.authenticate(values, body)) is not None:
+                    self._enter_hot_path(shortcut, headers, body)
+                    return
+        if held:  # separately, because aiohttp discards a valid request if the same read also has malformed data
+            self._parse(held)
+        self._parse(data)
+
+    def _take_pending(self) -> bytes:
+        if self._body_timer is not None:
+            self._body_timer.cancel()
+            self._body_timer = None
+        data, self._pending_data = self._pending_data, b""
+        return data
+
+    def _parse(self, data: bytes) -> None:
+        is_idle = self._waiter is not None and not self._waiter.done()
+        if self._is_parser_idle or (is_idle and (self._head_timer is None or not self._unchecked_bytes)):
+            self._last_data = data
+        elif self._last_data:
+            self._last_data += data
+        if len(self._last_data) > HEAD_BYTES_MAX + UNCOUNTED_BYTES:
+            self._last_data = b""
+        self._is_parser_idle = False
+        super()._on_request_data(data)
+
+    def _on_response_sent(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
+        """Learn the shape of a request that aiohttp has served."""
+        if self._last_data and response.keep_alive and is_exactly(self._last_data, request):
+            self._is_parser_idle = True
+            if isinstance(request, web.Request) and response.status < 300:
+                self._shortcuts.learn(self._remote, self._last_data, request)
+        self._last_data = b""
+
+    def _buffer_pending(self, data: bytes) -> None:
+        """Buffer the data that follows a hot-path request until its response has been sent."""
+        self._pending_data += data
+        if len(self._pending_data) <= UNCOUNTED_BYTES:
+            return  # keep reading, or a disconnect would go unnoticed
+        transport = cast(asyncio.Transport, self.transport)
+        if self._reserve_unread(len(self._pending_data)):
+            transport.pause_reading()
+        else:
+            # Send no error: the client would take it for the response to the request in flight, which may take effect.
+            self._server.meter.record_refusal(self.reservation.refusal().slug)
+            transport.abort()
+
+    # --- serving ------------------------------------------------------------------------------------------------------
+
+    def _enter_hot_path(self, shortcut: Shortcut, headers: Headers, body: bytes) -> None:
+        self._end_head()
+        self._is_hot = self._request_in_progress = True
+        self._shortcut = shortcut
+        self._headers = headers
+        self._content = body
+        self._started_s: float | None = time.monotonic()
+        self.grant = grant = shortcut.grant
+        if grant.key is not None:
+            self.reservation.transfer_to(grant.key.id)
+        if shortcut.may_batch:
+            self._batcher.add(self)
+        else:
+            self.run_alone()
+
+    def prepare(self) -> Part | None:
+        """See `Member`."""
+        return self._shortcut.part(self._headers, self._content)
+
+    def run_alone(self) -> None:
+        """See `Member`."""
+        self._hot_task = self._loop.create_task(self._serve_alone())
+
+    async def _serve_alone(self) -> None:
+        try:
+            if time_slice.is_used_up():
+                await time_slice.wait_for_next()
+            self._respond(await self._shortcut.serve(self._headers, self._content, self.reservation))
+        except asyncio.CancelledError:
+            pass  # the connection is lost; a task that stored the error would form a reference cycle with it
+        except Exception as error:
+            self.fail(error)
+
+    def succeed(self, part: Part, result: Any) -> None:
+        """See `Member`."""
+        self._respond(self._shortcut.content(part, result))
+
+    def fail(self, error: Exception) -> None:
+        """See `Member`."""
+        response = self._shortcut.refusal(error)
+        self._count(response.status)
+        self._server.meter.record_refusal(response[PROBLEM])
+        self._hot_task = self._loop.create_task(self._respond_through_aiohttp(response))
+
+    def _count(self, status: int) -> None:
+        """Count the request once, as `api.http.meter.measure` counts all others."""
+        if self._started_s is not None:
+            self._server.meter.record_request(self._shortcut.route, status, time.monotonic() - self._started_s)
+            self._started_s = None
+
+    def _respond(self, content: Content) -> None:
+        """Send a successful response. One that may have to wait for the client gets a task of its own."""
+        shortcut = self._shortcut
+        self._count(shortcut.status)
+        if type(content) is not bytes or len(content) > UNCOUNTED_BYTES or self._server.drain.begun.is_set():
+            response = web.Response(status=shortcut.status, body=content, headers=shortcut.response_headers)
+            if shortcut.id_header:
+                response.headers[shortcut.id_header] = new_request_id()
+            self._hot_task = self._loop.create_task(self._respond_through_aiohttp(response))
+            return
+        if self.transport is not None and not self.transport.is_closing():
+            try:
+                self.transport.write(raw_response(shortcut, content))
+            except Exception as error:
+                self._close_after(error)
+        self.reservation.end()
+        self._leave_hot_path()
+
+    async def _respond_through_aiohttp(self, response: web.Response) -> None:
+        """Send an error, a large response or a closing response."""
+        assert self._hot_task is not None
+        try:
+            writer = StreamWriter(self, self._loop)
+            request = self._server.request_factory(self._shortcut.message, EMPTY_PAYLOAD, self, writer, self._hot_task)
+            sent, is_lost = await self.finish_response(request, response, None)
+            if is_lost or not sent.keep_alive:
+                self.force_close()
+        except asyncio.CancelledError:
+            return  # the connection is lost, as in `_serve_alone`
+        except Exception as error:
+            self._close_after(error)
+        self._leave_hot_path()
+
+    def _close_after(self, error: Exception) -> None:
+        """Close the connection if a response cannot be sent. An unhandled exception would terminate the gateway."""
+        _log.error("failed to send a response", exc_info=error)
+        self.force_close()
+
+    def _leave_hot_path(self) -> None:
+        """Do aiohttp's bookkeeping for a finished request, and process the data that has arrived meanwhile."""
+        self._hot_task = None
+        self._content = b""
+        self._is_hot = self._request_in_progress = False
+        if self._handler_waiter is not None and not self._handler_waiter.done():
+            self._handler_waiter.set_result(None)
+        if self.transport is None or self.transport.is_closing():
+            return
+        self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
+        if self._pending_data:
+            data = self._take_pending()
+            if len(data) > UNCOUNTED_BYTES:
+                self._reserve_unread(0)
+                self.transport.resume_reading()
+            self.data_received(data)
+        if self._is_half_closed and not self._owes_response():
+            self.force_close()
+
+    # --- closing ------------------------------------------------------------------------------------------------------
+
+    def _process_keepalive(self) -> None:
+        if self._is_hot or self._body_timer is not None:
+            self._next_keepalive_close_time = self._loop.time() + self.keepalive_timeout
+        super()._process_keepalive()
+
+    def _owes_response(self) -> bool:
+        return self._is_hot or super()._owes_response()
+
+    def _has_pipelined_request(self) -> bool:
+        return bool(self._pending_data) or super()._has_pipelined_request()
+
+    def _stop_waiting(self) -> None:
+        self._server.drain.interrupt(self._hot_task or self._handler_task)
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        """Also cancel the hot-path request."""
+        if self._hot_task is not None:
+            self._hot_task.cancel()
+        super().connection_lost(exc)
+        self._take_pending()
+        self._last_data = b""
+        if self._is_hot:
+            self._batcher.abandon(self)
+            self._count(ABANDONED)
+            self._leave_hot_path()
+
+
+def raw_response(shortcut: Shortcut, content: bytes) -> bytes:
+    """Return a complete keep-alive response with a small body."""
+    request_id = f"{shortcut.id_header}: {new_request_id()}\r\n".encode() if shortcut.id_header else b""
+    head = _head(shortcut, rfc822_formatted_time())
+    return b"%b%bContent-Length: %d\r\n\r\n%b" % (head, request_id, len(content), content)
+
+
+@lru_cache(maxsize=256)
+def _head(shortcut: Shortcut, date: str) -> bytes:
+    lines = "".join(f"{name}: {value}\r\n" for name, value in shortcut.response_headers.items())
+    return f"HTTP/1.1 {shortcut.status} {HTTPStatus(shortcut.status).phrase}\r\n{lines}Date: {date}\r\n".encode()

@@ -1,0 +1,76 @@
+"""Recognizes requests by the *shape* of their head: the head without the values that vary between a client's requests.
+
+aiohttp parses and checks the first request of a shape, and its meaning is cached as a `Shortcut`. A later head differs
+from that one only in printable header values, so it needs no parser. All other data goes to aiohttp unchanged.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from collections.abc import Callable
+from functools import lru_cache
+
+from aiohttp import web
+
+from trimaran.api.hot_path.shortcut import Shortcut
+
+SHORTCUTS_MAX = 4096
+"""Most shortcuts in the cache. Each takes 3 to 12 KiB."""
+HEAD_BYTES_MAX = 4096
+FIXED_HEADERS = (
+    "Accept|Authorization|Connection|Content-Type|Host|Origin|Proxy-Connection|Sec-Fetch-Site|User-Agent|"
+    "X-Amz-Target|X-Amz-User-Agent|X-Forwarded-Host|X-Forwarded-Proto"
+)
+"""The headers whose values belong to the shape. A shortcut must read any other value that matters from each request."""
+_BEFORE_SIGNATURE = r"[Aa]uthorization: AWS4-[ -~]*, ?Signature=(?=[0-9a-f]{64}\r)"
+"""Only the digits of a signature vary. A parameter after them would change the claim."""
+_VARYING = re.compile(
+    rf"\r\n((?!(?i:{FIXED_HEADERS}):)[\w-]++: |{_BEFORE_SIGNATURE})([!-~][ -~]*+)(?<! )(?=\r\n)", re.ASCII
+)
+
+
+class Shortcuts:
+    """A gateway's most recent shortcuts. Each belongs to one client address, because authorization depends on it."""
+
+    def __init__(self, make: Callable[[web.Request, list[str]], Shortcut | None]) -> None:
+        """`make` gets a request that was served, and the text before each of its varying values."""
+        self._make = make
+        self._known: OrderedDict[tuple[str, ...], Shortcut] = OrderedDict()
+
+    def find(self, remote: str, data: bytes) -> tuple[Shortcut, list[str], bytes] | None:
+        """Return the shortcut, the varying values and the data after the head, if `data` begins with a known head."""
+        end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
+        shape, values = _split(remote, data[:end])
+        shortcut = self._known.get(shape)
+        return (shortcut, values, data[end:]) if shortcut is not None and shortcut.is_current() else None
+
+    def learn(self, remote: str, data: bytes, request: web.Request) -> None:
+        """Cache a shortcut for a request that was served. `data` must be exactly that request (`is_exactly`)."""
+        end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
+        if request.method == "POST" and end > 3:
+            shape, _ = _split(remote, data[:end])
+            if (shortcut := self._make(request, list(shape[1:-1:2]))) is not None:
+                self._known[shape] = shortcut
+                if len(self._known) > SHORTCUTS_MAX:
+                    self._known.popitem(last=False)
+
+
+@lru_cache(maxsize=256)  # the heads of receives and acks often repeat exactly
+def _split(remote: str, head: bytes) -> tuple[tuple[str, ...], list[str]]:
+    parts = _VARYING.split(head.decode("latin-1"))
+    values = parts[2::3]
+    del parts[2::3]
+    return (*parts, remote), values
+
+
+def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
+    """Whether `data` is exactly this request in HTTP/1.1, and no header changes how the request is read.
+
+    Looking like a request is not enough: the bytes may be the end of a head that began earlier. An attacker who got
+    them cached with that head's meaning could redirect other clients' bodies to a queue of the attacker's choice.
+    """
+    start = f"{request.method} {request.raw_path} HTTP/1.1".encode(errors="surrogateescape")
+    head = b"\r\n".join((start, *map(b": ".join, request.raw_headers), b"\r\n"))
+    is_special = any(name in request.headers for name in ("Content-Encoding", "Expect", "Transfer-Encoding", "Upgrade"))
+    return data.startswith(head) and len(data) - len(head) == (request.content_length or 0) and not is_special

@@ -1,0 +1,66 @@
+"""Shortcuts for the SQS actions on messages, in the JSON protocol."""
+
+from __future__ import annotations
+
+from types import MappingProxyType
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.aws import endpoint
+from trimaran.api.aws.protocols import JSON_TYPE, REQUEST_ID, SQS, SQS_JSON, action_of_target, new_request_id
+from trimaran.api.aws.sqs import send, settle, shapes
+from trimaran.api.gateway.batcher import Part
+from trimaran.api.gateway.context import CONTEXT
+from trimaran.api.hot_path.shortcut import Content, Headers, Shortcut
+from trimaran.api.http.memory_budget import Reservation
+from trimaran.api.http.problem import SERVER
+
+_BATCHED = ("SendMessage", "DeleteMessage")
+_ALONE = (
+    "SendMessageBatch",
+    "ReceiveMessage",
+    "DeleteMessageBatch",
+    "ChangeMessageVisibility",
+    "ChangeMessageVisibilityBatch",
+)
+TARGETS = frozenset(f"AmazonSQS.{action}" for action in (*_BATCHED, *_ALONE))
+"""The values of `X-Amz-Target` that have shortcuts."""
+
+
+class SqsShortcut(Shortcut):
+    """The shortcut for one action."""
+
+    response_headers = MappingProxyType({"Content-Type": JSON_TYPE, "Server": SERVER})
+    id_header = REQUEST_ID
+
+    def __init__(self, request: web.Request, prefixes: list[str]) -> None:
+        super().__init__(request, prefixes)
+        self._action = action_of_target(request.headers["X-Amz-Target"])
+        self.route = request[endpoint.ACTION]
+        self.may_batch = self._action in _BATCHED
+        self._new_call = endpoint.call_factory(request, self.grant, SQS.name, self._action)
+
+    def part(self, headers: Headers, body: bytes) -> Part | None:
+        """See `Shortcut`."""
+        params = SQS_JSON.read(self._action, body)
+        if type(params) is shapes.DeleteMessage:
+            return settle.part_of(params)
+        assert type(params) is shapes.SendMessage
+        ids = self.app[CONTEXT].known_message_ids()
+        return None if ids is None else send.part_of(params, endpoint.read_invocation(headers, body), ids)
+
+    def content(self, part: Part, result: Any) -> Content:
+        """See `Shortcut`."""
+        return msgspec.json.encode(send.sent_shape(part, result)) if isinstance(part, send.MessagePart) else b""
+
+    async def serve(self, headers: Headers, body: bytes, reservation: Reservation) -> Content:
+        """See `Shortcut`."""
+        params = SQS_JSON.read(self._action, body)
+        call = self._new_call(reservation, endpoint.read_invocation(headers, body))
+        return (await endpoint.execute(call, reservation, SQS_JSON, self._action, params, "")).body
+
+    def refusal(self, error: Exception) -> web.Response:
+        """See `Shortcut`."""
+        return endpoint.error_response(error, SQS_JSON, new_request_id())

@@ -1,0 +1,46 @@
+"""Decodes a request that has lone surrogates in a text that is only informative, such as the reason of a nack.
+
+JavaScript's `slice` can cut a character in half, and Python decodes an invalid file name to lone surrogates. Encoders
+pass them on, but no decoder accepts them. Refusing a nack for that would leave its messages leased.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
+
+_IN_JSON = re.compile(rb"\\(?:\\|u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89a-fA-F][0-9a-fA-F]{2}))")
+"""An escaped backslash or a surrogate pair, which stay as they are, or a lone surrogate, which is captured."""
+_IN_MSGPACK = re.compile(rb"\xed[\xa0-\xbf][\x80-\xbf]")
+REPAIR_BYTES_MAX = 128 * 1024
+"""The largest request that is repaired. That may happen on the event loop, where it takes up to 30 ms."""
+
+_T = TypeVar("_T")
+
+
+def decode_repaired(
+    data: bytes, decode: Callable[[bytes], _T], essence: Callable[[_T], object], *, in_json: bool
+) -> _T | None:
+    """Decode `data` with U+FFFD for each lone surrogate. Return None if that fails, or affects the `essence`.
+
+    `essence` returns the parts of a result that must be exact. They are unaffected if another replacement leaves them
+    equal.
+    """
+    if len(data) > REPAIR_BYTES_MAX or (repaired := _replaced(data, "\ufffd", in_json)) == data:
+        return None
+    try:
+        decoded = decode(repaired)
+        return decoded if essence(decoded) == essence(decode(_replaced(data, "\ufffc", in_json))) else None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
+def _replaced(data: bytes, character: str, in_json: bool) -> bytes:
+    """Replace the lone surrogates. MessagePack's lengths stay valid, because `character` also has three bytes."""
+    encoded = character.encode()
+    if in_json:
+        return _IN_JSON.sub(lambda found: encoded if found[1] else found[0], data)
+    return _IN_MSGPACK.sub(encoded, data)
