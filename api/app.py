@@ -22,19 +22,21 @@ from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
 from trimaran.api.aws import endpoint
 from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.console.pages import OPEN, add_console
+from trimaran.api.gateway.batcher import Batcher
 from trimaran.api.gateway.context import CLIENT, CONTEXT, GatewayContext
+from trimaran.api.hot_path.connection import HotConnection, shortcut_for
+from trimaran.api.hot_path.shapes import Shortcuts
 from trimaran.api.http.decoder import DECODER, DecoderProcess
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
-from trimaran.api.http.hot_path import Shortcuts
 from trimaran.api.http.https import Certificate, HttpsPort
 from trimaran.api.http.meter import METER, Meter, measured
 from trimaran.api.http.problem import problem_middleware
 from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
 from trimaran.api.http.request import SETTINGS, HttpSettings
 from trimaran.api.http.server import GuardedRunner, GuardedServer
+from trimaran.api.identity.issuers import ISSUERS, Issuers
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
-from trimaran.api.native.messages.shortcuts import shortcut_for
 from trimaran.api.native.overview.flow import HISTORY
 from trimaran.api.native.overview.flow_history import FlowHistory
 from trimaran.api.native.overview.push import TARGETS
@@ -56,8 +58,7 @@ from trimaran.storage.operations.push.queries import PushTargetInfo
 @cache
 def _openapi(prefix: str) -> msgspec.Raw:
     """Encode the OpenAPI document. This is done on first use, since it would add a tenth to a gateway's start."""
-    servers = {"servers": [{"url": prefix}]} if prefix else {}
-    return msgspec.Raw(msgspec.json.encode(document(ROUTES) | servers))
+    return msgspec.Raw(msgspec.json.encode(document(ROUTES, prefix)))
 
 
 MIDDLEWARES = (endpoint.aws_middleware, measured, problem_middleware, authentication_middleware(ChainMap(RIGHTS, OPEN)))
@@ -89,6 +90,9 @@ def application(
     app[STUCK] = stuck_cache()
     app[HISTORY] = history = FlowHistory(settings.flow_file)
     app.on_cleanup.append(lambda _: history.close())
+    app[ISSUERS] = issuers = Issuers(settings.oidc)
+    app.on_startup.append(issuers.start)
+    app.on_cleanup.append(issuers.stop)
     app[SIGN_INS] = FailedSignIns()
     app[METER] = Meter(settings.gateway)
     app[STREAMS] = Streams(app)
@@ -103,7 +107,7 @@ def application(
 
 
 def _key_cache(client: ShardRouter, settings: HttpSettings) -> KeyCache:
-    seal = SealFile(settings.seal_key)
+    seal = SealFile(settings.seal_key, lambda: client.shard_0.key_record().seal)
     if settings.admin_key is None:
         return KeyCache(client, seal, settings.request_timeout_ms)
     return FirstKeyCache(client, seal, settings.request_timeout_ms, settings.admin_key)
@@ -125,10 +129,12 @@ class HttpServer:
         self.meter = app[METER]
         self.tables = app[TABLES]
         self.keys = app[KEYS]
+        self.issuers = app[ISSUERS]
         self._streams = app[STREAMS]
         # The hot path bypasses middlewares, and an outer middleware (tracing) must see every request.
-        shortcuts = Shortcuts((lambda _: None) if outer_middlewares else shortcut_for, settings.request_bytes_max)
-        self._runner = GuardedRunner(app, settings, self._drain, self.meter, shortcuts)
+        self._shortcuts = Shortcuts((lambda *_: None) if outer_middlewares else shortcut_for)
+        connect = partial(HotConnection, shortcuts=self._shortcuts, batcher=Batcher(app, asyncio.create_task))
+        self._runner = GuardedRunner(app, settings, self._drain, self.meter, connect)
         self._certificate = certificate
         self._tls_timeouts = {
             "handshake_s": settings.header_timeout_ms / 1000,

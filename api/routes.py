@@ -5,7 +5,19 @@ from __future__ import annotations
 from trimaran.api.aws import endpoint
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
-from trimaran.api.native import checks, owners, push, queues, quotas, redrive, registrations, retries, schedules, topics
+from trimaran.api.native import (
+    checks,
+    owners,
+    push,
+    queues,
+    quotas,
+    redrive,
+    registrations,
+    retries,
+    schedules,
+    temporary_keys,
+    topics,
+)
 from trimaran.api.native.admin import access_keys, backup, cluster, encryption, members, upgrade
 from trimaran.api.native.admin.shards import routes as shards
 from trimaran.api.native.messages import inspection, publish, receive, send, settle, simple, transactions
@@ -50,6 +62,7 @@ ROUTES: tuple[Route, ...] = (
     *backup.ROUTES,
     *encryption.ROUTES,
     *access_keys.ROUTES,
+    *temporary_keys.ROUTES,
     *simple.ROUTES,
     *health.ROUTES,
     *metrics.ROUTES,

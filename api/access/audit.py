@@ -13,6 +13,7 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.audit_details import describe_change, read_old_values
+from trimaran.api.input.secret_values import hide_secrets
 from trimaran.cluster.audit import ChangeRecord, Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
@@ -40,6 +41,7 @@ class Change(NamedTuple):
 
     key: str
     key_note: str
+    holder: str
     what: str
     on: str
     part: str = ""
@@ -93,11 +95,14 @@ class Audit:
         if change is None:
             return
         second_ms = int(time.time()) * 1000  # identical records within one second are merged
+        if refusal:  # such as that of trimaran keys revoke ID:SECRET
+            change = change._replace(on=_without_secrets(change.on), part=_without_secrets(change.part))
         on = change.on[:NAME_CHARACTERS_MAX]
         part = change.part[:NAME_CHARACTERS_MAX]
         address = request.remote or ""
+        fields = (change.key, address, change.what, on, status, refusal)
         record = ChangeRecord(
-            second_ms, "", change.key, address, change.what, on, status, refusal, 1, change.key_note, change.details
+            second_ms, "", *fields, key_note=change.key_note, details=change.details, holder=change.holder
         )
         if refusal and record not in self._pending:
             if self._refused[change.key] >= REFUSED_MAX:
@@ -129,6 +134,10 @@ class Audit:
             records = [_merged(record, count, parts[record]) for record, count in pending.items()]
             with suppress(ClusterError):  # a node without its replica exits soon anyway
                 await self.client.shard_0.append_audit_records(records, timeout_ms=TIMEOUT_MS)
+
+
+def _without_secrets(name: str) -> str:
+    return hide_secrets(name[: 2 * NAME_CHARACTERS_MAX])
 
 
 def _merged(record: ChangeRecord, count: int, parts: list[str]) -> ChangeRecord:

@@ -23,6 +23,7 @@ from trimaran.storage.operations.access_keys import (
 )
 from trimaran.storage.operations.aws import AddSigningKey
 from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import ChangeMessage
 from trimaran.storage.operations.owners import SetOwner
@@ -48,14 +49,13 @@ from trimaran.storage.operations.topics import (
     TopicInfo,
 )
 from trimaran.storage.options import Plan
-from trimaran.storage.records import Quota
+from trimaran.storage.records import AccessKey, Quota
 from trimaran.storage.settings import QueueSettings
 
 VALUE_CHARACTERS_MAX = 200
 DETAILS_BYTES_MAX = 3000
 """The size at which a record's details end, so that the latest records of a node fit into one frame."""
 READ_TIMEOUT_MS = 1000
-_KEY = ("id", "note", "roles", "queues")
 _PLAN = ("queue", "topic", "routing_key", "cron", "every_ms", "time_zone", "overlap", "catch_up", "paused")
 _SUBSCRIPTION = ("queue", "pattern", "filter", "filter_on", "enveloped", "dead_letter_queue")
 _QUOTA = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
@@ -125,7 +125,7 @@ def _old_values(operation: Operation, found: Outcome) -> Values:
         case ((PutQuota(quota=Quota(pattern=pattern)) | DeleteQuota(pattern=pattern)), QuotaList() as listed):
             return next((_fields(quota, _QUOTA) for quota in listed.quotas if quota.pattern == pattern), {})
         case RevokeAccessKey() as revoke, AccessKeyList() as listed_keys:
-            return next((_fields(key, _KEY[1:]) for key in listed_keys.keys if key.id == revoke.id), {})
+            return next((_key(key) for key in listed_keys.keys if key.id == revoke.id), {})
     return {}
 
 
@@ -150,9 +150,13 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
         case PutQuota() as quota, _:
             return _fields(quota.quota, _QUOTA)
         case CreateAccessKey(), AccessKeyCreated() as created:
-            return _fields(created.key, _KEY)
+            return {"id": created.key.id} | _key(created.key)
         case AddSigningKey() as rotation, _:
             return {"drop_old": rotation.others == "drop"}
+        case RequireEncryption() as requirement, _:
+            return {"required": requirement.is_required}
+        case RecordKeys() as recorded, _:
+            return {"kind": recorded.kind, "key_id": recorded.current}
         case ChangeMessage() as change, _:
             given = _fields(change, ("delay_ms", "at_ms", "ttl_ms", "priority"))
             attributes = {} if change.properties is None else {"attributes": _Hidden(change.properties)}
@@ -219,6 +223,17 @@ def _settings(settings: QueueSettings) -> Values:
     for name, value in msgspec.structs.asdict(settings).items():
         values |= {f"{name}.{key}": each for key, each in value.items()} if isinstance(value, dict) else {name: value}
     return values
+
+
+def _key(key: AccessKey) -> Values:
+    """Give each further grant and each trust a value of its own, because a long value is cut off."""
+    grants = [f"{','.join(grant.roles)}:{','.join(grant.queues)}" for grant in key.more_grants]
+    trusts = [f"{trust.issuer}:{trust.claim}={trust.value}" for trust in key.trusts]
+    return (
+        _fields(key, ("note", "roles", "queues"))
+        | {f"trusts.{number}": text for number, text in enumerate(trusts, 1)}
+        | {f"grants.{number}": text for number, text in enumerate(grants, 2)}
+    )
 
 
 def _subscription(source: object) -> Values:

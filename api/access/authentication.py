@@ -20,7 +20,7 @@ from trimaran.api.access.audit import AUDIT, CHANGE, Change
 from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_from_browser, is_local, is_on_this_machine
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.first_key import keyless_callers, keyless_remedy
-from trimaran.api.access.key_cache import KEYS, KeyCache, KeySet
+from trimaran.api.access.key_cache import KEYS, KeyCache, KeySet, UnknownKeysError
 from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import (
     AUDITED_RIGHTS,
@@ -42,6 +42,7 @@ SERVICE = "trimaran"
 """The service name in signatures of native API requests."""
 _CROSS_SITE_READ_RIGHTS = NODE_LOCAL_RIGHTS | {Right.LOOK}
 """Rights for which cross-site reads are allowed: another site may link to these responses, but cannot read them."""
+_CHALLENGE = 'Basic realm="trimaran"'
 GRANT = web.RequestKey("grant", Grant)
 
 
@@ -73,8 +74,10 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
         return await handler(request)
     what = request.match_info.handler.__name__.replace("_", " ")
     names = [*request.match_info.values(), "", ""]
-    owner = request[GRANT].owner
-    request[CHANGE] = Change(owner, request.app[KEYS].note_of(owner), what, names[0], names[1])
+    grant = request[GRANT]
+    request[CHANGE] = Change(
+        grant.owner, request.app[KEYS].note_of(grant.owner), grant.holder_name, what, names[0], names[1]
+    )
     status = ABANDONED
     refusal = ""
     try:
@@ -104,8 +107,16 @@ def _only_checks(request: web.Request) -> bool:
 
 
 def _check_route(request: web.Request, right: Right) -> None:
-    """Raise `Problem` unless the caller has the right on every resource in the path."""
+    """Raise `Problem` unless the caller has the right on every resource in the path.
+
+    Raises `ClusterError` if the request needs more trust than the caller's keys deserve. Not every handler uses a
+    `Submitter`, and a leader may appear while one waits.
+    """
     grant = request[GRANT]
+    if grant.error is not None:
+        needs_keys = isinstance(grant.error, UnknownKeysError) and right is not Right.OBSERVE
+        if needs_keys or request.method not in READ_METHODS:
+            raise grant.error
     if grant.key is not None:
         named = [request.match_info[each] for each in NAMED_RESOURCES if each in request.match_info]
         for need in [Need(right, name) for name in named] or [Need(right)]:
@@ -125,6 +136,16 @@ def revoked() -> Problem:
     return _unauthorized("The access key was revoked.")
 
 
+def expired() -> Problem:
+    """Return the problem for a temporary key whose lifetime is over."""
+    remedy = "Exchange a token for a new one: POST /v1/temporary-keys. If this one is new, check the node's clock."
+    problem = Problem(
+        401, "key-expired", "The temporary key has expired", "The temporary key has expired.", remedy=remedy
+    )
+    problem.headers["WWW-Authenticate"] = _CHALLENGE
+    return problem
+
+
 def too_many(excess: Excess) -> Problem:
     """Return the problem for a request that exceeds a rate limit."""
     quota = excess.quota
@@ -138,15 +159,13 @@ def too_many(excess: Excess) -> Problem:
 def forbidden(grant: Grant, need: Need) -> Problem:
     """Return the problem for a request that its key does not allow."""
     assert grant.key is not None
-    roles = " and ".join(grant.key.roles)
-    queues = ", ".join(grant.key.queues)
     where = "" if need.name is None else f" on {need.name[:100]}"
     right = need.right.name.lower().replace("_", " ")
     return Problem(
         403,
         "forbidden",
         "The access key does not allow this",
-        f"{grant.key.id}, {roles} of {queues}, lacks the right to {right}{where}.",
+        f"{grant.key.id}, {grant.key.summary}, lacks the right to {right}{where}.",
         remedy="Use a key with this right. An admin can create one with `trimaran keys create`.",
     )
 
@@ -165,6 +184,8 @@ async def identify(request: web.Request, right: Right) -> Grant:
     if not key_set.keys:
         if is_local(request) or (request.app[SETTINGS].insecure_listen and not is_from_browser(request)):
             return Grant(None, key_set.error, key_set.throttle, key_set.changed_index)
+        if isinstance(key_set.error, UnknownKeysError):
+            raise key_set.error
         if is_from_browser(request) and (is_on_this_machine(request) or request.app[SETTINGS].insecure_listen):
             raise _unauthorized(
                 "There are no access keys yet. Until there are, a node serves no browsers, and it takes a request with "
@@ -183,7 +204,11 @@ async def identify(request: web.Request, right: Right) -> Grant:
         key = await _verify_secret(request, key_set, *_basic(authorization))
         return Grant(key, key_set.error, key_set.throttle, key_set.changed_index)
     if scheme == sigv4.ALGORITHM.lower():
-        return Grant(await _verify_signature(request, cache, key_set), key_set.error, key_set.throttle)
+        key = await _verify_signature(request, cache, key_set)
+        return Grant(key, key_set.error, key_set.throttle, key_set.changed_index)
+    if scheme == "bearer":
+        remedy = "Exchange an OIDC token at POST /v1/temporary-keys, and send the resulting key by HTTP Basic."
+        raise _unauthorized("The Authorization scheme is not supported.", remedy)
     raise _unauthorized(
         "The Authorization scheme is not supported." if authorization else "The request has no access key."
     )
@@ -199,9 +224,7 @@ async def _verify_secret(request: web.Request, key_set: KeySet, key_id: str, sec
     if not hmac.compare_digest(secret, b"" if key is None else key.secret.encode()) or key is None:
         await delay_failed_sign_in(request, key_set, key_id, key)
         raise _unauthorized(request.app[KEYS].explain_refusal(key_id, secret))
-    reservation_of(request).transfer_to(key.id)
-    request.app[KEYS].uses.note(key.id)
-    return key
+    return _accept(request, key)
 
 
 def _basic(authorization: str) -> tuple[str, bytes]:
@@ -233,6 +256,13 @@ async def _verify_signature(request: web.Request, cache: KeyCache, key_set: KeyS
             raise
     except SignatureError as error:
         raise _unauthorized(str(error)) from None
+    return _accept(request, key)
+
+
+def _accept(request: web.Request, key: AccessKey) -> AccessKey:
+    """Finish the authentication of a caller who has proved to have the key's secret."""
+    if key.has_expired():
+        raise expired()
     reservation_of(request).transfer_to(key.id)
     request.app[KEYS].uses.note(key.id)
     return key
@@ -241,5 +271,5 @@ async def _verify_signature(request: web.Request, cache: KeyCache, key_set: KeyS
 def _unauthorized(detail: str, remedy: str = "") -> Problem:
     advice = "Send the key's id and secret by HTTP Basic, or sign with them (AWS Signature 4, service trimaran)."
     problem = Problem(401, "unauthorized", "Authentication failed", detail, remedy=remedy or advice)
-    problem.headers["WWW-Authenticate"] = 'Basic realm="trimaran"'
+    problem.headers["WWW-Authenticate"] = _CHALLENGE
     return problem

@@ -8,13 +8,14 @@ import re
 from functools import lru_cache
 
 from aiohttp import web
-from multidict import istr
+from multidict import MultiMapping, istr
 
 from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS, KeySet
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.access.sign_ins import SIGN_INS
 from trimaran.api.access.sigv4 import HttpRequest
+from trimaran.api.access.temporary_keys import stored_id
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.errors import ClusterError
@@ -34,15 +35,15 @@ async def delay_failed_sign_in(request: web.Request, key_set: KeySet, key_id: st
     if key is not None and key_set.error is None:
         with contextlib.suppress(ClusterError):
             await request.app[KEYS].refetch()
-    await request.app[SIGN_INS].failed(request, key_id)
+    await request.app[SIGN_INS].failed(request, stored_id(key_id))
 
 
 def http_request(request: web.Request, body: bytes) -> HttpRequest:
     """Return the request for signature verification, with the hosts and paths that a proxy may have rewritten."""
-    headers = list(request.headers.items())
-    if request.app[SETTINGS].trust_forwarded and "X-Forwarded-Host" in request.headers:
-        headers = [pair for pair in headers if pair[0].lower() != "host"]
-        headers.append(("Host", first_value(request.headers["X-Forwarded-Host"])))
+    headers: MultiMapping[str] = request.headers
+    if request.app[SETTINGS].trust_forwarded and "X-Forwarded-Host" in headers:
+        headers = forwarded = request.headers.copy()
+        forwarded["Host"] = first_value(forwarded["X-Forwarded-Host"])
     public = request.app[PUBLIC_URL]
     paths = public.client_paths(request.rel_url.raw_path) if public.prefix else ()
     return HttpRequest(request.method, request.raw_path, headers, body, public.hosts, paths)

@@ -61,7 +61,10 @@ class FirstKeyCache(KeyCache):
         self._creating: asyncio.Task[None] | None = None
 
     async def current(self, *, local: bool = False) -> KeySet:
-        """See `KeyCache.current`. Until a new cluster can store the key, `local` requests can use it nevertheless."""
+        """See `KeyCache.current`. Until a new cluster can store the key, `local` requests can use it nevertheless.
+
+        An empty replica cannot tell whether the cluster has revoked it. Its `UnknownKeysError` limits the key's rights.
+        """
         key_set = await super().current(local=local)
         if key_set.keys:
             return key_set

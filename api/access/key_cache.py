@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 import structlog
 from aiohttp import web
 
+from trimaran.api.access import temporary_keys
 from trimaran.api.access.key_usage import KeyUses
 from trimaran.api.access.request_rates import Throttle
 from trimaran.api.access.rights import AccessKey, Grant
-from trimaran.api.access.sealing import SealError, SealFile
+from trimaran.api.access.sealing import SealError, SealFile, sealed_with
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage import records
@@ -27,6 +29,18 @@ REFETCH_INTERVAL_S = 0.2
 request waits for a refetch; the interval keeps anonymous clients from flooding the leader.
 """
 _log = structlog.get_logger()
+
+
+class UnknownKeysError(ClusterError):
+    """Neither the cluster nor this node's replica can tell which access keys exist.
+
+    The node may still hold data shards and an audit log, and can read those of other nodes. So a grant with this error
+    allows only `Right.OBSERVE`, and no query.
+    """
+
+    def __init__(self, cause: ClusterError) -> None:
+        detail = f"{cause.detail}, and this node has no current copy of the access keys"
+        super().__init__("not_done", f"{detail}. Use another node, or run trimaran doctor on this node's machine")
 
 
 class KeySet(NamedTuple):
@@ -68,7 +82,7 @@ class KeyCache:
         """Return the current keys. Raises `ClusterError`.
 
         `local` is for requests that this node answers alone: if the cluster is unavailable, its own replica's keys are
-        used.
+        used. If those cannot be trusted either, the result has an `UnknownKeysError`.
         """
         changed_index = self._client.shard_0.access_index()
         if changed_index == 0:
@@ -110,14 +124,25 @@ class KeyCache:
         return True
 
     async def find(self, key_id: str, key_set: KeySet) -> AccessKey | None:
-        """Return the key with this id, or None. An unknown id causes a refetch, to find new keys. Raises
-        `ClusterError`.
-        """
+        """Return the stored or temporary key with this id, or None. It may have expired. Raises `ClusterError`."""
+        stored_id = temporary_keys.stored_id(key_id)
+        record = await self.find_record(stored_id, key_set)
+        if record is None:
+            return None
+        if stored_id == key_id:
+            return self.open(record)
+        # A key without a trust has shown its secret, with which a client could claim to be any holder.
+        return temporary_keys.recompute(self.open(record), key_id) if record.trusts else None
+
+    async def find_record(self, key_id: str, key_set: KeySet) -> records.AccessKey | None:
+        """Return a stored key, or None. An unknown id causes a refetch, to find new keys. Raises `ClusterError`."""
         found = key_set.keys.get(key_id)
         if found is None and key_set.error is None:
             await self.refetch()
             found = self._key_set.keys.get(key_id)
-        return None if found is None else self._open(found)
+        if found is None and isinstance(key_set.error, UnknownKeysError):
+            raise key_set.error
+        return found
 
     def explain_refusal(self, key_id: str, secret: bytes) -> str:
         """Return the message for a caller whose id and secret match no access key."""
@@ -146,7 +171,8 @@ class KeyCache:
         """Decrypt the secret of a stored key. Raises `SealError`."""
         return self.seal_file.sealer().open(key.id, key.sealed)
 
-    def _open(self, key: records.AccessKey) -> AccessKey:
+    def open(self, key: records.AccessKey) -> AccessKey:
+        """Return a stored key with its decrypted secret. Raises `ClusterError`."""
         opened = self._opened.get(key.sealed)
         if opened is None:
             try:
@@ -154,7 +180,7 @@ class KeyCache:
             except SealError as error:
                 _log.error("cannot decrypt an access key", key=key.id, cause=str(error))
                 raise ClusterError("not_done", f"this node cannot verify access keys: {error}") from error
-            opened = self._opened[key.sealed] = AccessKey(key.id, secret, tuple(key.roles), tuple(key.queues))
+            opened = self._opened[key.sealed] = AccessKey(key.id, secret, key.grants)
         return opened
 
     async def _fetch(self) -> None:
@@ -185,20 +211,25 @@ class KeyCache:
         consume_exception(task)
 
     async def _read_local(self, error: ClusterError) -> KeySet:
-        """Return the keys in this node's own replica. They are as recent as the local data that they protect."""
-        try:
+        """Return the keys in this node's own replica, or the cached ones if those are newer."""
+        outcome = None
+        with suppress(ClusterError):
             outcome = (await self._client.read_local(ListAccessKeys(), timeout_ms=self._timeout_ms)).outcome
-        except ClusterError:
-            # Without its replica, the node has no data to reveal, and can report only this error.
-            return self._key_set._replace(error=error)
-        if isinstance(outcome, AccessKeyList) and outcome.changed_index > self._key_set.changed_index:
-            return self._read(outcome, error)
-        return self._key_set._replace(error=error)
+        shard = self._client.shard_0
+        key_set = self._key_set
+        is_known = bool(key_set.keys)  # a leader has confirmed them
+        if isinstance(outcome, AccessKeyList):
+            is_known |= shard.has_own_data
+            if outcome.changed_index > key_set.changed_index:
+                key_set = self._read(outcome)
+        is_outdated = any(report.access_index > key_set.changed_index for report in shard.reports().values())
+        return key_set._replace(error=error if is_known and not is_outdated else UnknownKeysError(error))
 
-    def _read(self, found: AccessKeyList, error: ClusterError | None = None) -> KeySet:
+    def _read(self, found: AccessKeyList) -> KeySet:
+        self.seal_file.stored_ids = frozenset(sealed_with(key.sealed) for key in found.keys)
         limiting = [quota for quota in found.quotas if quota.requests_per_s]
         throttle = Throttle(limiting, lambda: max(1, len(self._client.status().nodes))) if limiting else None
-        return KeySet({key.id: key for key in found.keys}, found.changed_index, error, throttle)
+        return KeySet({key.id: key for key in found.keys}, found.changed_index, None, throttle)
 
 
 def consume_exception(task: asyncio.Task[None]) -> None:

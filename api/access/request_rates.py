@@ -7,7 +7,7 @@ needs no coordination, but clients that use only one of three nodes get a third 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from math import ceil, inf
 from typing import NamedTuple
 
@@ -47,6 +47,14 @@ class Throttle:
         self._node_count = 1
         self._counted_s = -inf
 
+    def quotas_for(self, owner: str, names: Collection[str]) -> list[Quota]:
+        """Return the quotas that count a request by the access key `owner` on the resources `names`."""
+        return [
+            quota
+            for quota in self._quotas
+            if (quota.pattern == owner if is_for_key(quota.pattern) else any(matches(quota.pattern, n) for n in names))
+        ]
+
     def excess(self, owner: str, names: frozenset[str]) -> Excess | None:
         """Count a request by the access key `owner` on the resources `names`, or return the limit that it exceeds."""
         now_s = self._monotonic()
@@ -54,10 +62,8 @@ class Throttle:
         if now_s >= self._counted_s + COUNT_NODES_S:
             self._node_count = self._nodes()
             self._counted_s = now_s
-        for quota in self._quotas:
+        for quota in self.quotas_for(owner, names):
             pattern = quota.pattern
-            if not (pattern == owner if is_for_key(pattern) else any(matches(pattern, name) for name in names)):
-                continue
             each_s = self._node_count / quota.requests_per_s
             until_s = max(now_s, self._used_until_s.get(pattern, 0.0)) + each_s
             ahead_s = until_s - now_s - max(BURST_S, each_s)

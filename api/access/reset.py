@@ -1,6 +1,6 @@
 """Carries out the access reset that `trimaran keys reset` has requested in this node's data directory.
 
-A reset consists of ordinary operations through the log, all of level 7, so the replicas stay identical. The new admin
+A reset consists of ordinary operations through the log, so the replicas stay identical. The new admin
 key is created before any key is revoked: the cluster is never without keys, which would open it. The request is deleted
 last and every step may be repeated, so a reset that a crash interrupts continues at the next start.
 """
@@ -22,8 +22,10 @@ from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import Notice
+from trimaran.storage.base.seal_file import id_of
 from trimaran.storage.limits import ACCESS_KEYS_MAX
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys, RevokeAccessKey
+from trimaran.storage.operations.key_record import RecordKeys
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.records import AccessKey
 from trimaran.storage.roles import ADMIN, ALL_QUEUES
@@ -88,8 +90,8 @@ class AccessReset:
             (self._data / REQUEST_FILE).unlink()
 
     async def _reset(self, request: ResetRequest) -> None:
-        sealer = self._seal.sealer()
         keys = await self._keys()
+        sealer = self._new_sealer() if request.seal_key_lost else self._seal.sealer()
         if request.seal_key_lost:
             self._check_nodes_agree(sealer)
         elif decrypts_none(sealer, keys.values()):
@@ -104,7 +106,18 @@ class AccessReset:
             await self._submit(CreateAccessKey(request.id, sealed, [ADMIN], [ALL_QUEUES], NOTE))
         await self._audit("create admin key", request.id)
         replaced = await self._replace_secrets(request, sealer, keys) if request.seal_key_lost else 0
+        if request.seal_key_lost and self._seal.history().current not in ("", new_id := sealer.fingerprint.hex()):
+            # Nothing else makes a key current without its predecessor.
+            await self._client.submit(RecordKeys("seal", new_id), timeout_ms=self._timeout_ms)
         _log.warning("access was reset from the data directory", admin_key=request.id, replaced_keys=replaced)
+
+    def _new_sealer(self) -> Sealer:
+        """Return a sealer for the file alone. A lost key that is still in memory would be gone after a restart."""
+        history = self._seal.history()
+        keys = [key for key in self._seal.file_keys() if id_of(key) not in history.retired]
+        if not keys:
+            raise _BlockedError("this node's seal key was retired. Give all nodes a new one")
+        return Sealer(next((key for key in keys if id_of(key) == history.current), keys[-1]), *keys)
 
     def _check_nodes_agree(self, sealer: Sealer) -> None:
         """Replace no secret while another node has a different seal key: that may be the one believed lost."""
@@ -112,11 +125,13 @@ class AccessReset:
         if None in reports.values() or 2 * len(reports) <= len(self._client.status().nodes):
             raise _BlockedError("waiting for a majority of the nodes to report their seal keys")
         for name, checks in reports.items():
-            if checks is not None and checks.seal_fingerprint not in (b"", sealer.fingerprint):
+            if checks is None or (checks.seal_keys and sealer.fingerprint.hex() in checks.seal_keys.configured):
+                continue
+            if checks.seal_fingerprint not in (b"", sealer.fingerprint):
                 raise _BlockedError(f"{name} has a different seal key. Give all nodes the same file")
 
     async def _revoke_at_limit(self, key_id: str, keys: dict[str, AccessKey]) -> None:
-        if key_id not in keys or [key.id for key in keys.values() if ADMIN in key.roles] == [key_id]:
+        if key_id not in keys or [key.id for key in keys.values() if key.is_permanent_admin] == [key_id]:
             raise _BlockedError(
                 f"the cluster is at its limit of {ACCESS_KEYS_MAX} access keys. Run trimaran keys reset again with "
                 "--revoke and the id of a key that is not the last admin key"
@@ -132,7 +147,7 @@ class AccessReset:
         """
         lost = {key.id: key for key in keys.values() if not _decrypts(sealer, key)}
         if lost:
-            planned = [ReplacedKey(key.id, new_secret(), key.roles, key.queues, key.note) for key in lost.values()]
+            planned = [_with_new_secret(key) for key in lost.values()]
             reset_files.write_replaced(self._data, ReplacedKeys(request.id, planned))
         elif not (self._data / REPLACED_FILE).exists():
             return 0
@@ -143,8 +158,10 @@ class AccessReset:
             if key.id in lost:
                 await self._submit(RevokeAccessKey(key.id))
             if key.id in lost or key.id not in keys:
-                sealed = sealer.seal(key.id, key.secret)
-                await self._submit(CreateAccessKey(key.id, sealed, key.roles, key.queues, key.note))
+                sealed = sealer.seal(key.id, key.secret or new_secret())
+                await self._submit(
+                    CreateAccessKey(key.id, sealed, key.roles, key.queues, key.note, key.more_grants, key.trusts)
+                )
                 await self._audit("replace secret", key.id)
         return len(replaced.keys)
 
@@ -162,6 +179,11 @@ class AccessReset:
         now_ms = time.time_ns() // 1_000_000
         record = ChangeRecord(now_ms, "", "", "data directory", f"reset access: {what}", key_id, 200)
         await self._client.shard_0.append_audit_records([record], timeout_ms=self._timeout_ms)
+
+
+def _with_new_secret(key: AccessKey) -> ReplacedKey:
+    secret = "" if key.trusts else new_secret()
+    return ReplacedKey(key.id, secret, key.roles, key.queues, key.note, key.more_grants, key.trusts)
 
 
 def _decrypts(sealer: Sealer, key: AccessKey) -> bool:

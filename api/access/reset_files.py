@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from trimaran.storage.base.private_files import read_private_file, write_atomically
+from trimaran.storage.records import KeyGrant, Trust
 
 REQUEST_FILE = "access-reset.json"
 REPLACED_FILE = "replaced-keys.json"
@@ -32,14 +33,16 @@ class ResetRequest(msgspec.Struct, frozen=True):
     revoke: str = ""
 
 
-class ReplacedKey(msgspec.Struct, frozen=True):
-    """An access key with its new secret."""
+class ReplacedKey(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An access key with its new secret. That is empty for a key with a trust, whose secret is never shown."""
 
     id: str
     secret: str
     roles: list[str]
     queues: list[str]
     note: str
+    more_grants: list[KeyGrant] = []
+    trusts: list[Trust] = []
 
 
 class ReplacedKeys(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Authorization: a key's roles grant rights, and its patterns select the queues on which they apply.
+"""Authorization: in each grant of a key, the roles give rights, and the patterns select the names on which they apply.
 
 Rights are checked twice. Each route requires one (`api.routes`), which is checked before the body is decoded. Then each
 operation, from any API, requires the rights that its `required_rights` lists for every resource that it names.
@@ -6,6 +6,7 @@ operation, from any API, requires the rights that its `required_rights` lists fo
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import lru_cache
 from typing import NamedTuple, TypeVar
@@ -16,58 +17,100 @@ from trimaran.api.access.request_rates import Excess, Throttle
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.topics import PutSubscription
+from trimaran.storage.records import KeyGrant
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, SUBSCRIBER, matches
 
 _ALL = frozenset(Right)
 _MONITOR = frozenset({Right.OBSERVE, Right.LOOK})
 _VIEWER = _MONITOR | {Right.READ, Right.READ_SCHEDULES}
 _PRODUCER = _MONITOR | {Right.SEND}
 _CONSUMER = _MONITOR | {Right.READ, Right.RECEIVE}
+_SUBSCRIBER = _MONITOR | {Right.SUBSCRIBE}
 ROLES: dict[str, frozenset[Right]] = {
     "monitor": _MONITOR,
     "viewer": _VIEWER,
     "producer": _PRODUCER,
     "consumer": _CONSUMER,
-    "manager": _VIEWER | _PRODUCER | _CONSUMER | {Right.MANAGE},
+    SUBSCRIBER: _SUBSCRIBER,
+    "manager": _VIEWER | _PRODUCER | _CONSUMER | _SUBSCRIBER | {Right.MANAGE},
     ADMIN: _ALL,
 }
 NODE_LOCAL_RIGHTS = frozenset({Right.OBSERVE, Right.INSPECT})
 """Rights for requests that a node answers alone, even when it cannot reach the cluster."""
 
-AUDITED_RIGHTS = frozenset({Right.MANAGE, Right.ADMINISTER})
+AUDITED_RIGHTS = frozenset({Right.SUBSCRIBE, Right.MANAGE, Right.ADMINISTER})
 """Rights for management changes. Requests that change something under these rights go to the audit log."""
 
 NAMED_RESOURCES = ("queue", "topic", "schedule", "producer", "consumer")
 """The path parameters that are matched against a key's patterns."""
 
+_NO_NAME = ""
+"""A pattern that matches no name. In an operation, an empty list of patterns would match all."""
+
 _O = TypeVar("_O", bound=Operation)
 
 
-@lru_cache(maxsize=64)
+@lru_cache(maxsize=256)
 def _rights(roles: tuple[str, ...]) -> frozenset[Right]:
     return frozenset().union(*(ROLES[role] for role in roles))
 
 
+class Holder(NamedTuple):
+    """The person or workload that has a temporary key."""
+
+    name: str
+    """For people to read, as `ISSUER:NAME`. A long name is shortened."""
+    digest: bytes
+    """Identifies the issuer and the token's subject."""
+
+
+class Temporary(NamedTuple):
+    """The facts that the id of a temporary key carries."""
+
+    id: str
+    holder: Holder
+    expires_s: int
+    """Seconds since 1970, by the gateway's wall clock."""
+
+
 class AccessKey(NamedTuple):
-    """An access key with its decrypted secret."""
+    """An access key with its decrypted secret.
+
+    A temporary key has its own secret, and the id and the rights of the stored key that it is derived from.
+    """
 
     id: str
     secret: str
-    roles: tuple[str, ...]
-    queues: tuple[str, ...]
+    grants: tuple[KeyGrant, ...]
+    temporary: Temporary | None = None
+
+    @property
+    def presented_id(self) -> str:
+        """The id with which the caller authenticates."""
+        return self.id if self.temporary is None else self.temporary.id
+
+    def has_expired(self) -> bool:
+        """Whether it is a temporary key whose lifetime is over."""
+        return self.temporary is not None and self.temporary.expires_s <= time.time()
+
+    @property
+    def summary(self) -> str:
+        """The grants in words, as in "consumer of orders; producer of mails*"."""
+        return "; ".join(f"{' and '.join(grant.roles)} of {', '.join(grant.queues)}" for grant in self.grants)
 
     def __repr__(self) -> str:
         """Omit the secret, because the representation may be logged."""
-        return f"AccessKey({self.id}, {', '.join(self.roles)})"
+        return f"AccessKey({self.id}, {self.summary})"
 
 
 class Grant(NamedTuple):
     """A caller's rights: those of `key`, or all rights if the cluster has no keys.
 
     error: why the keys may be out of date; only this node's local data may then be read. throttle: enforces rate
-    limits, if there are any. access_index: the grant is valid for every request with the same head and client address
-    while this log entry is the last change to keys or quotas. None means that it is valid only for this request.
+    limits, if there are any. access_index: streams and the hot path may keep the grant while this log entry is the last
+    change to keys or quotas. None means that it is valid only for this request.
     """
 
     key: AccessKey | None
@@ -80,23 +123,56 @@ class Grant(NamedTuple):
         """The access key's id; empty if there is none."""
         return "" if self.key is None else self.key.id
 
-    def sees(self, name: str) -> bool:
-        """Whether the key's patterns cover the resource `name`."""
-        if self.key is None or ALL_QUEUES in self.key.queues:
-            return True
-        return any(matches(pattern, name) for pattern in self.key.queues)
+    @property
+    def holder(self) -> Holder | None:
+        """The holder of a temporary key; None for any other caller."""
+        return None if self.key is None or self.key.temporary is None else self.key.temporary.holder
+
+    @property
+    def principal(self) -> str:
+        """Identifies the key and, for a temporary key, its holder. It is the scope of idempotency keys."""
+        key = self.key
+        if key is None:
+            return ""
+        return key.id if key.temporary is None else f"{key.id}/{key.temporary.holder.digest.hex()}"
+
+    @property
+    def holder_name(self) -> str:
+        """The name of a temporary key's holder; empty for any other caller."""
+        return "" if (holder := self.holder) is None else holder.name
+
+    def has_expired(self) -> bool:
+        """Whether the caller has a temporary key whose lifetime is over. Code that keeps a grant must check this."""
+        return self.key is not None and self.key.has_expired()
+
+    def may(self, right: Right, name: str) -> bool:
+        """Whether the caller has `right` on the resource `name`."""
+        return self.allows(Need(right, name))
+
+    def patterns(self, right: Right) -> list[str]:
+        """Return the patterns of the names on which the caller has `right`; none if that is every name."""
+        if self.key is None:
+            return []
+        found = [pattern for grant in self.key.grants if right in _rights(grant.roles) for pattern in grant.queues]
+        return [] if ALL_QUEUES in found else list(dict.fromkeys(found)) or [_NO_NAME]
 
     def allows(self, need: Need) -> bool:
-        """Whether the key has the required right on the resource."""
+        """Whether one grant has the right on the resource. Without a name, that says nothing about any resource."""
         if self.key is None:
             return True
-        return need.right in _rights(self.key.roles) and (need.name is None or self.sees(need.name))
+        right, name = need
+        for grant in self.key.grants:
+            if right in _rights(grant.roles) and (
+                name is None or ALL_QUEUES in grant.queues or any(matches(pattern, name) for pattern in grant.queues)
+            ):
+                return True
+        return False
 
     def bound(self, operation: _O) -> _O:
         """Return the operation restricted to this key.
 
-        The field `patterns` of listings, searches and redrives gets the key's patterns. The field `owner` of operations
-        that count towards a per-key limit gets its id.
+        The field `patterns` of listings, searches and redrives gets the patterns on which the key has the operation's
+        `patterns_right`. The field `owner` of operations that count towards a per-key limit gets its id.
         """
         if self.key is None:
             return operation
@@ -105,19 +181,26 @@ class Grant(NamedTuple):
             return msgspec.structs.replace(operation, owner=self.key.id) if operation.filter else operation
         fields = operation.__struct_fields__
         # Resources that an admin key creates count towards no quota, so they get no owner.
-        if "owner" in fields and ADMIN not in self.key.roles:
+        if "owner" in fields and not self.allows(Need(Right.ADMINISTER)):
             operation = msgspec.structs.replace(operation, owner=self.key.id)
-        if (
-            "patterns" in fields
-            and operation.traits.right is not Right.ADMINISTER
-            and ALL_QUEUES not in self.key.queues
-        ):
-            operation = msgspec.structs.replace(operation, patterns=list(self.key.queues))
+        if "patterns" in fields and (patterns := self._patterns_for(operation)):
+            operation = msgspec.structs.replace(operation, patterns=patterns)
         return operation
+
+    def _patterns_for(self, operation: Operation) -> list[str]:
+        right, name = operation.required_rights()[0]
+        if right is not Right.SUBSCRIBE:
+            return self.patterns(operation.patterns_right)
+        # A topic's manager may change all its subscriptions, and a subscriber only those of the queues that it manages.
+        return [] if self.allows(Need(Right.MANAGE, name)) else self.patterns(Right.MANAGE)
 
     def without_throttle(self) -> Grant:
         """Return the grant for the later operations of a request that has been counted for rate quotas."""
         return self._replace(throttle=None)
+
+    def is_rate_limited(self, name: str) -> bool:
+        """Whether a quota limits the rate of this caller's requests on the resource `name`."""
+        return self.throttle is not None and bool(self.throttle.quotas_for(self.owner, (name,)))
 
     def excess(self, operation: Operation) -> Excess | None:
         """Count an operation against the rate limits, or return the limit that it exceeds."""
@@ -131,6 +214,8 @@ class Grant(NamedTuple):
         if self.key is None:
             return None
         needed = operation.required_rights()
+        if type(put := operation.inner) is PutSubscription and not self.may(Right.MANAGE, put.topic):
+            needed.append(Need(Right.MANAGE, put.queue))
         return next((need for need in needed if not self.allows(need)), None)
 
 

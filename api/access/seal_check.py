@@ -1,24 +1,25 @@
 """Checks whether a node has the cluster's seal key.
 
-If access keys exist, they decide: each encrypted secret begins with the fingerprint of its seal key. Otherwise the
-majority of the nodes decides. Nodes that derive their certificates from different seal keys cannot connect, so there a
-rejected certificate stands for a different fingerprint.
+If access keys exist, the node needs the recorded current key, and a key whose fingerprint is on one of their secrets.
+Otherwise the majority of the nodes decides. Nodes that derive their certificates from different seal keys cannot
+connect, so there a rejected certificate stands for a different fingerprint.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
-from trimaran.api.access.sealing import Sealer, SealError, SealFile
+from trimaran.api.access.sealing import Sealer, SealError, SealFile, sealed_with
 from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
-from trimaran.cluster.network.wire import Notice, SelfChecks
+from trimaran.cluster.network.wire import NodeKeys, Notice, SelfChecks
+from trimaran.storage.base.seal_file import id_of
 from trimaran.storage.records import AccessKey
 
 # /readyz needs no access key, so these reasons name no node and no file.
-UNREADABLE = "its seal key is missing or unreadable, so it cannot verify access keys"
+UNREADABLE = "its seal key is missing, unreadable or retired, so it cannot verify access keys"
 MISMATCH = "its seal key is not the one that encrypted the access keys"
 OUTVOTED = "its seal key differs from that of the other nodes"
 
@@ -31,7 +32,7 @@ def decrypts_none(sealer: Sealer, keys: Collection[AccessKey]) -> bool:
 def check_against_keys(seal: SealFile, keys: Collection[AccessKey]) -> str | None:
     """Return why the node cannot verify the access keys; None if it can, or if there are none."""
     try:
-        return MISMATCH if keys and decrypts_none(seal.sealer(), keys) else None
+        return MISMATCH if keys and (seal.sealer().refusal or decrypts_none(seal.sealer(), keys)) else None
     except SealError:
         return UNREADABLE
 
@@ -49,7 +50,7 @@ def check_seal_key(
         own = seal.sealer().fingerprint
     except SealError:
         own = b""
-    others = {name: each.seal_fingerprint for name, each in reports.items() if each and name != status.node}
+    others = {name: _comparable(each, own) for name, each in reports.items() if each and name != status.node}
     differing = Counter(each for each in others.values() if own and each not in (own, b""))
     rejected = [
         node.name for node in status.nodes if derives_certificates and UNKNOWN_AUTHORITY in (node.trouble or "")
@@ -63,11 +64,35 @@ def check_seal_key(
     if differing and not keys and 2 * same <= len(status.nodes):
         remedy = "Give all nodes the same file before you create the first access key."
         notices.append(Notice("seal-keys-differ", "warning", "The nodes have different seal keys", remedy, ""))
-    if seal.error is not None:
-        what = f"{status.node} has its seal key only in memory: {seal.error}"
-        remedy = "Copy the file from another node or a backup before this node restarts."
-        notices.append(Notice("seal-key-unreadable", "warning", what, remedy, status.node))
+    if own and (closed := [key for key in keys if not seal.sealer().has_sealed(key.sealed)]):
+        notices.append(_unopened(status.node, closed))
+    if own and (loss := seal.find_loss()):
+        what = f"{status.node} has its seal key only in memory: {loss}"
+        remedy = "It would not work after a restart. Copy the file from another node, or from your own copy."
+        notices.append(Notice("seal-key-unreadable", "critical", what, remedy, status.node))
     return SelfChecks(own, None, notices)
+
+
+def _comparable(checks: SelfChecks, own: bytes) -> bytes:
+    """Return another node's fingerprint. In a rotation, nodes switch keys at slightly different times."""
+    return own if checks.seal_keys and own.hex() in checks.seal_keys.configured else checks.seal_fingerprint
+
+
+def describe_seal_keys(seal: SealFile) -> NodeKeys:
+    """Return the ids of the keys in this node's file. It has none if the node has never had a usable file."""
+    try:
+        return NodeKeys([id_of(key) for key in seal.file_keys()], file_error=seal.find_loss() or "")
+    except SealError:
+        return NodeKeys()
+
+
+def _unopened(node: str, keys: Sequence[AccessKey]) -> Notice:
+    what = f"{node} cannot open {len(keys)} of the access keys, such as {keys[0].id}"
+    remedy = (
+        f"Append the seal key {sealed_with(keys[0].sealed)} to every node's file, even if it is retired. If it is "
+        "lost, revoke those access keys, or see trimaran keys reset --help."
+    )
+    return Notice(WRONG_SEAL_KEY, "critical", what, remedy, node)
 
 
 def _wrong(node: str, trouble: str, file: str) -> Notice:

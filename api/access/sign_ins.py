@@ -34,12 +34,13 @@ class FailedSignIns:
         self._since_s = time.monotonic()
         self._warning = RateLimitedWarning("sign-ins failed")
 
-    async def failed(self, request: web.Request, key_id: str) -> None:
+    async def failed(self, request: web.Request, key_id: str, cause: str = "") -> None:
         """Count a failed sign-in for this key id, and wait until the response may be sent."""
         address = reservation_of(request).address
         request.app[METER].record_refusal("failed-sign-in")
         # Write only a well-formed id to the log: a client that has swapped its id and its secret sends the secret here.
-        self._warning.warn(address=address, key=key_id if has_form_of_id(key_id) else "(not a key id)")
+        key = key_id if has_form_of_id(key_id) else "(not a key id)"
+        self._warning.warn(address=address, key=key, **({"cause": cause} if cause else {}))
         now_s = time.monotonic()
         if now_s - self._since_s > FORGET_S or len(self._failures) > REMEMBERED_MAX:
             self._failures.clear()

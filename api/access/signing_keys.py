@@ -14,11 +14,12 @@ import time
 from contextlib import suppress
 from functools import cached_property
 
-from trimaran.api.access.sealing import KEY_BYTES, Sealer, SealError, SealFile
+from trimaran.api.access.sealing import Sealer, SealError, SealFile
 from trimaran.api.access.signing import Signer, certificate_path, generate_key, seal_private_key, unseal
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.storage.base.seal_file import KEY_BYTES
 from trimaran.storage.levels import SEALED_SIGNING_LEVEL
 from trimaran.storage.operations.aws import (
     AddSigningKey,
@@ -88,7 +89,7 @@ class SigningKeys:
     async def prepare_rotation(self, *, drop_old: bool) -> AddSigningKey:
         """Generate a key, and return the operation that replaces all others with it."""
         key = await asyncio.to_thread(generate_key)
-        return AddSigningKey(seal_private_key(self._sealer(), key), key.certificate, "drop" if drop_old else "replace")
+        return AddSigningKey(self._seal(key), key.certificate, "drop" if drop_old else "replace")
 
     async def problems(self) -> list[Finding]:
         """Report the keys in this node's replica that its seal key does not protect. Raises `ClusterError`."""
@@ -115,7 +116,7 @@ class SigningKeys:
                 break
             new = await asyncio.to_thread(generate_key)
             if can_seal or await self._fetch(timeout_ms):
-                addition = AddSigningKey(seal_private_key(self._sealer(), new), new.certificate)
+                addition = AddSigningKey(self._seal(new), new.certificate)
                 await self._client.submit(addition, timeout_ms=timeout_ms)
             else:
                 await self._client.submit(CreateSigningKey(new), timeout_ms=timeout_ms)
@@ -139,6 +140,12 @@ class SigningKeys:
         state = (await self._client.submit(GetAwsState(), timeout_ms=timeout_ms)).outcome
         self._stored = SigningKeyList(state.signing_key if isinstance(state, AwsState) else None, [])
         return False
+
+    def _seal(self, key: SigningKey) -> bytes:
+        try:
+            return seal_private_key(self._sealer(), key)
+        except SealError as error:
+            raise ClusterError("not_done", f"this node cannot store a key that signs notifications: {error}") from error
 
     def _sealer(self) -> Sealer:
         try:

@@ -7,7 +7,7 @@
 This follows AWS's "Create a signed AWS API request". `read` parses the signature from the Authorization header or from
 the query of a presigned URL. `verify` checks it with the secret of the claimed key. The body's hash is always computed
 from the received body, so an unsigned payload is never accepted. A session token is covered by the signature but
-otherwise ignored, because Trimaran's keys have none.
+otherwise ignored, because the id of a temporary key says everything about it.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote, unquote_plus
+
+from multidict import MultiMapping
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 SKEW = timedelta(minutes=15)
@@ -47,23 +49,16 @@ class SignatureError(Exception):
 
 
 class HttpRequest(NamedTuple):
-    """A request as it was received. `target` is the undecoded path and query; header names may be in any case."""
+    """A request as it was received. `target` is the undecoded path and query; `headers` ignores the case of names."""
 
     method: str
     target: str
-    headers: Sequence[tuple[str, str]]
+    headers: MultiMapping[str]
     body: bytes
     other_hosts: Sequence[str] = ()
     """`Host` headers that the client may have signed before a proxy rewrote the header."""
     other_paths: Sequence[str] = ()
     """Paths of the same resource that the client may have signed before a proxy stripped the prefix."""
-
-    def named(self) -> dict[str, list[str]]:
-        """Return each header's values in the order received, keyed by its lowercase name."""
-        values: dict[str, list[str]] = {}
-        for name, value in self.headers:
-            values.setdefault(name.lower(), []).append(value)
-        return values
 
 
 class Claim(NamedTuple):
@@ -89,17 +84,16 @@ class Claim(NamedTuple):
 
 def read(request: HttpRequest) -> Claim | None:
     """Parse the request's signature; return None if it is unsigned. Raises `SignatureError`."""
-    headers = request.named()
-    if "authorization" in headers:
-        return _read_header(headers)
+    if "authorization" in request.headers:
+        return _read_header(request.headers)
     _, _, query = request.target.partition("?")
     if "X-Amz-Algorithm=" in query or "X-Amz-Signature=" in query:
         return _read_query(dict(_pairs(query)))
     return None
 
 
-def _read_header(headers: Mapping[str, Sequence[str]]) -> Claim:
-    algorithm, _, rest = headers["authorization"][0].strip().partition(" ")
+def _read_header(headers: MultiMapping[str]) -> Claim:
+    algorithm, _, rest = headers["authorization"].strip().partition(" ")
     if algorithm != ALGORITHM:
         raise _incomplete(f"Unsupported AWS 'algorithm': '{algorithm[:40]}'.")
     given: dict[str, str] = {}
@@ -107,12 +101,22 @@ def _read_header(headers: Mapping[str, Sequence[str]]) -> Claim:
         name, _, value = part.strip().partition("=")
         given[name] = value
     missing = [f"Authorization header requires '{name}' parameter." for name in _PARTS if not given.get(name)]
-    (stamp, *_) = headers.get("x-amz-date") or headers.get("date") or (None,)
+    stamp = headers.get("x-amz-date", headers.get("date"))
     if stamp is None:
         missing.append("Authorization header requires existence of either a 'X-Amz-Date' or a 'Date' header.")
     if missing or stamp is None:
         raise _incomplete(" ".join(missing))
     return _claim(given["Credential"], given["SignedHeaders"], given["Signature"], _at(stamp), None)
+
+
+def with_signature(claim: Claim, signature: str, headers: MultiMapping[str]) -> Claim:
+    """Return the claim of a request whose Authorization differs from that of `claim` only in the signature.
+
+    Raises `SignatureError`.
+    """
+    at = _at(headers.get("x-amz-date", headers.get("date", "")))
+    _check_date(claim.date, at)
+    return Claim(*claim[:5], signature, at, None)
 
 
 def _read_query(given: dict[str, str]) -> Claim:
@@ -137,13 +141,17 @@ def _claim(credential: str, signed_headers: str, signature: str, at: datetime, e
     access_key_id, date, region, service, terminator = scope
     if terminator != "aws4_request":
         raise _mismatch("Credential should be scoped with a valid terminator: 'aws4_request'.")
+    _check_date(date, at)
+    return Claim(access_key_id, date, region, service, signed_headers.split(";"), signature, at, expires_s)
+
+
+def _check_date(date: str, at: datetime) -> None:
     stamp = _stamp(at)
     if date != stamp[:_DATE_CHARACTERS]:
         raise _mismatch(
             "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP: "
             f"'{date[:16]}' != '{stamp[:_DATE_CHARACTERS]}', from '{stamp}'."
         )
-    return Claim(access_key_id, date, region, service, signed_headers.split(";"), signature, at, expires_s)
 
 
 @lru_cache(maxsize=256)  # all requests signed in the same second share a timestamp
@@ -174,21 +182,22 @@ def verify(
     """
     check_service(claim, service)
     _check_time(claim, now)
-    headers = request.named()
-    for name in headers:
-        must_be_signed = name in _MUST_BE_SIGNED or (native and _is_semantic(name, headers))
-        if must_be_signed and name not in claim.signed_headers:
+    headers = request.headers
+    semantic = [name for name in map(str.lower, headers) if _is_semantic(name, headers)] if native else ()
+    for name in (*_MUST_BE_SIGNED, *semantic):
+        if name not in claim.signed_headers and name in headers:
             raise _mismatch(f"'{name}' must be a 'SignedHeader' in the AWS Authorization.")
     claimed = claim.signature.encode("utf-8", "replace")
-    candidates = _canonical_requests(request, headers, claim.signed_headers, native)
-    if not any(hmac.compare_digest(_signature(claim, each, secret).encode(), claimed) for each in candidates):
-        raise _mismatch(
-            "The request signature we calculated does not match the signature you provided. Check your AWS Secret "
-            "Access Key and signing method. Consult the service documentation for details."
-        )
+    for canonical in _canonical_requests(request, claim.signed_headers, native):
+        if hmac.compare_digest(_signature(claim, canonical, secret).encode(), claimed):
+            return
+    raise _mismatch(
+        "The request signature we calculated does not match the signature you provided. Check your AWS Secret "
+        "Access Key and signing method. Consult the service documentation for details."
+    )
 
 
-def _is_semantic(name: str, headers: Mapping[str, Sequence[str]]) -> bool:
+def _is_semantic(name: str, headers: MultiMapping[str]) -> bool:
     """Whether the header affects the operation. Content-Type does for a CloudEvent, which stores it."""
     return _SEMANTIC_HEADER.fullmatch(name) is not None or (name == "content-type" and "ce-specversion" in headers)
 
@@ -221,7 +230,7 @@ def _signature(claim: Claim, canonical: str, secret: str) -> str:
     return hmac.digest(key, to_sign.encode(), "sha256").hex()
 
 
-@lru_cache(maxsize=256)  # a client uses the same signing key for a day
+@lru_cache(maxsize=4096)  # a signing key lasts a day, and each process with a temporary key has its own
 def _signing_key(secret: str, date: str, region: str, service: str) -> bytes:
     key = f"AWS4{secret}".encode()
     for part in (date, region, service, "aws4_request"):
@@ -229,20 +238,31 @@ def _signing_key(secret: str, date: str, region: str, service: str) -> bytes:
     return key
 
 
-def _canonical_requests(
-    request: HttpRequest, headers: Mapping[str, Sequence[str]], signed: Sequence[str], native: bool
-) -> Iterator[str]:
+def _canonical_requests(request: HttpRequest, signed: Sequence[str], native: bool) -> Iterator[str]:
     """Yield the canonical request for each host and path that the client may have signed."""
-    received, _, query = request.target.partition("?")
+    body_digest = hashlib.sha256(request.body).hexdigest()
+    values = request.headers.getall
+    lines = [_canonical_header(name, *values(name, ())) for name in signed]
+    for host in (None, *request.other_hosts):
+        if host is not None:
+            lines = [f"host:{host}" if name == "host" else line for name, line in zip(signed, lines, strict=True)]
+        for target in _canonical_targets(request.target, tuple(request.other_paths), native):
+            yield "\n".join((request.method.upper(), target, *lines, "", ";".join(signed), body_digest))
+
+
+@lru_cache(maxsize=256)
+def _canonical_header(name: str, *values: str) -> str:
+    return f"{name}:{','.join([' '.join(value.split()) for value in values])}"
+
+
+@lru_cache(maxsize=64)
+def _canonical_targets(target: str, other_paths: tuple[str, ...], native: bool) -> list[str]:
+    """Return the lines of the path and the query, for each path that the client may have signed."""
+    received, _, query = target.partition("?")
     if not received.startswith("/"):  # absolute form, as sent to proxies: http://host/path
         received = "/" + received.partition("://")[2].partition("/")[2]
-    query = _canonical_query(query)
-    body_digest = hashlib.sha256(request.body).hexdigest()
-    for each in (headers, *({**headers, "host": [host]} for host in request.other_hosts)):
-        lines = [f"{name}:{','.join([' '.join(value.split()) for value in each.get(name, ())])}" for name in signed]
-        for path in dict.fromkeys((*request.other_paths, received)):
-            encoded = _encoded_path(path) if native else _canonical_path(path)
-            yield "\n".join((request.method.upper(), encoded, query, *lines, "", ";".join(signed), body_digest))
+    encode = _encoded_path if native else _canonical_path
+    return [f"{encode(path)}\n{_canonical_query(query)}" for path in dict.fromkeys((*other_paths, received))]
 
 
 def _canonical_path(path: str) -> str:

@@ -34,7 +34,7 @@ class Sender(NamedTuple):
     claim: Claim | None
 
 
-ANONYMOUS = Sender(Grant(AccessKey("anonymous", "", roles=(), queues=())), None)
+ANONYMOUS = Sender(Grant(AccessKey("anonymous", "", grants=())), None)
 """A sender without any right."""
 
 
@@ -55,7 +55,7 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     known = await ring.current()
     if not known.keys:
         if is_local(request):
-            return Sender(Grant(None, None, known.throttle), None), await read_bytes(request)
+            return Sender(Grant(None, None, known.throttle, known.changed_index), None), await read_bytes(request)
         message = f"Access denied: the cluster has no access keys, so a node serves only {keyless_callers()}."
         raise common("AccessDeniedException", f"{message} {keyless_remedy()}")
     signed = http_request(request, b"")
@@ -74,9 +74,11 @@ async def authenticate(request: web.Request, services: Sequence[str]) -> tuple[S
     except SignatureError:
         await delay_failed_sign_in(request, known, key.id, key)
         raise
+    if key.has_expired():
+        raise common("ExpiredTokenException", "The security token included in the request is expired.")
     reservation_of(request).transfer_to(key.id)
     ring.uses.note(key.id)
-    return Sender(Grant(key, None, known.throttle), claim), body
+    return Sender(Grant(key, None, known.throttle, known.changed_index), claim), body
 
 
 def check_unsigned_get(request: web.Request, sender: Sender, action: str) -> None:
@@ -112,9 +114,10 @@ def denied(grant: Grant, need: Need, service: str, action: str) -> AwsError:
     """Return the error for an action that the access key does not allow."""
     assert grant.key is not None
     permission = f"{service}:{action.lower()}"
+    grants = f". Its grants: {grant.key.summary}" if len(grant.key.grants) > 1 else ""
     return common(
         "AccessDeniedException",
         f"User: arn:aws:iam::{DEFAULT_LOCATION.account}:user/{grant.key.id} is not authorized to perform: "
         f"{permission} on resource: {DEFAULT_LOCATION.arn(service, need.name or '*')} because no identity-based policy "
-        f"allows the {permission} action",
+        f"allows the {permission} action{grants}",
     )

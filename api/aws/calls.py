@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple, Protocol
+
+import msgspec
+from msgspec.structs import replace
 
 from trimaran.api.aws.errors import AwsError, common, sqs
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, no_such_queue
@@ -51,6 +53,22 @@ def _hash(name: str) -> bytes:
     return hashlib.blake2b(name.encode(), digest_size=16, person=b"sqs").digest()
 
 
+class Invocation(NamedTuple):
+    """A request's trace, the id that the SDK sends with every retry of the call, and a digest of the request."""
+
+    trace: Mapping[str, str] = {}
+    """Its trace headers, by their names in `Properties.system`."""
+    id: str | None = None
+    fingerprint: bytes = b""
+
+    def idempotency_key(self, part: str) -> IdempotencyKey | None:
+        """Return the idempotency key for one part of the call, or None if the client sent no invocation id."""
+        return None if self.id is None else IdempotencyKey(f"{part}\n{self.id}", self.fingerprint)
+
+
+_NO_INVOCATION = Invocation()
+
+
 class Submit(Protocol):
     """A function that submits an operation to the cluster. Raises `ClusterError`."""
 
@@ -61,14 +79,10 @@ class Submit(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
+class Call(msgspec.Struct, frozen=True):
     """A request in flight.
 
-    - `base` returns the URL at which the client reaches this node.
-    - `trace` is the request's X-Ray header.
-    - `invocation` is the id that the SDK sends with every retry of the call.
-    - `fingerprint` is a digest of the request.
+    - `base` is the URL at which the client reaches this node.
     - `pauses` is whether SQS's 60-second waits apply to purging a queue and to recreating a deleted one.
     - `location` is the region and account that the request was signed for.
     - `is_for_dotnet` is whether notifications take the form that the .NET SDK can parse.
@@ -82,10 +96,8 @@ class Call:
     context: GatewayContext
     push_sender: Sender
     subscription_names: SubscriptionNames
-    base: Callable[[], str]
-    trace: str | None = None
-    invocation: str | None = None
-    fingerprint: bytes = b""
+    base: str
+    invocation: Invocation = _NO_INVOCATION
     pauses: bool = True
     location: Location = DEFAULT_LOCATION
     is_for_dotnet: bool = False
@@ -107,10 +119,6 @@ class Call:
         if isinstance(reply.outcome, Refused):
             raise refused(reply.outcome)
         return reply  # type: ignore[return-value]  # the check above has excluded a refusal
-
-    def idempotency_key(self, part: str) -> IdempotencyKey | None:
-        """Return the idempotency key for one part of this call, or None if the client sent no invocation id."""
-        return None if self.invocation is None else IdempotencyKey(f"{part}\n{self.invocation}", self.fingerprint)
 
 
 # --- errors -----------------------------------------------------------------------------------------------------------
@@ -147,6 +155,7 @@ _NON_SQS_REFUSALS = (
     *(
         refusals.SUBSCRIPTION_NOT_FOUND,
         refusals.SUBSCRIPTION_LIMIT,
+        refusals.SUBSCRIPTION_FORBIDDEN,
         refusals.SUBSCRIPTION_CHANGED,
         refusals.ROUTES_NOT_FOUND,
     ),

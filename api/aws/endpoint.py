@@ -1,4 +1,4 @@
-"""The HTTP entry point of SQS and SNS. It shares the node's port, and recognises AWS requests at any path:
+"""The HTTP entry point of SQS, SNS and STS. It shares the node's port, and recognises AWS requests at any path:
 
     JSON   an `X-Amz-Target` header
     query  an `Action` in the query string, or a form POST, at `/` or at a path that no other API uses; a request to a
@@ -11,38 +11,46 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import secrets
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
 import structlog
 from aiohttp import web
+from multidict import MultiMapping
 
 from trimaran.api.access import sigv4
 from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import Grant
 from trimaran.api.access.signing import CERTIFICATE_PATH
 from trimaran.api.access.sigv4 import SignatureError
-from trimaran.api.aws import protocols, query
-from trimaran.api.aws.authentication import ANONYMOUS, access_errors, authenticate, check_unsigned_get, has_url_token
-from trimaran.api.aws.calls import Call, IdempotencyKey, Submit
+from trimaran.api.aws import protocols, query, sts
+from trimaran.api.aws.authentication import (
+    ANONYMOUS,
+    access_errors,
+    authenticate,
+    check_unsigned_get,
+    has_url_token,
+)
+from trimaran.api.aws.calls import Call, IdempotencyKey, Invocation, Submit
 from trimaran.api.aws.errors import AwsError, common, of_signature, xml_safe
 from trimaran.api.aws.names import is_host, is_queue_path, location_of
-from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect
+from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect, Rendered, new_request_id
 from trimaran.api.aws.shapes import Shape
 from trimaran.api.aws.sns import actions as sns
 from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.aws.sqs import actions as sqs
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.submitter import Submitter
+from trimaran.api.gateway.tracing import X_RAY_ATTRIBUTE, X_RAY_HEADER, w3c_trace_of
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.memory_budget import check_capacity, reservation_of
+from trimaran.api.http.memory_budget import Reservation, check_capacity, reservation_of
 from trimaran.api.http.meter import PROBLEM, UNROUTED, measure
-from trimaran.api.http.problem import SERVER, Problem
+from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS
 from trimaran.api.openapi.route import Route
 from trimaran.api.push.sender import SENDER
@@ -57,9 +65,9 @@ ACTION = web.RequestKey("action", str)
 """The request key that holds the service and action, for metrics."""
 SUBSCRIPTION_NAMES = web.AppKey("subscription_names", SubscriptionNames)
 _INVOCATION = "amz-sdk-invocation-id"
+_PHP_INVOCATION = "aws-sdk-invocation-id"
 """The header in which AWS SDKs send the same id with every retry of a call."""
 _DOTNET = "aws-sdk-dotnet"
-TRACE_HEADER = "X-Amzn-Trace-Id"
 _log = structlog.get_logger()
 
 
@@ -91,10 +99,14 @@ async def _handle(request: web.Request) -> web.Response:
         if CERTIFICATE_PATH.search(request.path):
             return await _certificate(request)
         return web.Response(status=404, body=b"<UnknownOperationException/>", content_type=protocols.XML_TYPE)
-    request_id = _request_id()
-    refusal = None
+    request_id = new_request_id()
     dialect = SQS_JSON if "X-Amz-Target" in request.headers else SQS_QUERY
     try:
+        if not dialect.is_json and (exchange := await sts.read_request(request)) is not None:
+            dialect = sts.STS_QUERY
+            request[ACTION] = f"STS {sts.ACTION}"
+            rendered = dialect.render_response(sts.ACTION, await sts.assume_role(request, exchange), request_id)
+            return web.Response(body=rendered.body, headers=rendered.headers | {"Cache-Control": "no-store"})
         if has_url_token(request):
             sender = ANONYMOUS
             body = b""
@@ -118,33 +130,46 @@ async def _handle(request: web.Request) -> web.Response:
             params = await request.app[DECODER].read(request, kind, protocols.read_json, content, action)
         else:
             params = dialect.read(action, content)
-        result = await _dispatch(request, sender.grant, body, dialect, action, params)
-        # Encode a large response in a thread, so that it does not block the event loop.
-        if reservation_of(request).size > INLINE_BYTES:
-            rendered = await asyncio.to_thread(dialect.render_response, action, result, request_id)
-        else:
-            rendered = dialect.render_response(action, result, request_id)
-    except AwsError as error:
-        refusal = error
-    except SignatureError as error:
-        refusal = of_signature(error)
-    except ClusterError as cluster_error:
-        refusal = common("ServiceUnavailableException", f"The cluster is unavailable: {cluster_error.detail}.")
-    except Problem as problem:
-        refusal = _translate_problem(problem)
+        request[GRANT] = sender.grant
+        invocation = read_invocation(request.headers, body, "".join(request.raw_path.partition("?")[1:]))
+        reservation = reservation_of(request)
+        call = call_factory(request, sender.grant, dialect.service.name, action)(reservation, invocation, request)
+        rendered = await execute(call, reservation, dialect, action, params, request_id)
+        response = web.Response(status=rendered.status, body=rendered.body, headers=rendered.headers)
     except Exception as error:
-        _log.error("request failed unexpectedly", id=request_id, method=request.method, exc_info=error)
+        response = error_response(error, dialect, request_id)
+    request.app[AUDIT].record(request, response.status, response.get(PROBLEM, ""))
+    return response
+
+
+async def execute(
+    call: Call, reservation: Reservation, dialect: Dialect, action: str, params: Shape, request_id: str
+) -> Rendered:
+    """Run an action, and encode its response."""
+    handlers = sns.HANDLERS if dialect.service is SNS else sqs.HANDLERS
+    result = await handlers[action](call, params)
+    if reservation.size > INLINE_BYTES:  # a large response would block the event loop
+        return await asyncio.to_thread(dialect.render_response, action, result, request_id)
+    return dialect.render_response(action, result, request_id)
+
+
+def error_response(error: Exception, dialect: Dialect, request_id: str) -> web.Response:
+    """Return the response for any exception. An unexpected one is only logged."""
+    if isinstance(error, AwsError):
+        refusal = error
+    elif isinstance(error, SignatureError):
+        refusal = of_signature(error)
+    elif isinstance(error, ClusterError):
+        refusal = common("ServiceUnavailableException", f"The cluster is unavailable: {error.detail}.")
+    elif isinstance(error, Problem):
+        refusal = _translate_problem(error)
+    else:
+        _log.error("request failed unexpectedly", id=request_id, exc_info=error)
         detail = f"Internal error. Report it with the request id {request_id}; the node's log has the details."
         refusal = common("InternalFailure", detail)
-    if refusal is not None:
-        rendered = dialect.render_error(refusal, request_id)
-    headers = rendered.headers | {"Server": SERVER}
-    response = web.Response(status=rendered.status, body=rendered.body, headers=headers)
-    if refusal is not None:
-        response[PROBLEM] = refusal.shape
-    request.app[AUDIT].record(request, response.status, "" if refusal is None else refusal.shape)
-    # The error's traceback refers to this frame. That cycle would keep the body in memory until a garbage collection.
-    del refusal
+    rendered = dialect.render_error(refusal, request_id)
+    response = web.Response(status=rendered.status, body=rendered.body, headers=rendered.headers)
+    response[PROBLEM] = refusal.shape
     return response
 
 
@@ -160,28 +185,15 @@ async def _certificate(request: web.Request) -> web.Response:
     return web.Response(body=certificate, content_type="text/plain")
 
 
-async def _dispatch(
-    request: web.Request, grant: Grant, body: bytes, dialect: Dialect, action: str, params: Shape
-) -> Shape | None:
-    handlers = sns.HANDLERS if dialect.service is SNS else sqs.HANDLERS
-    return await handlers[action](_call(request, body, grant, dialect.service.name, action), params)
-
-
-def _request_id() -> str:
-    digits = secrets.token_hex(16)
-    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-8{digits[17:20]}-{digits[20:]}"
-
-
 async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
     """Return the parameters of a query request. At a queue's own path, `QueueUrl` defaults to that path."""
-    path = request.rel_url.raw_path
     query_string = request.raw_path.partition("?")[2]
     given = query.parameters(query_string.encode("utf-8", "surrogateescape"))
     if len(body) > INLINE_BYTES:
         given |= await request.app[DECODER].read(request, dict[str, str], query.parameters, body)
     else:
         given |= query.parameters(body)
-    if path != "/":
+    if (path := request.rel_url.raw_path) != "/":
         given.setdefault("QueueUrl", path)
     return given
 
@@ -225,33 +237,60 @@ def base_url(request: web.Request) -> str:
 # --- submitting operations --------------------------------------------------------------------------------------------
 
 
-def _call(request: web.Request, body: bytes, grant: Grant, service: str, action: str) -> Call:
-    """Build the `Call` that action handlers receive."""
-    trace, invocation = (_header(request, name) for name in (TRACE_HEADER, _INVOCATION))
-    fingerprint = b"" if invocation is None else _digest(request, body)
+def read_invocation(headers: MultiMapping[str], body: bytes, query_part: str = "") -> Invocation:
+    """Return a request's trace and its invocation id. `query_part` begins with the `?`. Raises `AwsError`."""
+    trace = w3c_trace_of(headers)
+    if (x_ray := _header(headers, X_RAY_HEADER)) is not None:
+        trace[X_RAY_ATTRIBUTE] = x_ray
+    invocation_id = _header(headers, _INVOCATION)
+    if invocation_id is None:
+        invocation_id = _header(headers, _PHP_INVOCATION)
+    if invocation_id is None:
+        return Invocation(trace)
+    whole = body + query_part.encode("utf-8", "surrogateescape")
+    return Invocation(trace, invocation_id, hashlib.blake2b(whole, digest_size=16).digest())
+
+
+def _header(headers: Mapping[str, str], name: str) -> str | None:
+    """Return a header whose value is stored in the cluster. Raises `AwsError` if it is not valid UTF-8."""
+    value = headers.get(name)
+    if value is not None and xml_safe(value) != value:
+        raise common("SerializationException", f"The header {name} is not valid text. Send it in ASCII, or omit it.")
+    return value
+
+
+def call_factory(request: web.Request, grant: Grant, service: str, action: str) -> Callable[..., Call]:
+    """Return the function that builds the `Call` for this request, or for another with the same caller and action."""
+    app = request.app
+    settings = app[SETTINGS]
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
-    pauses = not request.app[SETTINGS].sqs_without_pauses
-    submitter = Submitter(request.app, grant, access_errors(service, action))
-    submit_through = partial(_submit, request, grant, service, action)
-    submit = submit_through(submitter)
-    unmetered = submit if grant.throttle is None else submit_through(submitter.already_counted())
-    return Call(
-        submit,
-        unmetered,
-        submitter.require,
-        request.app[CONTEXT],
-        request.app[SENDER],
-        request.app[SUBSCRIPTION_NAMES],
-        partial(base_url, request),
-        trace,
-        invocation,
-        fingerprint,
-        pauses,
-        location_of(signature),
-        _is_from_dotnet(request) and not request.app[SETTINGS].sns_certificate_url_for_dotnet,
-        request.query["Token"] if grant is ANONYMOUS.grant else "",
-        lambda: submit_through(Submitter(request.app, Grant(None), access_errors(service, action))),
+    errors = access_errors(service, action)
+    submitter = Submitter(app, grant, errors)
+    for_caller = partial(
+        Call,
+        require=submitter.require,
+        context=app[CONTEXT],
+        push_sender=app[SENDER],
+        subscription_names=app[SUBSCRIPTION_NAMES],
+        base=base_url(request),
+        pauses=not settings.sqs_without_pauses,
+        location=location_of(signature),
+        is_for_dotnet=_is_from_dotnet(request) and not settings.sns_certificate_url_for_dotnet,
+        url_token=request.query["Token"] if grant is ANONYMOUS.grant else "",
     )
+    change = Change(grant.owner, app[KEYS].note_of(grant.owner), grant.holder_name, f"{service.upper()} {action}", "")
+
+    def new_call(reservation: Reservation, invocation: Invocation, audited: web.Request | None = None) -> Call:
+        submit_through = partial(_submit, app, reservation, audited, change)
+        submit = submit_through(submitter)
+        return for_caller(
+            submit=submit,
+            submit_unmetered=submit if grant.throttle is None else submit_through(submitter.already_counted()),
+            invocation=invocation,
+            unrestricted_submit=lambda: submit_through(Submitter(app, Grant(None), errors)),
+        )
+
+    return new_call
 
 
 def _is_from_dotnet(request: web.Request) -> bool:
@@ -259,24 +298,10 @@ def _is_from_dotnet(request: web.Request) -> bool:
     return any(_DOTNET in request.headers.get(name, "") for name in ("User-Agent", "X-Amz-User-Agent"))
 
 
-def _digest(request: web.Request, body: bytes) -> bytes:
-    """Compute a digest of the whole request: its query and its body."""
-    _, mark, query_string = request.raw_path.partition("?")
-    return hashlib.blake2b(body + (mark + query_string).encode("utf-8", "surrogateescape"), digest_size=16).digest()
-
-
-def _header(request: web.Request, name: str) -> str | None:
-    """Return a header whose value is stored in the cluster. Raises `AwsError` if it is not valid UTF-8."""
-    value = request.headers.get(name)
-    if value is not None and xml_safe(value) != value:
-        raise common("SerializationException", f"The header {name} is not valid text. Send it in ASCII, or omit it.")
-    return value
-
-
-def _submit(request: web.Request, grant: Grant, service: str, action: str, submitter: Submitter) -> Submit:
-    """Build the function that submits this request's operations."""
-    app = request.app
-    reservation = reservation_of(request)
+def _submit(
+    app: web.Application, reservation: Reservation, audited: web.Request | None, change: Change, submitter: Submitter
+) -> Submit:
+    """Build the function that submits a request's operations. Only a request that may change resources is `audited`."""
 
     def submit(
         operation: Operation, block: bytes = b"", idempotency_key: IdempotencyKey | None = None
@@ -286,8 +311,9 @@ def _submit(request: web.Request, grant: Grant, service: str, action: str, submi
             return app[DRAIN].poll(operation, lambda each: submitter.submit(reservation, each, b"", idempotency_key))
         if (target := changed_by(operation)) is None:
             return submitter.submit(reservation, operation, block, idempotency_key)
-        request[CHANGE] = Change(grant.owner, app[KEYS].note_of(grant.owner), f"{service.upper()} {action}", target)
-        return submitter.submit(reservation, operation, block, idempotency_key, audited=request)
+        assert audited is not None, "the hot path serves no action that changes a resource"
+        audited[CHANGE] = change._replace(on=target)
+        return submitter.submit(reservation, operation, block, idempotency_key, audited=audited)
 
     return submit
 

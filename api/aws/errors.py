@@ -58,6 +58,7 @@ class AwsError(Refusal):
 
 COMMON: dict[str, _Name] = {
     "AccessDeniedException": _Name("AccessDenied", 403),
+    "ExpiredTokenException": _Name("ExpiredToken", 403),
     "IncompleteSignatureException": _Name("IncompleteSignature", 400),
     "InvalidClientTokenIdException": _Name("InvalidClientTokenId", 403),
     "InvalidSignatureException": _Name("SignatureDoesNotMatch", 403),

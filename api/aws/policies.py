@@ -49,6 +49,15 @@ class Policy:
         return msgspec.json.encode(self._document | {"Statement": self.statements}).decode() if self.statements else ""
 
 
+def has_deny(policy: str) -> bool:
+    """Whether a stored policy has a `Deny` statement. Release 0.3.0 also stored text that is not a policy."""
+    try:
+        statements = Policy(msgspec.json.decode(policy, type=dict[str, Any])).statements
+    except (msgspec.MsgspecError, RecursionError):
+        return False
+    return any(isinstance(each, dict) and each.get("Effect") == "Deny" for each in statements)
+
+
 def _label(statement: Any) -> Any:
     return statement.get("Sid") if isinstance(statement, dict) else None
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import cache
+from random import getrandbits
 from typing import NamedTuple
 
 import msgspec
@@ -21,9 +22,10 @@ from trimaran.api.aws.errors import AwsError, common
 from trimaran.api.aws.shapes import Shape
 from trimaran.api.aws.sns import shapes as sns_shapes
 from trimaran.api.aws.sqs import shapes as sqs_shapes
-from trimaran.api.http.problem import TOO_DEEP
+from trimaran.api.http.problem import SERVER, TOO_DEEP
 
 JSON_TYPE = "application/x-amz-json-1.0"
+REQUEST_ID = "x-amzn-RequestId"
 XML_TYPE = "text/xml"
 _TARGET = "AmazonSQS."
 _ACTIONS_WITHOUT_QUEUE = {"CreateQueue", "ListQueues"}
@@ -171,7 +173,13 @@ def dialect(parameters: dict[str, str]) -> Dialect:
 
 
 def _headers(kind: str, request_id: str) -> dict[str, str]:
-    return {"Content-Type": kind, "x-amzn-RequestId": request_id}
+    return {"Content-Type": kind, REQUEST_ID: request_id, "Server": SERVER}
+
+
+def new_request_id() -> str:
+    """Return a random UUID. It needs no secrecy, and is therefore made without a system call."""
+    digits = f"{getrandbits(128):032x}"
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-8{digits[17:20]}-{digits[20:]}"
 
 
 def _decode_batch(content: bytes) -> Shape:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from trimaran.api.input.secret_values import secret_file_name
 from trimaran.api.input.text import decode_text
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX
 from trimaran.storage.roles import KEY_ID
@@ -38,10 +39,9 @@ def read_admin_key(environment: Mapping[str, str], file: Path | None) -> AdminKe
         with file.open("rb") as opened:
             text = decode_text(opened.read(_FILE_BYTES_MAX)).strip()
     except OSError as error:
-        if ":" in str(file) and KEY_ID.match(str(file)):
-            raise ValueError(f"--admin-key-file takes a file's name: put a key into {VARIABLE} instead") from None
         remedy = "Provide the file, or remove the setting if the cluster has its keys"
-        raise ValueError(f"the admin key file {file} cannot be read: {error.strerror}. {remedy}") from None
+        name = secret_file_name(file)
+        raise ValueError(f"the admin key file {name} cannot be read: {error.strerror}. {remedy}") from None
     except ValueError:
         text = ""
     return _parse(text, f"the admin key file {file}")

@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 from yarl import URL
 
+from trimaran.api.input.secret_values import secret_file_name
+
 
 class Proxy(NamedTuple):
     """A proxy's address, and the headers that authenticate the node to it."""
@@ -40,7 +42,8 @@ def read_proxy(text: str, credentials: Path | None) -> Proxy | None:
     try:
         line = credentials.read_bytes().removeprefix(b"\xef\xbb\xbf").rstrip(b"\r\n")
     except OSError as error:
-        raise ValueError(f"--push-proxy-credentials {credentials}: cannot read it: {error.strerror}") from None
+        name = secret_file_name(credentials)
+        raise ValueError(f"--push-proxy-credentials {name}: cannot read it: {error.strerror}") from None
     if b":" not in line or any(byte < 32 for byte in line):
         raise ValueError(f"--push-proxy-credentials {credentials}: expected one line of UTF-8, USER:PASSWORD")
     return Proxy(url, {"proxy-authorization": f"Basic {base64.b64encode(line).decode()}"})

@@ -1,4 +1,4 @@
-"""Parsing the value of a queue setting that was typed as text, in a command or in a form."""
+"""Parsing the value of a queue setting that was typed as text, in a command or in a form, and advice on its range."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Literal, get_origin
 import msgspec
 
 from trimaran.api.input.values import parse_bool, parse_by_name, parse_count
-from trimaran.storage.settings import QueueSettings
+from trimaran.storage.settings import LIMITS, QueueSettings
 
 _TYPES = {field.name: field.type for field in msgspec.structs.fields(QueueSettings)}
 
@@ -45,6 +45,15 @@ def parse_queue_setting(name: str, text: str) -> Any:
         except ValueError as error:
             raise NotAnIntegerError(str(error)) from None
     return value
+
+
+def large_body_remedy(limit: int, size: int = 0) -> str:
+    """Return the remedy for a body that exceeds a queue's `limit`. `size` is 0 if it is unknown."""
+    highest = LIMITS["body_bytes_max"][1]
+    elsewhere = "store the body elsewhere and send a reference to it"
+    if limit >= highest or size > highest:
+        return f"No queue accepts more than {highest} bytes: {elsewhere}."
+    return f"Raise the queue's body_bytes_max, to at most {highest}, or {elsewhere}."
 
 
 def _with_unit(name: str, value: Any) -> Any:

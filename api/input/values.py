@@ -8,6 +8,8 @@ from datetime import datetime
 from fractions import Fraction
 from pathlib import Path
 
+from trimaran.api.input.secret_values import is_secret_as_path
+
 KIB = 2**10
 MIB = 2**20
 GIB = 2**30
@@ -118,12 +120,18 @@ def parse_time(text: str) -> datetime:
 def parse_path(text: str) -> Path:
     """Parse a path: surrounding whitespace is dropped, and a leading ~ is expanded.
 
-    A path that exists exactly as written is kept, because earlier releases stored data under such names.
+    A path that exists exactly as written is kept, because earlier releases stored data under such names. Any
+    other path that looks like a secret is refused, so that it reaches neither a log nor a directory listing.
     """
     if not text.strip():
         raise ValueError("the path is empty")
     if os.path.lexists(text):
         return Path(text)
+    if is_secret_as_path(text):
+        raise ValueError(
+            "this looks like a key or another secret, not a path. Save the secret in a file, and give that file's "
+            "path. If it is meant as a name, choose another one"
+        )
     try:
         return Path(text.strip()).expanduser()
     except RuntimeError:

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import groupby, islice
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -23,9 +23,16 @@ from opentelemetry.context import Context
 from opentelemetry.trace import Link, SpanKind, StatusCode, TraceFlags, Tracer
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.aws.endpoint import ACTION, TRACE_HEADER
-from trimaran.api.aws.sqs.message_format import TRACE
-from trimaran.api.gateway.tracing import TRACEPARENT, TRACEPARENT_FORM, TRACESTATE, TRACESTATE_FORM
+from trimaran.api.aws.endpoint import ACTION
+from trimaran.api.gateway.tracing import (
+    TRACEPARENT,
+    TRACESTATE,
+    Trace,
+    is_sampled,
+    stored_trace,
+    trace_attributes,
+    trace_of,
+)
 from trimaran.api.http.meter import ABANDONED, PROBLEM
 from trimaran.api.http.problem import Problem
 from trimaran.api.stream.callers import TRACER
@@ -44,10 +51,6 @@ SPANS_PER_S_MAX = 1000
 """The span rate limit of one gateway. Clients control sampling, and must not be able to exhaust its CPU that way."""
 SPANS_BURST_MAX = 100
 """The burst limit, so that receiving a thousand traced messages does not block the event loop."""
-X_RAY_CHARACTERS_MAX = 256
-"""The number of characters parsed of an X-Ray header. Its ids come first, and a message's header has no length
-limit.
-"""
 
 _STATE_MEMBERS_MAX = 32
 _STATE_MEMBER = re.compile(
@@ -55,30 +58,6 @@ _STATE_MEMBER = re.compile(
 )
 """A valid member of `tracestate`. Others are dropped here, because the SDK would log a warning for each."""
 _NS_PER_MS = 1_000_000
-_X_RAY_ROOT = re.compile(r"Root=1-([0-9a-f]{8})-([0-9a-f]{24})")
-_X_RAY_PARENT = re.compile(r"Parent=([0-9a-f]{16})")
-
-
-class Parent(NamedTuple):
-    """A client's span, with its ids in hex."""
-
-    trace_id: str
-    span_id: str
-    is_sampled: bool
-    state: str = ""
-    """The W3C `tracestate`, which child spans inherit."""
-
-
-def read_parent(traceparent: object, x_ray: str, tracestate: object = None) -> Parent | None:
-    """Parse the W3C trace context, or else the AWS X-Ray one. A malformed context counts as absent."""
-    if isinstance(traceparent, str) and TRACEPARENT_FORM.fullmatch(traceparent):
-        _, trace_id, span_id, flags = traceparent.split("-")
-        state = tracestate if isinstance(tracestate, str) and TRACESTATE_FORM.fullmatch(tracestate) else ""
-        return Parent(trace_id, span_id, bool(int(flags, 16) & TraceFlags.SAMPLED), state)
-    x_ray = x_ray[:X_RAY_CHARACTERS_MAX]
-    if (root := _X_RAY_ROOT.search(x_ray)) and (parent := _X_RAY_PARENT.search(x_ray)):
-        return Parent(root[1] + root[2], parent[1], "Sampled=1" in x_ray)
-    return None
 
 
 @dataclass(slots=True)
@@ -155,7 +134,7 @@ class Spans:
             raise
         finally:
             _last_operation.reset(token)
-            parent = read_parent(traceparent, "", tracestate)
+            parent = trace_attributes(traceparent, tracestate)
             links = []
             if self._is_sampled(parent) and self._take_token():
                 attributes = _messaging_attributes(last.destination) if last.destination else {}
@@ -173,8 +152,7 @@ class Spans:
         self, request: web.Request, response: web.StreamResponse | None, destination: str, began_ns: int
     ) -> list[Link]:
         """Record a request's span if it is sampled, and return a link to it."""
-        state = ",".join(request.headers.getall(TRACESTATE, []))
-        parent = read_parent(request.headers.get(TRACEPARENT), request.headers.get(TRACE_HEADER, ""), state)
+        parent = trace_of(request.headers)
         if not (self._is_sampled(parent) and self._take_token()):
             return []
         status = ABANDONED if response is None else response.status
@@ -215,9 +193,9 @@ class Spans:
             name = f"waited in {queue}"
             self._tracer.start_span(name, _context(parent), SpanKind.INTERNAL, attributes, links, sent_ns).end(now_ns)
 
-    def _is_sampled(self, parent: Parent | None) -> bool:
+    def _is_sampled(self, parent: Trace) -> bool:
         """Decide whether to record a span. The SDK's samplers would make unsampled spans just as expensive."""
-        return random.random() < self._share if parent is None else parent.is_sampled
+        return is_sampled(parent) if parent else random.random() < self._share
 
     def _take_token(self) -> bool:
         """Take one span from the rate limit. Return False if none is left."""
@@ -231,7 +209,7 @@ class Spans:
         return True
 
 
-def _by_parent(received: Received, block: memoryview) -> Iterator[tuple[Parent | None, Delivery]]:
+def _by_parent(received: Received, block: memoryview) -> Iterator[tuple[Trace, Delivery]]:
     """Split deliveries into runs of messages that were sent by the same span."""
     messages = messages_in(block, sum(delivery.count for delivery in received.deliveries))
     for delivery in received.deliveries:
@@ -242,22 +220,21 @@ def _by_parent(received: Received, block: memoryview) -> Iterator[tuple[Parent |
             message_id += count
 
 
-def _parent_of(message: StoredMessage) -> Parent | None:
-    properties = decode_properties(message.properties)
-    attributes = properties.attributes
-    return read_parent(attributes.get(TRACEPARENT), properties.system.get(TRACE, ""), attributes.get(TRACESTATE))
+def _parent_of(message: StoredMessage) -> Trace:
+    return stored_trace(decode_properties(message.properties))
 
 
 def _messaging_attributes(destination: str) -> dict[str, str | int]:
     return {"messaging.system": "trimaran", "messaging.destination.name": destination}
 
 
-def _context(parent: Parent | None) -> Context:
-    if parent is None:
+def _context(parent: Trace) -> Context:
+    if not parent:
         return Context()
-    members = (member.strip().partition("=") for member in parent.state.split(","))
+    _, trace_id, span_id, _ = parent[TRACEPARENT].split("-")
+    members = (member.strip().partition("=") for member in parent.get(TRACESTATE, "").split(","))
     entries = {key: value for key, _, value in members if _STATE_MEMBER.fullmatch(f"{key}={value}")}
     state = trace.TraceState(list(entries.items())[:_STATE_MEMBERS_MAX])
     flags = TraceFlags(TraceFlags.SAMPLED)
-    remote = trace.SpanContext(int(parent.trace_id, 16), int(parent.span_id, 16), True, flags, state)
+    remote = trace.SpanContext(int(trace_id, 16), int(span_id, 16), True, flags, state)
     return trace.set_span_in_context(trace.NonRecordingSpan(remote), Context())

@@ -138,6 +138,14 @@ groups:
       summary: "{{ $labels.instance }} has not completed a scrub for three days"
       action: "Check its log and its scrub settings, and run trimaran scrub"
       runbook: "docs/operate/runbooks.md#trimarannotscrubbed"
+  - alert: TrimaranIssuer
+    expr: max by (job, namespace) (trimaran_problems{code=~"issuer-unreachable|issuers-differ|issuer-unknown"}) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "A node cannot reach an OIDC issuer, or lacks its settings"
+      action: "trimaran doctor names the node and the cause. Until it is fixed, do not restart the other nodes"
+      runbook: "docs/operate/runbooks.md#trimaranissuer"
   - alert: TrimaranCertificateEnds
     expr: max by (job, namespace) (trimaran_problems{code="certificate"}) > 0
     for: 10m
@@ -147,13 +155,29 @@ groups:
       action: "trimaran doctor names the node and the file. Renew it: trimaran certs issue NODE --replace"
       runbook: "docs/operate/runbooks.md#trimarancertificateends"
   - alert: TrimaranSealKey
-    expr: max by (job, namespace) (trimaran_problems{code=~"wrong-seal-key|seal-keys-differ|seal-key-unreadable"}) > 0
+    expr: max by (job, namespace) (trimaran_problems{code=~"wrong-seal-key|seal-keys-differ"}) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: "A node's seal key is wrong or cannot be read"
+      summary: "A node's seal key is wrong"
       action: "trimaran doctor names the node. Copy the cluster's seal key to it; no restart is needed"
       runbook: "docs/operate/runbooks.md#trimaransealkey"
+  - alert: TrimaranKeyOnlyInMemory
+    expr: max by (job, namespace) (trimaran_problems{code=~"storage-key-missing|seal-key-unreadable|tls-files-unusable"}) > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "A node has a key or a certificate only in memory, and would not start again"
+      action: "trimaran doctor names the node and the file. Do not stop that node. Copy the file back to it"
+      runbook: "docs/operate/runbooks.md#trimarankeyonlyinmemory"
+  - alert: TrimaranEncryptionBehind
+    expr: max by (job, namespace) (trimaran_problems{code="encryption-behind"}) > 0
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "A node stores messages without encryption, or under an old key"
+      action: "trimaran encryption status names the node and its next step"
+      runbook: "docs/operate/runbooks.md#trimaranencryptionbehind"
 
   # --- capacity and performance ---
   - alert: TrimaranLittleRoom

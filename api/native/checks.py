@@ -15,6 +15,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.rights import NAMED_RESOURCES
 from trimaran.api.gateway.submit import router_of, submitter_of
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import SERVER, refused
@@ -74,7 +75,7 @@ async def check_topic(request: web.Request) -> web.Response:
 
 async def check_subscription(request: web.Request) -> web.Response:
     """Check a subscription without storing it. Its topic and its queues need not exist."""
-    _require(request, Need(Right.MANAGE, queue_name(request, "topic")))
+    _require(request, Need(Right.SUBSCRIBE, queue_name(request, "topic")))
     return await _check(request, await read_subscription(request))
 
 
@@ -119,8 +120,11 @@ def _credentials(url: str | UnsetType, secret: str | UnsetType, headers: dict[st
 
 
 def _is_read_only(request: web.Request) -> bool:
-    """Whether the request has a key that manages nothing, and asks to be checked anyway."""
-    return choice(request, "read_only", "false", "true") == "true" and not request[GRANT].allows(Need(Right.MANAGE))
+    """Whether the request has a key that may not change the resource in the path, and asks to be checked anyway."""
+    path = request.match_info
+    right = Right.SUBSCRIBE if "subscription" in path else Right.MANAGE
+    need = Need(right, next((path[each] for each in NAMED_RESOURCES if each in path), None))
+    return choice(request, "read_only", "false", "true") == "true" and not request[GRANT].allows(need)
 
 
 def _require(request: web.Request, need: Need) -> None:

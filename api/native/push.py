@@ -42,7 +42,7 @@ from trimaran.storage.operations.push.queries import GetPushTarget, ListPushTarg
 from trimaran.storage.operations.receive import Delivery
 from trimaran.storage.operations.refusals import MANAGED_BY_SNS, PUSH_TARGET_CHANGED, PUSH_TARGET_NOT_FOUND, Refused
 from trimaran.storage.records.push import PushSettings, PushTarget
-from trimaran.storage.rights import Need, Right
+from trimaran.storage.rights import Right
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 OLD_SECRETS_MAX = 4
@@ -150,7 +150,7 @@ async def test_push_target(request: web.Request) -> web.Response:
 
 def _shown(request: web.Request, target: PushTarget) -> PushTargetOut:
     shown = target_out(target, endpoint := _open(request, target))
-    if endpoint and not request[GRANT].allows(Need(Right.MANAGE, target.queue)):
+    if endpoint and not request[GRANT].may(Right.MANAGE, target.queue):
         shown.url = MASK
     if not request.config_dict[SETTINGS].push_allow:  # without a pusher, the stored health never changes
         shown.reason = "push is off on this node, which was started without --push-allow"

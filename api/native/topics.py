@@ -283,11 +283,11 @@ ROUTES = (
         "PUT",
         _SUBSCRIPTION,
         put_subscription,
-        Right.MANAGE,
+        Right.SUBSCRIBE,
         SubscriptionIn,
         put_responses(SubscriptionPutOut),
         [KEY, OWNER],
     ),
     Route("GET", _SUBSCRIPTION, get_subscription, Right.LOOK, None, {200: SubscriptionOut}, [CONSISTENCY]),
-    Route("DELETE", _SUBSCRIPTION, delete_subscription, Right.MANAGE, None, {204: None}, [KEY]),
+    Route("DELETE", _SUBSCRIPTION, delete_subscription, Right.SUBSCRIBE, None, {204: None}, [KEY]),
 )

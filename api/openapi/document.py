@@ -61,8 +61,11 @@ _STALENESS: dict[str, Any] = {
 }
 
 
-def document(routes: Sequence[Route], *, with_legacy: bool = False) -> dict[str, Any]:
-    """Build the OpenAPI document. `with_legacy` includes the fields that are kept only for older programs."""
+def document(routes: Sequence[Route], prefix: str = "", *, with_legacy: bool = False) -> dict[str, Any]:
+    """Build the OpenAPI document.
+
+    `prefix` is the path of the public URL. `with_legacy` includes the fields that are kept only for older programs.
+    """
     schema_of, components = schemas([ProblemOut, *_types(routes)], with_legacy)
     examples: dict[tuple[str, str], list[Example]] = {}
     for example in EXAMPLES:
@@ -90,7 +93,13 @@ def document(routes: Sequence[Route], *, with_legacy: bool = False) -> dict[str,
         paths.setdefault(route.path, {})[route.method.lower()] = operation
     return {
         "openapi": "3.1.0",
-        "info": {"title": "Trimaran", "version": __version__, "description": "A replicated, durable message queue."},
+        "info": {
+            "title": "Trimaran",
+            "version": __version__,
+            "description": "A replicated, durable message queue.",
+            "license": {"name": "Apache 2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": prefix or "/"}],
         "paths": paths,
         "components": {"schemas": components, "securitySchemes": {"key": {"type": "http", "scheme": "basic"}}},
         "security": [{"key": []}, {}],
@@ -129,7 +138,7 @@ def _responses(route: Route, schema_of: Mapping[Any, dict[str, Any]], shown: lis
                 example.response for example in shown if example.status == status and example.response is not None
             ]
             responses[str(status)]["content"] = _content(schema_of[kind], bodies)
-    refusals = [example.response for example in shown if example.status >= 400]
+    refusals = [example.response for example in shown if example.status >= 400 and example.response is not None]
     problem = {"schema": schema_of[ProblemOut], **_shown(refusals)}
     responses["default"] = {"description": "An error", "content": {"application/problem+json": problem}}
     if CONSISTENCY in route.parameters:

@@ -165,7 +165,8 @@ EXAMPLES: tuple[Example, ...] = (
                     "expires": "2023-11-14T23:13:20.000Z",
                     "first_delivered": _AT,
                 },
-            ]
+            ],
+            "lease_remaining_ms": 60_000,
         },
         key="9c41",
     ),
@@ -438,6 +439,7 @@ EXAMPLES: tuple[Example, ...] = (
             "content": "Hello, world!",
             "timestamp": _AT,
             "receipt": "160b0ab4d5866c7ff1",
+            "lease_remaining_ms": 30_000,
         },
         key="51d0",
     ),

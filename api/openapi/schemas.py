@@ -63,6 +63,7 @@ def schemas(kinds: Iterable[Hashable], with_legacy: bool) -> tuple[dict[Hashable
     """Return the schema of each type, and the components that they refer to, by name."""
     kinds = list(dict.fromkeys(kinds))
     roots, found = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
+    _open_bare_objects([*roots, found])
     names = _published(found)
     components = {names[name]: _renamed(schema, names) for name, schema in found.items()}
     for name, schema in components.items():
@@ -95,6 +96,17 @@ def _renamed(schema: Any, names: Mapping[str, str]) -> Any:
         name = to.rpartition("/")[2]
         return ref(names.get(name, name))
     return {key: _renamed(value, names) for key, value in schema.items()}
+
+
+def _open_bare_objects(schema: Any) -> None:
+    """State that an object without properties may have any. openapi-typescript would otherwise allow none."""
+    if isinstance(schema, dict):
+        kinds = schema.get("type")
+        if (kinds == "object" or (isinstance(kinds, list) and "object" in kinds)) and "properties" not in schema:
+            schema.setdefault("additionalProperties", True)
+        schema = list(schema.values())
+    for part in schema if isinstance(schema, list) else ():
+        _open_bare_objects(part)
 
 
 def _hide_legacy_fields(schema: dict[str, Any]) -> None:

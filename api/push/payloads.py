@@ -12,7 +12,7 @@ import msgspec
 
 from trimaran.api.gateway.message_format import decode_message
 from trimaran.api.gateway.message_options import options_out
-from trimaran.api.gateway.tracing import TRACEPARENT, TRACESTATE, trace_attributes
+from trimaran.api.gateway.tracing import push_headers
 from trimaran.api.http.times import timestamp
 from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.webhooks import signature_headers
@@ -75,9 +75,8 @@ def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) ->
         "trimaran-message-id": str(message.id),
         "trimaran-attempt": str(message.delivery.attempt),
         **signature_headers(endpoint, message.uuid, body),
+        **push_headers(properties),
     }
-    if isinstance(parent := properties.attributes.get(TRACEPARENT), str):
-        headers |= trace_attributes(parent, str(properties.attributes.get(TRACESTATE, "")))
     return headers, body
 
 

@@ -187,18 +187,48 @@ class NodeEncryptionOut(TypedDict):
     key_ids: list[str]
     stores: dict[str, str | None]
     next_step: str | None
+    key_beside_data: NotRequired[bool]
+
+
+class RecordedKeyOut(TypedDict):
+    id: str
+    state: Literal["current", "replaced", "retired"]
+    since: str
+
+
+class SealKeysOut(TypedDict):
+    state: Literal["complete", "incomplete", "off"]
+    key_id: str | None
+    nodes: list[NodeEncryptionOut]
+    keys: list[RecordedKeyOut]
 
 
 class EncryptionOut(TypedDict):
     state: Literal["complete", "incomplete", "off"]
     key_id: str | None
     nodes: list[NodeEncryptionOut]
+    keys: NotRequired[list[RecordedKeyOut]]
+    required_since: NotRequired[str | None]
+    seal: NotRequired[SealKeysOut]
+
+
+class GrantOut(TypedDict):
+    roles: list[str]
+    queues: list[str]
+
+
+class TrustOut(TypedDict):
+    issuer: str
+    claim: str
+    value: str
 
 
 class KeyOut(TypedDict):
     id: str
     roles: list[str]
     queues: list[str]
+    grants: list[GrantOut]
+    trusts: list[TrustOut]
     note: str
     created: str
     last_used: str | None
@@ -213,6 +243,8 @@ class CreatedKeyOut(TypedDict):
     id: str
     roles: list[str]
     queues: list[str]
+    grants: list[GrantOut]
+    trusts: list[TrustOut]
     note: str
     created: str
     last_used: str | None

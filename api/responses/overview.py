@@ -22,6 +22,7 @@ class AuditedChangeOut(TypedDict):
     node: str
     key_note: str
     details: list[DetailOut]
+    holder: str
 
 
 class AuditOut(TypedDict):

@@ -63,6 +63,7 @@ class ReceivedOut(TypedDict):
     ack_results: NotRequired[list[ResultOut]]
     given_up: NotRequired[FilterTimeoutOut]
     indexing: NotRequired[bool]
+    lease_remaining_ms: NotRequired[int]
     messages: list[DeliveredOut]
 
 
@@ -490,3 +491,11 @@ class OwnerOut(TypedDict):
 
 class OwnersOut(TypedDict):
     owners: list[OwnerOut]
+
+
+class TemporaryKeyOut(TypedDict):
+    id: str
+    secret: str
+    holder: str
+    expires: str
+    lifetime_ms: int

@@ -6,8 +6,10 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.api.fake_client import Gateway, gateway
+from tests.api.keys import keyed_gateway, make_key
 from tests.api.recorded import recorded
 from tests.api.validated_requests import ask
+from tests.api.wires import ADMIN, OTHER
 from trimaran.api.native.overview import flow_history, queue_table, stuck
 
 __all__ = ["recorded"]
@@ -27,4 +29,14 @@ async def node() -> AsyncIterator[Gateway]:
     """A gateway with a queue called jobs."""
     async with gateway() as opened:
         await ask(opened, "PUT", "/v1/queues/jobs", {})
+        yield opened
+
+
+@pytest.fixture
+async def locked() -> AsyncIterator[Gateway]:
+    """A gateway with a queue called jobs, and two admin keys."""
+    async with keyed_gateway() as opened:
+        await ask(opened, "PUT", "/v1/queues/jobs", {})
+        for key_id in (ADMIN, OTHER):
+            make_key(opened, key_id, "secret", "admin")
         yield opened

@@ -37,7 +37,7 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.filters.budget import Budget
 from trimaran.storage.filters.indexer import Indexer
 from trimaran.storage.levels import read_level
-from trimaran.storage.lookup import find_queue
+from trimaran.storage.lookup import find_queue, read_key_record
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome, Query, encode_entry, encode_item
@@ -50,6 +50,7 @@ from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.summary import dead_lettered_count, queue_count
+from trimaran.storage.records.key_record import KeyRecord
 
 START_MS = 1_700_000_000_000
 
@@ -61,6 +62,7 @@ class FakeClient(ShardRouter, ShardClient):
     """
 
     has_old_idempotency_keys = False
+    has_own_data = True
     in_flight, release_messages = ShardClient.in_flight, ShardClient.release_messages
 
     def __init__(self) -> None:
@@ -97,6 +99,12 @@ class FakeClient(ShardRouter, ShardClient):
 
     def reports(self) -> dict[str, Report]:
         return {}
+
+    def level_for(self, name: str) -> int:
+        return read_level(self.store)
+
+    def date_ms_for(self, name: str) -> int | None:
+        return self.now_ms
 
     def submit_to(self, shard: int, operation: Operation, block: bytes = b"", *, timeout_ms: int):
         return self.submit(operation, block, timeout_ms=timeout_ms)
@@ -139,6 +147,9 @@ class FakeClient(ShardRouter, ShardClient):
         except asyncio.CancelledError:
             self.cancelled.set()
             raise
+
+    def key_record(self) -> KeyRecord:
+        return read_key_record(self.store)
 
     def access_index(self) -> int | None:
         """Return the index of the last change to the access keys; None if there is no leader."""

@@ -35,6 +35,7 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Plan
+from trimaran.storage.records import KeyGrant
 from trimaran.storage.records.topics import SigningKey
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QueueSettings
@@ -258,7 +259,7 @@ async def test_listing_shows_only_the_queues_of_the_key(node: Gateway) -> None:
 
 
 def grant(role: str, *queues: str) -> Grant:
-    return Grant(AccessKey("ID", SECRET, (role,), queues))
+    return Grant(AccessKey("ID", SECRET, (KeyGrant((role,), queues),)))
 
 
 def test_access_key_repr_omits_the_secret() -> None:
@@ -272,11 +273,15 @@ def test_every_operation_needs_a_right() -> None:
     kinds = typing.get_args(AnyOperation)
     assert len(kinds) > 20
     for kind in kinds:
-        made = entry._operation_decoder.decode(msgspec.msgpack.encode([kind.__struct_config__.tag, *_blank(kind)]))
+        made = blank_operation(kind)
         assert made.required_rights(), kind
-        assert Grant(AccessKey("ID", SECRET, (), ("*",))).missing(made), kind
+        assert Grant(AccessKey("ID", SECRET, ())).missing(made), kind
         assert grant("admin", "*").missing(made) is None
         assert Grant(None).missing(made) is None
+
+
+def blank_operation(kind: type[Any]) -> Any:
+    return entry._operation_decoder.decode(msgspec.msgpack.encode([kind.__struct_config__.tag, *_blank(kind)]))
 
 
 def _blank(kind: type[Any]) -> list[Any]:
@@ -293,6 +298,8 @@ def _blank(kind: type[Any]) -> list[Any]:
         by_name = {"steps": 1 if kind.__name__ == "ListPart" else [], "query": msgspec.to_builtins(ListQueues())}
     if kind.__module__.endswith("push.commands"):
         by_name = {"settings": [b""], "state": "active"}
+    if kind.__module__.endswith("key_record"):
+        by_name = {"kind": "seal" if kind.__name__ == "RecordKeys" else "access-key"}
     by_type = {str: "q", int: 1, bytes: b"", bool: True, SigningKey: [b"", b""]}
     required = [field for field in msgspec.structs.fields(kind) if field.required]
     return [by_name.get(field.name, by_type.get(field.type, [])) for field in required]
@@ -433,7 +440,7 @@ async def test_stale_key_cache_allows_no_changes_without_a_leader(node: Gateway)
 
 
 async def test_empty_replica_without_keys_allows_no_changes(node: Gateway) -> None:
-    """Its empty state may be read, but the cluster's keys decide about requests that reach the cluster."""
+    """It dates from before the first key. Its state may be read, but requests that reach the cluster need a key."""
     node.client.has_leader = False
     blank = FakeClient()
     node.client.read_local = blank.read_local  # type: ignore[method-assign]
@@ -460,6 +467,8 @@ async def test_access_key_is_created_listed_without_its_secret_and_revoked() -> 
         assert listed == made.document | {"last_used": listed["last_used"]}
         assert (await ask(node, "GET", f"/v1/keys/{key_id}", **own)).document == listed
         assert made.document == {
+            "grants": [{"roles": ["admin"], "queues": ["*"]}],
+            "trusts": [],
             "id": key_id,
             "roles": ["admin"],
             "queues": ["*"],

@@ -7,14 +7,17 @@ import time
 import pytest
 
 from tests.api.fake_client import FakeClient, unknown
-from tests.api.keys import SEAL, make_key
+from tests.api.keys import SEAL, make_granted_key, make_key
 from trimaran.api.access import reset_files, sealing
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.reset_files import REQUEST_FILE, ResetRequest
 from trimaran.cluster.network.wire import SelfChecks
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import GRANTS_LEVEL
 from trimaran.storage.operations.access_keys import ListAccessKeys
+from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.answer import answer
+from trimaran.storage.records import Trust
 
 OLD, SHOP, NEW = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1", "TRINEWNEWNEWNEWNEW01"
 
@@ -74,3 +77,18 @@ async def test_access_reset_changes_nothing_if_expired_or_the_seal_key_may_exist
     reset_files.write_request(tmp_path, ResetRequest(NEW, "new", time.time() + valid_s, seal_key_lost))
     assert said in await node.start()
     assert (node.keys(), (tmp_path / REQUEST_FILE).exists()) == (before, valid_s > 0)
+
+
+@pytest.mark.parametrize("fails_at", [0, 7])
+async def test_access_reset_keeps_grants_and_trusts_and_writes_no_secret_of_a_key_with_a_trust(tmp_path, fails_at):
+    node, trusting = Node(tmp_path, fails_at), "TRITRUSTINGTRUSTIN01"
+    node._apply(RaiseLevel(GRANTS_LEVEL))
+    make_granted_key(node, trusting, "secret", "consumer:a", "producer:b", trusts=[Trust("k8s", "sub", "shop")])
+    before = node.keys()[trusting]
+    reset_files.write_request(tmp_path, ResetRequest(NEW, "new", time.time() + 3600, seal_key_lost=True))
+    await node.start()
+    assert len(node.keys()) == (3 if fails_at else 4), "it is interrupted between the revocation and the creation"
+    await node.start()
+    after = node.keys()[trusting]
+    assert (after.grants, after.trusts) == (before.grants, before.trusts)
+    assert node.seal.sealer().open(trusting, after.sealed) not in (tmp_path / reset_files.REPLACED_FILE).read_text()

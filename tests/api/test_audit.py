@@ -25,6 +25,12 @@ async def changes(node: Gateway, **headers: str) -> list[tuple[Any, ...]]:
     return [(each["key"], each["what"], each["on"], each["refusal"]) for each in reversed(reported)]
 
 
+async def test_audit_hides_a_secret_that_was_given_as_a_name() -> None:
+    async with gateway() as node:
+        await ask(node, "DELETE", f"/v1/keys/{ADMIN}:{'aB3' * 13}x")
+        assert [on for _, _, on, _ in await changes(node)] == [f"{ADMIN}:****"]
+
+
 async def test_audit_records_changes_but_not_message_traffic() -> None:
     async with gateway() as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})

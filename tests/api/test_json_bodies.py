@@ -45,7 +45,8 @@ async def test_json_body_is_returned_unchanged(node: Gateway, value: str) -> Non
     await post(node, "messages", b'{"messages": [{"body_json": %s }]}' % value.encode())
     assert await bodies(node) == [value]
     answer = await post(node, "receive", b'{"body_json": true}')
-    (message,) = msgspec.json.decode(answer, type=dict[str, list[dict[str, msgspec.Raw]]])["messages"]
+    messages = msgspec.json.decode(answer, type=dict[str, msgspec.Raw])["messages"]
+    (message,) = msgspec.json.decode(messages, type=list[dict[str, msgspec.Raw]])
     assert (bytes(message["body_json"]).decode(), "body" in message) == (value, False)
 
 

@@ -343,3 +343,17 @@ async def test_missing_message_and_missing_queue_are_reported(node: Gateway, met
 async def test_message_lookup_key_has_limits(node: Gateway, key: str) -> None:
     refused = await ask(node, "GET", f"/v1/queues/jobs/messages?key={key}")
     assert (refused.status, refused["field"], refused["limit"]) == (400, "key", 200)
+
+
+@pytest.mark.parametrize(("limit", "can_be_raised"), [(2**20 - 1, True), (2**20, False)])
+async def test_large_body_remedy_advises_a_higher_limit_only_if_there_is_one(
+    node: Gateway, limit: int, can_be_raised: bool
+) -> None:
+    await ask(node, "PATCH", "/v1/queues/jobs", {"body_bytes_max": limit})
+    refused = await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x" * (limit + 1)})
+    assert (refused.status, "Raise" in refused["remedy"], "reference" in refused["remedy"]) == (
+        413,
+        can_be_raised,
+        True,
+    )
+    assert ((await ask(node, "PATCH", "/v1/queues/jobs", {"body_bytes_max": limit + 1})).status == 200) == can_be_raised

@@ -80,7 +80,7 @@ def test_openapi_lists_an_idempotency_key_for_every_write() -> None:
     keyed = {way for way, each in described.items() if any(p["name"] == "Idempotency-Key" for p in each["parameters"])}
     writes = {way for way in described if way[0] != "get"} | {("get", "/receive_message")}
     of_the_cluster = {way for way in writes if way[1].startswith(("/v1/cluster/", "/v1/shards/"))}
-    store_nothing = {("post", "/v1/queues/{queue}/push/test")} | {way for way in writes if way[1].endswith("/check")}
+    store_nothing = {way for way in writes if way[1].endswith(("/check", "/push/test", "/temporary-keys"))}
     assert keyed == writes - of_the_cluster - store_nothing - {("post", "/")}
 
 
@@ -142,7 +142,7 @@ async def test_openapi_examples_run_in_sequence_as_shown() -> None:
 
 def test_openapi_has_an_example_for_each_client_operation() -> None:
     described = {(method, path) for path, methods in DESCRIBED["paths"].items() for method in methods}
-    operators = re.compile("/v1/(cluster|shards|keys|quotas|audit)")
+    operators = re.compile("/v1/(cluster|shards|keys|temporary-keys|quotas|audit)")
     wanted = {(method, path) for method, path in described if path.startswith("/v1/") and not operators.match(path)}
     shown = {(example.method, template(example.path, ROUTES)) for example in EXAMPLES}
     assert shown <= described

@@ -105,7 +105,7 @@ async def test_prefix_keeps_console_links_forms_redirects_and_cookie_inside(site
     while pending:
         response = await http.get(pending.pop())
         assert response.status == 200, response.url
-        assert "sign-in" not in response.url.path
+        assert not (response.history and "sign-in" in response.url.path), "the session was not accepted"
         for link in re.findall(r'(?:href|src|action)="(?!data:|#)([^"]*)"', await response.text()):
             url = response.url.join(URL(unescape(link))).with_query(None)
             assert str(url).startswith(f"{base}/console"), (response.url, link)

@@ -13,6 +13,7 @@ import pytest
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
+from tests.processes.nodes import eventually
 from trimaran.api.native.overview import problems, queue_table
 from trimaran.api.native.overview.batches import BATCH_ITEMS
 from trimaran.api.native.overview.problems import BACKLOG_AGE_MS, queue_problems
@@ -72,6 +73,41 @@ async def test_queue_problems_are_found(queues: list[QueueInfo], value: list[tup
     assert [each.code for each in found] == [code for code, _ in value]
     assert all(words in each.what for each, (_, words) in zip(found, value, strict=True))
     assert all(each.remedy.endswith(".") and each.queue == queues[-1].queue for each in found)
+
+
+@pytest.mark.parametrize(
+    ("policy", "denies"),
+    [
+        ('{"Statement": [{"Effect": "Allow"}, {"Effect": "Deny"}]}', True),
+        ('{"Statement": {"Effect": "Deny"}}', True),
+        ('{"Statement": [{"Effect": "Allow", "Sid": "Deny"}]}', False),
+        ('{"Statement": ["Deny", null]}', False),
+        ('["Deny"]', False),
+        ("Deny", False),
+        ("", False),
+        pytest.param('{"a":' * 2000, False, id="deeply nested"),
+    ],
+)
+def test_policy_counts_as_a_denial_only_with_a_deny_statement(policy: str, denies: bool) -> None:
+    assert Queues([queue("a", QueueSettings(sqs={"Policy": policy}))]).expecting_denial == ["a"] * denies
+
+
+async def test_policy_with_a_deny_is_noted_by_doctor_until_it_is_removed(capsys: pytest.CaptureFixture[str]) -> None:
+    async with gateway() as node:
+
+        async def codes() -> list[str]:
+            return [problem["code"] for problem in (await ask(node, "GET", "/v1/problems"))["problems"]]
+
+        async def is_gone() -> bool:
+            return not await codes()
+
+        policy = '{"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage"}]}'
+        await ask(node, "PUT", "/v1/queues/jobs", {"sqs": {"Policy": policy}})
+        assert await codes() == ["policy-not-enforced"]
+        assert await asyncio.to_thread(run, ["doctor", "--url", f"http://127.0.0.1:{node.port}"]) == 0
+        assert "Policy of jobs has a Deny" in capsys.readouterr().out
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await eventually(is_gone, "the note is gone")
 
 
 async def test_problems_agree_in_api_doctor_metrics_and_console(capsys: pytest.CaptureFixture[str]) -> None:

@@ -76,11 +76,11 @@ async def test_console_shows_a_viewer_messages_and_schedules_without_buttons(nod
 
 
 @pytest.mark.parametrize("role", ROLES)
-async def test_consumers_note_is_withheld_only_from_a_monitor(node, role):
+async def test_consumers_note_is_withheld_from_roles_that_neither_send_nor_read(node, role):
     as_admin = {"Authorization": basic(ADMIN, SECRET)}
     receipt = (await ask(node, "POST", "/v1/queues/jobs/receive", {}, **as_admin))["messages"][0]["receipt"]
     extension = {"receipts": [receipt], "lease_ms": 60_000, "notes": {receipt: "half done"}}
     assert (await ask(node, "POST", "/v1/queues/jobs/extend", extension, **as_admin)).status == 200
     make_key(node, READER, SECRET, role)
     status, text = await read(node, "/v1/queues/jobs/await?message_id=1")
-    assert (status, "leased" in text, "half done" in text) == (200, True, role != "monitor")
+    assert (status, "leased" in text, "half done" in text) == (200, True, role not in ("monitor", "subscriber"))

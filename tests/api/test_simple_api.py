@@ -13,7 +13,7 @@ async def test_simple_api_sends_lists_receives_and_acks(node: Gateway) -> None:
     assert listed == [{"message_id": 1, "content": "Hello, world!", "timestamp": sent["timestamp"]}]
     got = await ask(node, "GET", "/receive_message")
     receipt = got.document.pop("receipt")
-    assert got.document == listed[0]
+    assert got.document == listed[0] | {"lease_remaining_ms": 30_000}
     acked = await ask(node, "POST", "/ack_message", {"receipt": receipt})
     assert (acked.status, acked["status"]) == (200, "acked")
     assert (await ask(node, "POST", "/ack_message", {"receipt": receipt}))["status"] == "stale"

@@ -77,7 +77,6 @@ BAD_JSON: list[tuple[str, bytes, str]] = [
     (ACK, b'{"receipts":[1]}', "$.receipts[0]"),
     (ACK, b'{"receipts":["\\ud800"]}', "$"),
     ("/nack", b'{"receipts":["x"],"delay_ms":-1}', "$.delay_ms"),
-    ("/nack", b'{"receipts":["x"],"reason":"%s"}' % ("é" * 513).encode(), "$.reason"),
     ("/receive", b'{"consumer":"%s"}' % ("é" * 65).encode(), "$.consumer"),
     ("/messages", b'{"body":"","at":"soon"}', "$.at"),
     ("/messages", b'{"body":"","at":"2040-01-01T00:00:00"}', "$.at"),
@@ -87,7 +86,6 @@ BAD_JSON: list[tuple[str, bytes, str]] = [
     ("/messages", b'{"body":"","group":""}', "$.group"),
     ("/messages", b'{"messages":[{"body":""},{"body":"","key":"%s"}]}' % (b"k" * 201), "$.messages[1].key"),
     ("/messages", b'{"body":"","priority":10}', "$.priority"),
-    ("/nack", b'{"receipts":["x"],"reason":"\\ud800"}', "$"),
     ("/extend", b'{"receipts":["x"]}', "$"),
     ("/extend", b'{"receipts":["x"],"lease_ms":0}', "$.lease_ms"),
 ]

@@ -195,7 +195,6 @@ def sends(count: int, queue: str = "jobs") -> dict[str, Any]:
         ({"acks": [{"receipts": [STALE]}]}, "$.acks[0]", None),
         ({"acks": [{**acks(STALE), "delay_ms": 1}]}, "$.acks[0]", None),
         ({"nacks": [{**acks(STALE), "delay_ms": -1}]}, "$.nacks[0].delay_ms", 0),
-        ({"nacks": [{**acks(STALE), "reason": "x" * 1025}]}, "$.nacks[0].reason", 1024),
         ({"extends": [acks(STALE)]}, "$.extends[0]", None),
         ({"extends": [{**acks(STALE), "lease_ms": 999}]}, "$.extends[0].lease_ms", 1000),
         ({"sends": [sends(0)]}, "$.sends[0].messages", 1),

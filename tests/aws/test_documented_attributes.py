@@ -17,6 +17,7 @@ from trimaran.api.aws import names
 from trimaran.api.aws.sns import checks, topic_attributes
 from trimaran.api.aws.sns.unsupported import UNSUPPORTED_ATTRIBUTES
 from trimaran.api.aws.sqs import message_format, move_tasks, queue_attributes, queues, receive, send
+from trimaran.api.gateway.tracing import X_RAY_ATTRIBUTE
 
 NUMBER = r"(\d[\d,]*)"
 
@@ -122,7 +123,7 @@ async def test_queue_attribute_has_the_documented_range_and_default(aws: Aws, na
 
 async def test_message_system_attributes_are_those_of_the_model(aws: Aws):
     model = models.service("sqs")
-    assert model.shape_for("MessageSystemAttributeNameForSends").enum == [message_format.TRACE]
+    assert model.shape_for("MessageSystemAttributeNameForSends").enum == [X_RAY_ATTRIBUTE]
     redrive = json.dumps({"deadLetterTargetArn": QUEUE + "dead.fifo", "maxReceiveCount": 1})
     await aws.sqs("CreateQueue", QueueName="dead.fifo", Attributes={"FifoQueue": "true"})
     await aws.sqs("CreateQueue", QueueName="a.fifo", Attributes={"FifoQueue": "true", "RedrivePolicy": redrive})

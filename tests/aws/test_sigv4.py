@@ -13,6 +13,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from hypothesis import example, given
 from hypothesis import strategies as st
+from multidict import CIMultiDict
 
 from trimaran.api.access import sigv4
 from trimaran.api.access.sigv4 import HttpRequest, SignatureError, read, verify
@@ -30,7 +31,7 @@ def suite_request(method: str, target: str, *headers: tuple[str, str], signed: s
         f"SignedHeaders={signed}, Signature={signature}"
     )
     dated = ("X-Amz-Date", "20150830T123600Z")
-    return HttpRequest(method, target, [HOST, *headers, dated, ("Authorization", claim)], b"")
+    return HttpRequest(method, target, CIMultiDict([HOST, *headers, dated, ("Authorization", claim)]), b"")
 
 
 VANILLA = "5fa00fa31553b73ebf1942676e86291e8372ff2a2260956d9b8aae1d763fbf31"
@@ -151,7 +152,7 @@ def on_the_wire(signed: AWSRequest) -> HttpRequest:
         received.append(("Host", url.netloc))
     text = [(name, value.decode() if isinstance(value, bytes) else str(value)) for name, value in received]
     body = prepared.body or b""
-    return HttpRequest(prepared.method, target, text, body.encode() if isinstance(body, str) else body)
+    return HttpRequest(prepared.method, target, CIMultiDict(text), body.encode() if isinstance(body, str) else body)
 
 
 def sign(signer: auth.SigV4Auth, request: AWSRequest, at: datetime = NOW) -> HttpRequest:
@@ -206,7 +207,9 @@ def test_botocore_header_signature_verifies_unless_altered(
             changed = received._replace(target=f"{target}?{arguments}&x=y")
         case "date":
             later = (claim.at + timedelta(seconds=1)).strftime("%Y%m%dT%H%M%SZ")
-            changed = received._replace(headers=[(n, later if n == "X-Amz-Date" else v) for n, v in received.headers])
+            changed = received._replace(
+                headers=CIMultiDict((n, later if n == "X-Amz-Date" else v) for n, v in received.headers.items())
+            )
     claim = read(changed)
     assert claim is not None
     with pytest.raises(SignatureError, match="does not match") as refused:
@@ -249,8 +252,8 @@ def signed(**changes: str) -> HttpRequest:
     request.headers["X-Amz-Target"] = "AmazonSQS.ListQueues"
     received = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
     replaced = {name.replace("_", "-"): value for name, value in changes.items()}
-    kept = [(name, value) for name, value in received.headers if name not in replaced]
-    return received._replace(headers=[*kept, *replaced.items()])
+    kept = [(name, value) for name, value in received.headers.items() if name not in replaced]
+    return received._replace(headers=CIMultiDict([*kept, *replaced.items()]))
 
 
 def check(request: HttpRequest, at: datetime, service: str) -> None:
@@ -287,7 +290,7 @@ def test_clock_skew_is_limited_to_fifteen_minutes() -> None:
 def test_date_header_can_replace_x_amz_date() -> None:
     request = AWSRequest("POST", "http://127.0.0.1/", data=b"{}", headers={"Date": "will be set"})
     received = sign(auth.SigV4Auth(Credentials(KEY_ID, SECRET), "sqs", "eu-west-1"), request)
-    assert "x-amz-date" not in received.named()
+    assert "x-amz-date" not in received.headers
     claim = read(received)
     assert claim is not None
     verify(claim, received, SECRET, "sqs", NOW)
@@ -388,7 +391,7 @@ def test_malformed_date_is_rejected(date: str) -> None:
     ],
 )
 def test_incomplete_presigned_url_is_rejected(query: str, error_text: str) -> None:
-    code, status, message = refusal(HttpRequest("GET", f"/?Action=ListQueues&{query}", [HOST], b""))
+    code, status, message = refusal(HttpRequest("GET", f"/?Action=ListQueues&{query}", CIMultiDict([HOST]), b""))
     assert (code, status) == ("IncompleteSignature", 400)
     assert error_text in message
 
@@ -398,7 +401,7 @@ def test_arbitrary_input_raises_only_signature_errors(authorization: str, date: 
     for result in (authorization, f"AWS4-HMAC-SHA256 Credential={SCOPE}, SignedHeaders={date}, Signature={query}"):
         headers = [HOST, ("Authorization", result), ("X-Amz-Date", date)]
         with pytest.raises(SignatureError):
-            check(HttpRequest("GET", "/?" + query, headers, b""), NOW, "sqs")
+            check(HttpRequest("GET", "/?" + query, CIMultiDict(headers), b""), NOW, "sqs")
 
 
 def test_absolute_form_target_verifies_like_origin_form() -> None:
@@ -407,4 +410,4 @@ def test_absolute_form_target_verifies_like_origin_form() -> None:
 
 
 def test_unsigned_request_has_no_claim() -> None:
-    assert read(HttpRequest("GET", "/?Action=ListQueues", [HOST], b"")) is None
+    assert read(HttpRequest("GET", "/?Action=ListQueues", CIMultiDict([HOST]), b"")) is None

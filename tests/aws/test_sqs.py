@@ -268,15 +268,16 @@ def test_sqs_actions_all_have_handlers() -> None:
 # --- retries ----------------------------------------------------------------------------------------------------------
 
 
-async def test_sdk_retry_takes_effect_once(sqs: Caller) -> None:
-    again = {"amz-sdk-invocation-id": "a3f1", "amz-sdk-request": "attempt=2"}
+@pytest.mark.parametrize("header", ["amz-sdk-invocation-id", pytest.param("aws-sdk-invocation-id", id="PHP")])
+async def test_sdk_retry_takes_effect_once(sqs: Caller, header: str) -> None:
+    again = {header: "a3f1", "amz-sdk-request": "attempt=2"}
     first, second = [await sqs("SendMessage", again, QueueUrl=URL, MessageBody="a") for _ in range(2)]
     assert first == second
     entries = [{"Id": "a", "MessageBody": "a"}, {"Id": "b", "MessageBody": "b"}]
     one, two = [await sqs("SendMessageBatch", again, QueueUrl=URL, Entries=entries) for _ in range(2)]
     assert one == two
     assert await counts(sqs) == (3, 0)
-    await sqs("SendMessage", {"amz-sdk-invocation-id": "a3f2"}, QueueUrl=URL, MessageBody="a")
+    await sqs("SendMessage", {header: "a3f2"}, QueueUrl=URL, MessageBody="a")
     await sqs("SendMessage", QueueUrl=URL, MessageBody="a")
     assert await counts(sqs) == (5, 0)
 

@@ -174,7 +174,11 @@ def part(sent: tuple[bytes, bytes]) -> StoredMessage:
 
 
 def received(arguments: SendMessage | tuple[bytes, bytes], trace: str | None = None, **selection: Any) -> Message:
-    kept = encode_message(arguments, trace)[:2] if isinstance(arguments, SendMessage) else arguments
+    kept = (
+        encode_message(arguments, trace and {"AWSTraceHeader": trace})[:2]
+        if isinstance(arguments, SendMessage)
+        else arguments
+    )
     system = {"SentTimestamp": "1", "ApproximateReceiveCount": "2"}
     return to_sqs_message(part(kept), "m", "r", system, read_selection(ReceiveMessage(queue_url="q", **selection)))
 
@@ -234,7 +238,7 @@ def test_request_trace_header_is_the_default_for_messages() -> None:
         "AWSTraceHeader": "Root=2"
     }
     assert received(own, "Root=2", attribute_names=["AWSTraceHeader"]).attributes == {"AWSTraceHeader": "Root=1"}
-    assert encode_message(send_request(), "Root=2").md5_of_system_attributes is None
+    assert encode_message(send_request(), {"AWSTraceHeader": "Root=2"}).md5_of_system_attributes is None
     assert encode_message(own).md5_of_system_attributes is not None
 
 

@@ -13,6 +13,7 @@ from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, CollectorRegistry, gener
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from trimaran.api.access.key_cache import UnknownKeysError
 from trimaran.api.gateway.submit import authorize_local_read
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.negotiation import quality
@@ -55,12 +56,12 @@ class Cache:
         self._text = b""
         self._read_s = 0.0
 
-    def get(self, patterns: list[str]) -> bytes | None:
+    def get(self, patterns: list[str] | None) -> bytes | None:
         """Return the cached metrics for these queue patterns, if they are fresh."""
         is_fresh = patterns == self._patterns and time.monotonic() - self._read_s < FRESH_S
         return self._text if is_fresh else None
 
-    def put(self, patterns: list[str], text: bytes) -> None:
+    def put(self, patterns: list[str] | None, text: bytes) -> None:
         """Cache the rendered metrics for these queue patterns."""
         self._patterns = patterns
         self._text = text
@@ -82,11 +83,15 @@ async def get_metrics(request: web.Request) -> web.Response:
     """Get this node's metrics in Prometheus's text format."""
     app = request.config_dict
     cache = app[CACHE]
-    patterns = authorize_local_read(request, ListQueues()).patterns
+    try:
+        wanted = authorize_local_read(request, ListQueues())
+    except UnknownKeysError:
+        wanted = None
+    patterns = None if wanted is None else wanted.patterns
     async with cache.lock:
         text = cache.get(patterns)
         if text is None:
-            text = await asyncio.to_thread(render, await read_scrape(request))
+            text = await asyncio.to_thread(render, await read_scrape(request, wanted))
             cache.put(patterns, text)
     headers = {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4, "Cache-Control": "no-store", "Server": SERVER}
     if quality(request.headers.get("Accept-Encoding", ""), "gzip", "*") > 0:

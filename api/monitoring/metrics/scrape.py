@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.meter import METER
 from trimaran.api.http.request import SETTINGS
@@ -81,8 +80,8 @@ class Scrape:
         return len(self.status.shards) > 1 or len(self.replicas) > 1
 
 
-async def read_scrape(request: web.Request) -> Scrape:
-    """Read the data for a scrape. What a replica cannot supply is left out."""
+async def read_scrape(request: web.Request, wanted: ListQueues | None) -> Scrape:
+    """Read the data for a scrape, with the `wanted` queues or with none. What a replica cannot supply is left out."""
     router = router_of(request)
     meter = request.config_dict[METER]
     timeout_ms = min(TIMEOUT_MS, request.config_dict[SETTINGS].request_timeout_ms)
@@ -96,7 +95,6 @@ async def read_scrape(request: web.Request) -> Scrape:
         problems = await find_problems(request)
     except ClusterError as error:
         problems = without_queues(router, error)
-    wanted = request[GRANT].bound(ListQueues(limit=PAGE, oldest=True))
     replicas = await _read_replicas(router, first, wanted, timeout_ms)
     status = router.status()
     first.status = status.shards[0]
@@ -107,7 +105,7 @@ async def read_scrape(request: web.Request) -> Scrape:
 
 
 async def _read_replicas(
-    router: ShardRouter, first: ReplicaScrape, wanted: ListQueues, timeout_ms: int
+    router: ShardRouter, first: ReplicaScrape, wanted: ListQueues | None, timeout_ms: int
 ) -> list[ReplicaScrape]:
     """Read the data replicas and the queues. A split in between starts this over, so that no queue is missed."""
     deadline_s = time.monotonic() + timeout_ms / 1000
@@ -147,16 +145,16 @@ async def _read_data_replica(name: str, client: ShardClient, timeout_ms: int) ->
     return replica
 
 
-async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: ListQueues, timeout_ms: int) -> bool:
+async def _read_queues(router: ShardRouter, replica: ReplicaScrape, wanted: ListQueues | None, timeout_ms: int) -> bool:
     """Read a leader's queues into `replica`. Return False if the shard is in the middle of a split."""
     replica.queues = []
     after = ""
-    if not replica.is_leader or replica.is_copy or (replica.shard == 0 and router.data_shards):
+    if wanted is None or not replica.is_leader or replica.is_copy or (replica.shard == 0 and router.data_shards):
         return True
     steps = len(router.shard_map.steps)
     routes = router.routes
     while len(replica.queues) < QUEUES_MAX:
-        page = msgspec.structs.replace(wanted, after=after)
+        page = msgspec.structs.replace(wanted, after=after, limit=PAGE, oldest=True)
         try:
             response = await router.read_local_in(
                 replica.shard, ListPart(steps, page, replica.shard) if steps else page, timeout_ms=timeout_ms

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.new_keys import new_id, new_secret
@@ -19,40 +21,96 @@ from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.openapi.route import KEY, Route
-from trimaran.storage.limits import ACCESS_NOTE_BYTES_MAX, ACCESS_PATTERN_STARS_MAX, ACCESS_PATTERNS_MAX
+from trimaran.storage.limits import (
+    ACCESS_GRANTS_MAX,
+    ACCESS_NOTE_BYTES_MAX,
+    ACCESS_PATTERN_STARS_MAX,
+    ACCESS_PATTERNS_MAX,
+    ACCESS_TOTAL_PATTERNS_MAX,
+    ACCESS_TRUSTS_MAX,
+    TRUST_CLAIM_BYTES_MAX,
+    TRUST_VALUE_BYTES_MAX,
+)
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import (
     CreateAccessKey,
     ListAccessKeys,
     RevokeAccessKey,
 )
-from trimaran.storage.records import AccessKey
+from trimaran.storage.records import AccessKey, KeyGrant, Trust
 from trimaran.storage.rights import Right
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, KEY_ID, ROLES, is_pattern
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, ISSUER_NAME, KEY_ID, ROLES, is_pattern
 
-Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
+Role = Literal["monitor", "viewer", "producer", "consumer", "subscriber", "manager", "admin"]
 
 
 Patterns = Annotated[
     list[Annotated[str, describe("A pattern of queue names; * matches any characters.")]],
     msgspec.Meta(min_length=1, max_length=ACCESS_PATTERNS_MAX),
 ]
+_RolesIn = Annotated[list[Role], msgspec.Meta(min_length=1)]
+_RolesOut = list[Annotated[str, describe(enum=list(ROLES))]]
+_Issuer = Annotated[
+    str, describe("The NAME of [oidc.NAME] in the nodes' settings.", pattern=f"^{ISSUER_NAME.pattern}$")
+]
+_Claim = Annotated[str, text(TRUST_CLAIM_BYTES_MAX, "A claim of the token, such as sub or groups.")]
+_Value = Annotated[str, text(TRUST_VALUE_BYTES_MAX, "The exact value that the claim must have or, as a list, contain.")]
+
+
+class GrantIn(RequestBody):
+    """Roles, and the names on which the key has them."""
+
+    roles: _RolesIn
+    queues: Patterns
+
+
+class TrustIn(RequestBody):
+    """The tokens whose holders may get a temporary key."""
+
+    issuer: _Issuer
+    claim: _Claim
+    value: _Value
 
 
 class KeyIn(RequestBody):
-    """An access key to create."""
+    """An access key to create. It needs either `grants`, or `roles` for a single grant."""
 
-    roles: Annotated[list[Role], msgspec.Meta(min_length=1)]
-    queues: Patterns = msgspec.field(default_factory=lambda: [ALL_QUEUES])
+    roles: _RolesIn | UnsetType = UNSET
+    queues: Annotated[Patterns, describe("The names on which the key has `roles`. Defaults to all.")] | UnsetType = (
+        UNSET
+    )
     note: Annotated[str, text(ACCESS_NOTE_BYTES_MAX, least=0)] = ""
+    grants: Annotated[list[GrantIn], msgspec.Meta(min_length=1, max_length=ACCESS_GRANTS_MAX)] | UnsetType = UNSET
+    trusts: Annotated[
+        list[TrustIn],
+        msgspec.Meta(max_length=ACCESS_TRUSTS_MAX),
+        describe("A key with a trust is used only through temporary keys. Its secret is never shown."),
+    ] = []
+
+
+class GrantOut(msgspec.Struct):
+    """Roles, and the names on which the key has them."""
+
+    roles: _RolesOut
+    queues: Patterns
+
+
+class TrustOut(msgspec.Struct):
+    """The tokens whose holders may get a temporary key."""
+
+    issuer: _Issuer
+    claim: _Claim
+    value: _Value
 
 
 class KeyOut(msgspec.Struct):
     """An access key, without its secret."""
 
     id: str
-    roles: list[Annotated[str, describe(enum=list(ROLES))]]
-    queues: Patterns
+    roles: Annotated[_RolesOut, describe("The roles of its first grant.")]
+    queues: Annotated[Patterns, describe("The patterns of its first grant.")]
+    grants: list[GrantOut]
+    trusts: list[TrustOut]
     note: str
     created: Time
     last_used: Annotated[
@@ -64,7 +122,7 @@ class KeyOut(msgspec.Struct):
 class CreatedKeyOut(KeyOut):
     """A new access key. This is the only response that contains its secret."""
 
-    secret: str
+    secret: Annotated[str, describe("Empty if the key has a trust.")]
 
 
 class KeysOut(msgspec.Struct):
@@ -87,28 +145,70 @@ class RotationOut(msgspec.Struct):
 
 
 async def create_key(request: web.Request) -> web.Response:
-    """Create an access key. The secret is returned only in this response."""
+    """Create an access key. The secret is returned only in this response, and only for a key without a trust."""
     params = await read(request, KeyIn)
-    roles: list[str] = list(dict.fromkeys(params.roles))
-    for position, pattern in enumerate(params.queues):
-        if not is_pattern(pattern):
-            detail = f"expected a queue name with at most {ACCESS_PATTERN_STARS_MAX} * wildcards"
-            raise invalid(f"$.queues[{position}]", detail, "Use A-Z a-z 0-9 _ - . and *, such as orders-*.", 100)
-    if ADMIN in roles and params.queues != [ALL_QUEUES]:
-        raise invalid("$.queues", "an admin key always covers all queues", "Omit queues, or use the manager role.")
+    first, *more = _grants(params)
+    trusts = list(dict.fromkeys(_trust(each, f"$.trusts[{at}]") for at, each in enumerate(params.trusts)))
     check_text(params.note, ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
     key_id = new_id()
-    secret = new_secret()
     ring = request.config_dict[KEYS]
     try:
-        sealed = ring.seal(key_id, secret)
-        outcome = (await submit(request, CreateAccessKey(key_id, sealed, roles, params.queues, params.note))).outcome
-        # If this is a retry with the same Idempotency-Key, another gateway may have chosen the secret.
-        secret = ring.unseal(outcome.key)
+        sealed = ring.seal(key_id, new_secret())
+        create = CreateAccessKey(key_id, sealed, list(first.roles), list(first.queues), params.note, more, trusts)
+        key = (await submit(request, create)).outcome.key
+        if not ring.seal_file.sealer().has_sealed(key.sealed):  # a retry after a rotation of the seal key
+            key = (await ring.current()).keys.get(key.id, key)
+        # If this is a retry with the same Idempotency-Key, another gateway may have chosen the secret. The secret of a
+        # key with a trust could forge the temporary key of any holder.
+        secret = "" if key.trusts else ring.unseal(key)
     except SealError as error:
         remedy = "Give every node the same seal key: see docs/operate/access-keys.md."
         raise Problem(409, "no-seal-key", "This node cannot create access keys", f"{error}.", remedy=remedy) from error
-    return respond(request, CreatedKeyOut(**msgspec.structs.asdict(_key(outcome.key, {})), secret=secret), 201)
+    return respond(request, CreatedKeyOut(**msgspec.structs.asdict(_key(key, {})), secret=secret), 201)
+
+
+def _grants(params: KeyIn) -> list[KeyGrant]:
+    if params.grants is UNSET:
+        if params.roles is UNSET:
+            raise invalid("$", "Object missing required field `roles`", "Give the key roles, or a list of grants.")
+        return [_grant(GrantIn(params.roles, params.queues or [ALL_QUEUES]), "$")]
+    if params.roles is not UNSET or params.queues is not UNSET:
+        raise invalid("$.grants", "cannot be combined with roles or queues", "Move those into a grant of their own.")
+    grants = list(dict.fromkeys(_grant(each, f"$.grants[{at}]") for at, each in enumerate(params.grants)))
+    if len(grants) > 1 and any(ADMIN in grant.roles for grant in grants):
+        raise invalid("$.grants", "an admin key has all rights", "Omit the other grants, or use the manager role.")
+    if sum(len(grant.queues) for grant in grants) > ACCESS_TOTAL_PATTERNS_MAX:
+        detail = f"a key has at most {ACCESS_TOTAL_PATTERNS_MAX} patterns in all"
+        raise invalid("$.grants", detail, "Cover several names with one * pattern.", ACCESS_TOTAL_PATTERNS_MAX)
+    return grants
+
+
+def _grant(given: GrantIn, path: str) -> KeyGrant:
+    for position, pattern in enumerate(given.queues):
+        if not is_pattern(pattern):
+            detail = f"expected a queue name with at most {ACCESS_PATTERN_STARS_MAX} * wildcards"
+            raise invalid(f"{path}.queues[{position}]", detail, "Use A-Z a-z 0-9 _ - . and *, such as orders-*.", 100)
+    if ADMIN in given.roles and given.queues != [ALL_QUEUES]:
+        remedy = "Give it only the pattern *, or use the manager role."
+        raise invalid(f"{path}.queues", "an admin key always covers all queues", remedy)
+    return KeyGrant(tuple(dict.fromkeys(given.roles)), tuple(given.queues))
+
+
+def _trust(given: TrustIn, path: str) -> Trust:
+    if not ISSUER_NAME.fullmatch(given.issuer):
+        remedy = "Use the NAME of [oidc.NAME] in the nodes' settings, not the issuer's URL."
+        raise invalid(f"{path}.issuer", "expected 1 to 64 of the characters A-Z a-z 0-9 _ -", remedy, 64)
+    for name, value, bytes_max in (
+        ("claim", given.claim, TRUST_CLAIM_BYTES_MAX),
+        ("value", given.value, TRUST_VALUE_BYTES_MAX),
+    ):
+        if not 0 < len(value.encode()) <= bytes_max or value != value.strip() or not value.isprintable():
+            detail = f"expected 1 to {bytes_max} bytes of printable text, without a space at either end"
+            raise invalid(f"{path}.{name}", detail, "Copy it exactly from a token's claims.", bytes_max)
+    if "*" in given.value:
+        remedy = "Add a trust for each value, or trust a claim that the holders share, such as a group."
+        raise invalid(f"{path}.value", "a trust matches its value exactly, so * is not a wildcard", remedy)
+    return Trust(given.issuer, given.claim, given.value)
 
 
 async def list_keys(request: web.Request) -> web.Response:
@@ -144,7 +244,7 @@ async def rotate_signing_key(request: web.Request) -> web.Response:
     return respond(request, RotationOut(certificate_path(rotation.certificate)))
 
 
-async def _keys(request: web.Request) -> list[AccessKey]:
+async def _keys(request: web.Request) -> Sequence[AccessKey]:
     outcome = (await submit(request, ListAccessKeys())).outcome
     return outcome.keys
 
@@ -158,7 +258,9 @@ def _key_id(request: web.Request) -> str:
 
 def _key(key: AccessKey, used_ms: dict[str, int]) -> KeyOut:
     last_used = timestamp(used_ms[key.id]) if key.id in used_ms else None
-    return KeyOut(key.id, key.roles, key.queues, key.note, timestamp(key.created_ms), last_used)
+    grants = [GrantOut(list(grant.roles), list(grant.queues)) for grant in key.grants]
+    trusts = [TrustOut(trust.issuer, trust.claim, trust.value) for trust in key.trusts]
+    return KeyOut(key.id, key.roles, key.queues, grants, trusts, key.note, timestamp(key.created_ms), last_used)
 
 
 ROUTES = (

@@ -1,50 +1,170 @@
-"""The route that shows which storage keys the nodes use. It reveals only their ids, and no route changes them."""
+"""Routes that show the storage keys and seal keys, require encryption, and retire old keys.
+
+Keys travel only as files, so these routes know nothing but their ids.
+"""
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
-from trimaran.api.gateway.context import CLIENT
-from trimaran.api.http.fields import describe
-from trimaran.api.http.request import respond
+from trimaran.api.access.sealing import SealError
+from trimaran.api.gateway.context import CLIENT, CONTEXT
+from trimaran.api.gateway.submit import submit
+from trimaran.api.http.fields import Time, describe
+from trimaran.api.http.problem import SERVER, Problem, refused
+from trimaran.api.http.request import read, respond
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.admin.key_rotation import KeyRotation, key_uses
 from trimaran.api.openapi.route import Route
-from trimaran.cluster.diagnosis.encryption import ClusterState, Encryption, NodeState
+from trimaran.cluster.diagnosis.encryption import STATUS, ClusterState, KeyUse, NodeState
 from trimaran.cluster.network.wire import NodeKeys
+from trimaran.storage.levels import KEY_RECORD_LEVEL
+from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.records.key_record import KeyKind
 from trimaran.storage.rights import Right
 
 
 class NodeEncryptionOut(msgspec.Struct):
-    """The storage keys of one node."""
+    """The keys of one node."""
 
     node: str
     state: Annotated[NodeState, describe("key-missing: its key file lacks a key that it needs for its next start.")]
-    key_ids: Annotated[list[str], describe("The keys in its key file, the current one first.")]
+    key_ids: Annotated[list[str], describe("The keys in its key file, the newest first.")]
     stores: Annotated[dict[str, str | None], describe("The key of each store, by folder; null without encryption.")]
     next_step: Annotated[str | None, describe("The reason for its state, and the remedy.")]
+    key_beside_data: Annotated[bool, describe("Whether its storage key is on the data's file system.")] | UnsetType = (
+        UNSET
+    )
+
+
+class RecordedKeyOut(msgspec.Struct):
+    """A key in the cluster's record."""
+
+    id: str
+    state: Annotated[Literal["current", "replaced", "retired"], describe("replaced: nodes still accept it.")]
+    since: Time
+
+
+class SealKeysOut(msgspec.Struct):
+    """The progress of a rotation of the seal key."""
+
+    state: Annotated[ClusterState, describe("complete: every node seals with the newest key.")]
+    key_id: Annotated[str | None, describe("The newest key; null if no node has one.")]
+    nodes: list[NodeEncryptionOut]
+    keys: Annotated[list[RecordedKeyOut], describe("The cluster's record, the current key first.")]
 
 
 class EncryptionOut(msgspec.Struct):
-    """The progress of storage encryption."""
+    """The progress of storage encryption. Release 0.3.0 omits the optional fields."""
 
     state: Annotated[ClusterState, describe("complete: every store on every node has the current key.")]
     key_id: Annotated[str | None, describe("The current key; null if no node has one.")]
     nodes: list[NodeEncryptionOut]
+    keys: Annotated[list[RecordedKeyOut], describe("The cluster's record, the current key first.")] | UnsetType = UNSET
+    required_since: Annotated[Time | None, describe("null if encryption is not required.")] | UnsetType = UNSET
+    seal: SealKeysOut | UnsetType = UNSET
+
+
+class RequirementIn(msgspec.Struct, forbid_unknown_fields=True):
+    """Whether to refuse nodes that have no storage key, or a retired one."""
+
+    required: bool
+
+
+class RetirementIn(msgspec.Struct, forbid_unknown_fields=True):
+    """The key that stays. All others of its kind are retired."""
+
+    kind: KeyKind
+    key_id: Annotated[str, describe("The key that every node must be using.")]
 
 
 async def get_encryption(request: web.Request) -> web.Response:
-    """Get the storage keys that each node has and uses."""
-    client = request.config_dict[CLIENT]
+    """Get the storage keys and seal keys that each node has and uses."""
+    storage, seal = key_uses(request.config_dict[CLIENT])
+    record = storage.record
+    out = EncryptionOut(
+        storage.state,
+        storage.key_id or None,
+        _nodes(storage),
+        _recorded(storage),
+        timestamp(record.decided_ms) if record.requires_encryption else None,
+        SealKeysOut(seal.state, seal.key_id or None, _nodes(seal), _recorded(seal)),
+    )
+    return respond(request, out)
+
+
+def _nodes(use: KeyUse) -> list[NodeEncryptionOut]:
     nodes = []
-    found = Encryption(client.status(), client.shard_0.self_checks())
-    for name, (state, cause, remedy) in found.verdicts.items():
-        keys = found.nodes[name] or NodeKeys()
+    for name, verdict in use.verdicts.items():
+        keys = use.nodes[name] or NodeKeys()
         stores = {folder: key or None for folder, key in (keys.stores | keys.damaged).items()}
-        next_step = f"{name} {cause}. {remedy}".strip() if cause else None
-        nodes.append(NodeEncryptionOut(name, state, keys.configured, stores, next_step))
-    return respond(request, EncryptionOut(found.state, found.key_id or None, nodes))
+        step = use.next_step(name)
+        nodes.append(
+            NodeEncryptionOut(name, verdict.state, keys.configured, stores, step, keys.is_beside_data or UNSET)
+        )
+    return nodes
 
 
-ROUTES = (Route("GET", "/v1/cluster/encryption", get_encryption, Right.OBSERVE, None, {200: EncryptionOut}),)
+def _recorded(use: KeyUse) -> list[RecordedKeyOut]:
+    return [RecordedKeyOut(key.id, key.state, timestamp(key.since_ms)) for key in use.history.keys]
+
+
+async def put_encryption(request: web.Request) -> web.Response:
+    """Require encryption, or lift the requirement. Requiring it is refused until every node is encrypted."""
+    params = await read(request, RequirementIn)
+    storage, _ = key_uses(request.config_dict[CLIENT])
+    if params.required:
+        _check_complete(storage, storage.key_id)
+    await submit(request, RequireEncryption(params.required), keyed=False)
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+async def retire_old_keys(request: web.Request) -> web.Response:
+    """Retire all storage keys or all seal keys but the current one. It is refused while anything may need them."""
+    params = await read(request, RetirementIn)
+    context = request.config_dict[CONTEXT]
+    use = next(each for each in key_uses(context.router) if each.kind == params.kind)
+    _check_complete(use, params.key_id)
+    rotation = KeyRotation(context.router, context.seal_file, context.timeout_ms)
+    await rotation.record(use)
+    if use.kind == "seal":
+        own = use.nodes.get(context.router.node) or NodeKeys()
+        if missing := sorted(set(use.other_key_ids) - {*own.configured, *use.history.retired}):
+            raise _not_ready(f"This node lacks the seal key {missing[0]}, which other nodes have.")
+        try:
+            # The second pass finds the secrets that were changed during the first.
+            if await rotation.reseal() and await rotation.reseal():
+                raise _not_ready("Secrets are still being resealed.")
+            await rotation.check_access_keys(use.key_id)
+        except SealError as error:
+            raise _not_ready(f"The secrets cannot be resealed: {error}.") from error
+    await submit(request, RecordKeys(use.kind, use.key_id, use.other_key_ids, retires=True), keyed=False)
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+def _check_complete(use: KeyUse, key_id: str) -> None:
+    """Raise `Problem` unless the cluster has a record, and every node uses only this key."""
+    if use.level < KEY_RECORD_LEVEL:
+        raise refused(Refused(UPGRADE_NOT_FINISHED, KEY_RECORD_LEVEL))
+    if use.state == "off":
+        raise _not_ready(f"No node has a {use.kind} key. A node reads that setting when it starts.")
+    if use.state == "incomplete":
+        raise _not_ready(" ".join(filter(None, map(use.next_step, use.nodes))))
+    if use.key_id != key_id:
+        raise _not_ready(f"The nodes use another {use.kind} key, {use.key_id}.")
+
+
+def _not_ready(detail: str) -> Problem:
+    return Problem(409, "keys-not-ready", "Not every node uses the key yet", detail, remedy=f"Run {STATUS}.")
+
+
+ROUTES = (
+    Route("GET", "/v1/cluster/encryption", get_encryption, Right.OBSERVE, None, {200: EncryptionOut}),
+    Route("PUT", "/v1/cluster/encryption", put_encryption, Right.ADMINISTER, RequirementIn, {204: None}),
+    Route("POST", "/v1/cluster/encryption/retire", retire_old_keys, Right.ADMINISTER, RetirementIn, {204: None}),
+)

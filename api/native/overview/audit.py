@@ -40,6 +40,7 @@ class AuditedChangeOut(msgspec.Struct):
     node: str
     key_note: Annotated[str, describe("The note of the access key.")]
     details: Annotated[list[DetailOut], describe("What changed. It never includes secrets or message bodies.")]
+    holder: Annotated[str, describe("The person or workload, as ISSUER:NAME, if the key was temporary; else empty.")]
 
 
 class AuditOut(msgspec.Struct):
@@ -52,7 +53,8 @@ class AuditOut(msgspec.Struct):
 def _change(record: ChangeRecord, current_note: str) -> AuditedChangeOut:
     fields = (record.key, record.address, record.what, record.on, record.status, record.refusal, record.times)
     details = [DetailOut(each.name, each.old, each.new) for each in record.details]
-    return AuditedChangeOut(timestamp(record.at_ms), *fields, record.node, record.key_note or current_note, details)
+    note = record.key_note or current_note
+    return AuditedChangeOut(timestamp(record.at_ms), *fields, record.node, note, details, record.holder)
 
 
 async def list_changes(request: web.Request) -> web.Response:

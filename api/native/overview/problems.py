@@ -54,8 +54,8 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
     severity: Annotated[
         Severity,
         describe(
-            "critical: requests are failing. warning: may become critical after another failure or some hours. "
-            "note: for information."
+            "critical: requests are failing, or a node would not survive a restart. warning: may become critical "
+            "after another failure or some hours. note: for information."
         ),
     ]
     what: str
@@ -231,6 +231,14 @@ def _missing_encryption(client: ShardRouter, queues: list[str]) -> Iterator[Find
         yield Finding("encryption-off", "note", what, remedy, "trimaran encryption status")
 
 
+def _unenforced_policies(queues: list[str]) -> Iterator[Finding]:
+    """This is a note, for the same reason as `_missing_encryption`."""
+    if queues:
+        what = f"The SQS Policy of {_names(queues)} has a Deny, but policies are not enforced"
+        remedy = "Limit each client with the grants of its access key, and then remove the Deny."
+        yield Finding("policy-not-enforced", "note", what, remedy, "trimaran keys list")
+
+
 class Problems:
     """The most severe problems of each code, and the total counts."""
 
@@ -286,6 +294,7 @@ async def find_problems(request: web.Request) -> Problems:
     problems.stuck = stuck
     problems.backup_status = backup_status
     problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
+    problems.add(list(_unenforced_policies(queues.expecting_denial)))
     problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))
     problems.push_targets = targets
     failing = list(target_problems(targets))

@@ -16,6 +16,7 @@ from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.operations.push.queries import ListPushTargets, PushTargetInfo, PushTargetList
 from trimaran.storage.records.push import PushTarget
+from trimaran.storage.rights import Right
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 TARGETS = web.AppKey("push_targets", Cached[list[PushTargetInfo]])
@@ -32,7 +33,7 @@ async def visible_targets(request: web.Request) -> list[PushTarget]:
         return page if isinstance(page, PushTargetList) else PushTargetList([])
 
     found = await request.config_dict[TARGETS].get(partial(all_pages, read_after))
-    return [each.target for each in found if request[GRANT].sees(each.target.queue)]
+    return [each.target for each in found if request[GRANT].may(Right.LOOK, each.target.queue)]
 
 
 def target_problems(targets: Sequence[PushTarget]) -> Iterator[Finding]:

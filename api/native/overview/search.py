@@ -30,7 +30,7 @@ from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
-from trimaran.storage.rights import Need, Right
+from trimaran.storage.rights import Right
 
 FOUND_MAX = 100
 """The maximum number of results of each kind. More than that calls for a narrower search."""
@@ -139,12 +139,12 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
 
 async def _find_pushed(request: web.Request, queues: Queues, text: str) -> list[FoundMessage]:
     """Find a webhook id in the queues with push targets, those with retries first, and in their dead-letter queues."""
-    if not (WEBHOOK_ID.fullmatch(text) and has_webhook_ids(request) and request[GRANT].allows(Need(Right.READ, None))):
+    if not (WEBHOOK_ID.fullmatch(text) and has_webhook_ids(request)):
         return []
     targets = {each.queue for each in await visible_targets(request)}
     pushed = sorted((each for each in queues.all if each.queue in targets), key=lambda each: not each.delayed)
     names = dict.fromkeys(name for each in pushed for name in (each.settings.dead_letter_queue, each.queue))
-    searched = [name for name in names if name and request[GRANT].sees(name)][:WEBHOOK_QUEUES_MAX]
+    searched = [name for name in names if name and request[GRANT].may(Right.READ, name)][:WEBHOOK_QUEUES_MAX]
     pages_max = max(2, WEBHOOK_PAGES_MAX // max(1, len(searched)))
     found = [each for name in searched if (each := await find_by_webhook_id(request, name, text, pages_max))]
     return [each for each in found if each.state != "gone"] or found

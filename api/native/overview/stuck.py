@@ -27,7 +27,7 @@ from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.search import FailingSchedule, FindFailingSchedules, FindStuckMessages, StuckMessage
-from trimaran.storage.roles import ALL_QUEUES
+from trimaran.storage.rights import Right
 from trimaran.storage.settings import MINUTE_MS
 
 BLOCKED_MS = 15 * MINUTE_MS
@@ -111,8 +111,8 @@ async def visible_stuck_work(request: web.Request, now_ms: int) -> StuckWork:
     except TimeoutError:  # the check continues in the background
         stuck = cache.latest
         is_outdated = True
-    if grant.key is not None and ALL_QUEUES not in grant.key.queues:
-        stuck = stuck.visible(grant.sees)
+    if grant.patterns(Right.LOOK):
+        stuck = stuck.visible(partial(grant.may, Right.LOOK))
     return msgspec.structs.replace(stuck, is_outdated=is_outdated)
 
 

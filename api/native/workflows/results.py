@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 import msgspec
@@ -9,12 +10,23 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.rights import Grant
 from trimaran.api.gateway.message_options import check_text
 from trimaran.api.gateway.receipts import read_receipt
-from trimaran.api.gateway.submit import submit
+from trimaran.api.gateway.submit import Submit, submit, submitter_of
 from trimaran.api.http.fields import describe, text
+from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.problem import SERVER, invalid
-from trimaran.api.http.request import RequestBody, choice, integer, path_number, queue_name, read, respond
+from trimaran.api.http.request import (
+    MESSAGE_ID_MAX,
+    RequestBody,
+    choice,
+    integer,
+    path_number,
+    queue_name,
+    read,
+    respond,
+)
 from trimaran.api.native.workflows.state import (
     PATH,
     START,
@@ -46,6 +58,13 @@ class CompleteStepIn(RequestBody):
         return 1 + (self.result is not UNSET) + (self.note is not UNSET)
 
 
+class StepInputIn(RequestBody):
+    """The parameters of the route for a step's input, as the body of a stream's frame."""
+
+    message_id: Annotated[int, msgspec.Meta(ge=1, le=MESSAGE_ID_MAX)]
+    check_only: bool = False
+
+
 class ResultItemOut(msgspec.Struct):
     """A part of a result, with at most one field. Without any, it stands for a step whose result is not stored."""
 
@@ -64,7 +83,12 @@ class ResultPageOut(msgspec.Struct):
 async def complete_step(request: web.Request) -> web.Response:
     """Ack a workflow's step, and store its result."""
     queue = queue_name(request)
-    params = await read(request, CompleteStepIn)
+    await complete(partial(submit, request), queue, await read(request, CompleteStepIn))
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+async def complete(submit_operation: Submit, queue: str, params: CompleteStepIn) -> None:
+    """Complete the step of a request."""
     block = b""
     if (receipt := read_receipt(params.receipt)) is None:
         raise invalid("$.receipt", "not a valid receipt", "Send the receipt exactly as it was received.")
@@ -73,8 +97,7 @@ async def complete_step(request: web.Request) -> web.Response:
         check_text(params.result, WORKFLOW_RESULT_BYTES_MAX, "$.result", empty=True)
         block = encode_block([(params.result.encode(), b"")])
     note = None if params.note is UNSET else params.note
-    await submit(request, CompleteStep(queue, *receipt, bool(block), note), block)
-    return web.Response(status=204, headers={"Server": SERVER})
+    await submit_operation(CompleteStep(queue, *receipt, bool(block), note), block)
 
 
 async def get_step_input(request: web.Request) -> web.Response:
@@ -82,29 +105,43 @@ async def get_step_input(request: web.Request) -> web.Response:
     message_id = path_number(request, "message_id", "Use the message_id that the receive returned.")
     only_checks = choice(request, "check_only", "false", "true") == "true"
     query = ReadStepInput(queue_name(request), message_id, integer(request, "start", 0, 0, START_MAX), only_checks)
-    return _respond_with_page(request, await submit(request, query))
+    return respond(request, _page(await submit(request, query), request[GRANT]))
+
+
+async def read_small_input(submit_operation: Submit, queue: str, params: StepInputIn, grant: Grant) -> ResultPageOut:
+    """Return the first page of a step's input for a stream, or else an empty page that leads to it.
+
+    A large page would delay the stream's other frames. So might the reasons of many failures.
+    """
+    reply = await submit_operation(ReadStepInput(queue, params.message_id, 0, params.check_only))
+    if len(reply.block) > UNCOUNTED_BYTES or any(item.failure for item in reply.outcome.items):
+        return ResultPageOut([], 0)
+    return _page(reply, grant)
 
 
 async def get_workflow_result(request: web.Request) -> web.Response:
-    """Return the result of a workflow that has succeeded. It needs the right to send or to read messages."""
+    """Return the result of a workflow that has succeeded. It needs the right to send or to read on each queue."""
     start = integer(request, "start", 0, 0, START_MAX)
-    found = await find_authorized(request, Right.SEND if request[GRANT].allows(Need(Right.SEND)) else Right.READ)
+    found = await find_authorized(request, Right.LOOK)
+    for name in found.workflow.queues:
+        if not request[GRANT].may(Right.SEND, name):
+            submitter_of(request).require(Need(Right.READ, name))
     query = ReadWorkflowResult(queue_name(request), found.workflow.id, start)
-    return _respond_with_page(request, await submit(request, query, is_counted=True))
+    return respond(request, _page(await submit(request, query, is_counted=True), request[GRANT]))
 
 
-def _respond_with_page(request: web.Request, reply: Reply[ResultPage]) -> web.Response:
+def _page(reply: Reply[ResultPage], grant: Grant) -> ResultPageOut:
     page = reply.outcome
     values = messages_in(reply.block, sum(item.has_value for item in page.items))
     items = [
         ResultItemOut(
             str(next(values).body, "utf-8") if item.has_value else UNSET,
             UNSET if item.members is None else item.members,
-            UNSET if item.failure is None else failed_step(item.failure, request[GRANT]),
+            UNSET if item.failure is None else failed_step(item.failure, grant),
         )
         for item in page.items
     ]
-    return respond(request, ResultPageOut(items, UNSET if page.resume is None else page.resume))
+    return ResultPageOut(items, UNSET if page.resume is None else page.resume)
 
 
 _INPUT = "/v1/queues/{queue}/messages/{message_id}/input"

@@ -90,7 +90,8 @@ async def list_workflows(request: web.Request) -> web.Response:
     limit = integer(request, "limit", 100, 1, LIST_MAX)
     start = integer(request, "start", START_MAX, 0, START_MAX)
     page = (await submit(request, ListWorkflows(queue_name(request), limit, status, start))).outcome
-    visible = [_summary(each) for each in page.workflows if all(map(request[GRANT].sees, each.queues))]
+    sees = partial(request[GRANT].may, Right.LOOK)
+    visible = [_summary(each) for each in page.workflows if all(map(sees, each.queues))]
     omitted = len(page.workflows) - len(visible)
     return respond(request, WorkflowsOut(visible, UNSET if page.resume is None else page.resume, omitted or UNSET))
 
@@ -136,7 +137,7 @@ def require_on_queues(request: web.Request, right: Right, workflow: Workflow) ->
 def failed_step(step: Node, grant: Grant) -> FailedStepOut:
     """Return a failed step as a response object."""
     out = FailedStepOut(step.number, step.name, step.reason, not step.queue_number, step.is_tolerated)
-    if grant.sees(step.queue):
+    if grant.may(Right.LOOK, step.queue):
         out.queue = step.queue
         out.message_id = step.message_id or UNSET
     return out

@@ -13,7 +13,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import Batch, MessageIn, PackedMessageIn, encode_message
 from trimaran.api.gateway.message_options import check_text, read_runs
 from trimaran.api.gateway.submit import ENVELOPE_BYTES, submit, submitter_of
-from trimaran.api.gateway.tracing import attach_trace, trace_of
+from trimaran.api.gateway.tracing import Trace, trace_of
 from trimaran.api.http.fields import Count, QueueName, describe, text
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, refused
@@ -35,7 +35,6 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow
 from trimaran.storage.rights import Right
-from trimaran.storage.roles import ALL_QUEUES
 
 TIMEOUT_MS = 10 * 60 * 1000
 _PLACE = "$.nodes[{position}]"
@@ -119,9 +118,17 @@ async def upload_workflow(request: web.Request) -> web.Response:
     workflow = workflow_id(request)
     params = await read_either(request, WorkflowPartIn, PackedWorkflowPartIn)
     check_text(params.name, WORKFLOW_NAME_BYTES_MAX, "$.name", empty=True)
+    operation, block = await _encode(queue, workflow, params, trace_of(request.headers))
+    await _authorize_stored_parts(request, operation)
+    stored = (await submit(request, operation, block, as_problem=_refused)).outcome
+    return respond(request, WorkflowUploadedOut(stored.uploaded, stored.size))
+
+
+async def _encode(
+    queue: str, workflow: str, params: WorkflowPartIn | PackedWorkflowPartIn, trace: Trace
+) -> tuple[UploadWorkflow, bytes]:
+    """Return the operation for a part, and the block of its messages. Raises `Problem`."""
     given: Sequence[WorkflowNodeIn | PackedWorkflowNodeIn] = params.nodes
-    if trace := trace_of(request):
-        attach_trace(trace, [node.message for node in given if node.message is not UNSET])
     nodes = []
     messages = []
     for position, node in enumerate(given):
@@ -130,20 +137,19 @@ async def upload_workflow(request: web.Request) -> web.Response:
         place = _PLACE.format(position=position)
         nodes.append(_planned(node, place, queue))
         if node.message is not UNSET:
-            messages.append(encode_message(node.message, f"{place}.message"))
+            messages.append(encode_message(node.message, f"{place}.message", "", trace))
     operation = UploadWorkflow(queue, workflow, params.first, nodes, params.timeout_ms, params.name, params.total_bytes)
     block = encode_block(messages)
     if len(block) + len(msgspec.msgpack.encode(operation)) > OPERATION_BYTES_MAX - ENVELOPE_BYTES:
+        if trace:  # the messages may fit without it
+            return await _encode(queue, workflow, params, {})
         raise too_large(OPERATION_BYTES_MAX)
-    await _authorize_stored_parts(request, operation)
-    stored = (await submit(request, operation, block, as_problem=_refused)).outcome
-    return respond(request, WorkflowUploadedOut(stored.uploaded, stored.size))
+    return operation, block
 
 
 async def _authorize_stored_parts(request: web.Request, part: UploadWorkflow) -> None:
     """Any part can start or abandon a workflow, so it also needs the right to send to the queues of the other parts."""
-    key = request[GRANT].key
-    if key is None or ALL_QUEUES in key.queues:
+    if not request[GRANT].patterns(Right.SEND):
         return
     query = GetWorkflow(part.queue, part.workflow)
     found = (await submitter_of(request).already_counted().submit(reservation_of(request), query, b"", None)).outcome

@@ -1,0 +1,77 @@
+"""Temporary keys. Nothing is stored for one: every node recomputes it from its id and from a stored key's secret.
+
+    id     = TRS | the stored key's id without TRI | base32 of: expiry, 5 bytes | holder's digest | holder's name
+    secret = HMAC-SHA256 of the id, under the stored key's secret
+
+The secret covers the whole id, so a holder can change neither its expiry nor its name.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import hashlib
+import hmac
+
+from trimaran.api.access.new_keys import ID_CHARACTERS, ID_PREFIX, SECRET_CHARACTERS
+from trimaran.api.access.rights import AccessKey, Holder, Temporary
+from trimaran.storage.limits import ACCESS_KEY_ID_MAX
+
+PREFIX = "TRS"
+ID_CHARACTERS_MAX = 128
+"""The longest id that AWS's API allows."""
+_EXPIRY_BYTES = 5
+_DIGEST_BYTES = 8
+_HEAD_BYTES = _EXPIRY_BYTES + _DIGEST_BYTES
+NAME_BYTES_MAX = (ID_CHARACTERS_MAX - ID_CHARACTERS) * 5 // 8 - _HEAD_BYTES
+_SERVICE_ACCOUNT = "system:serviceaccount:"
+"""Begins the subject of every Kubernetes workload. It is encoded as one byte, to leave space for the rest."""
+_SERVICE_ACCOUNT_BYTE = "\x01"
+
+
+def holder_of(issuer: str, subject: str, name: str) -> Holder:
+    """Return the holder for a token's `subject`. `issuer` is the issuer's name in the settings."""
+    digest = hashlib.blake2b(f"{issuer}\n{subject}".encode(errors="surrogatepass"), digest_size=_DIGEST_BYTES)
+    packed = _pack("".join(each if each.isprintable() else "?" for each in f"{issuer}:{name}"))
+    if len(packed) > NAME_BYTES_MAX:
+        middle = f"~{digest.hexdigest()[:6]}~"  # keeps the names of two holders apart
+        kept = (NAME_BYTES_MAX - len(middle)) // 2
+        packed = f"{packed[:kept].decode(errors='ignore')}{middle}{packed[-kept:].decode(errors='ignore')}".encode()
+    return Holder(_unpack(packed), digest.digest())
+
+
+def derive(stored: AccessKey, holder: Holder, expires_s: int) -> AccessKey:
+    """Return the temporary key of a holder."""
+    facts = expires_s.to_bytes(_EXPIRY_BYTES) + holder.digest + _pack(holder.name)
+    key_id = PREFIX + stored.id.removeprefix(ID_PREFIX) + base64.b32encode(facts).decode().rstrip("=")
+    return _with_secret(stored, Temporary(key_id, holder, expires_s))
+
+
+def stored_id(key_id: str) -> str:
+    """Return the id of the stored key that a temporary id is derived from. Any other id is returned as it is."""
+    is_temporary = key_id.startswith(PREFIX) and ACCESS_KEY_ID_MAX < len(key_id) <= ID_CHARACTERS_MAX
+    return ID_PREFIX + key_id[len(PREFIX) : ID_CHARACTERS] if is_temporary else key_id
+
+
+def recompute(stored: AccessKey, key_id: str) -> AccessKey | None:
+    """Return the temporary key with this id, or None if the id is malformed. Only its secret proves its facts."""
+    encoded = key_id[ID_CHARACTERS:]
+    try:
+        facts = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
+        holder = Holder(_unpack(facts[_HEAD_BYTES:]), facts[_EXPIRY_BYTES:_HEAD_BYTES])
+    except (binascii.Error, ValueError):
+        return None
+    return _with_secret(stored, Temporary(key_id, holder, int.from_bytes(facts[:_EXPIRY_BYTES])))
+
+
+def _with_secret(stored: AccessKey, temporary: Temporary) -> AccessKey:
+    digest = hmac.digest(stored.secret.encode(), f"trimaran temporary key {temporary.id}".encode(), "sha256")
+    return stored._replace(secret=base64.b32encode(digest).decode()[:SECRET_CHARACTERS].lower(), temporary=temporary)
+
+
+def _pack(name: str) -> bytes:
+    return name.replace(_SERVICE_ACCOUNT, _SERVICE_ACCOUNT_BYTE, 1).encode()
+
+
+def _unpack(packed: bytes) -> str:
+    return packed.decode().replace(_SERVICE_ACCOUNT_BYTE, _SERVICE_ACCOUNT, 1)

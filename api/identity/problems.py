@@ -1,0 +1,50 @@
+"""The problems that a node reports about its issuers."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Collection, Iterator, Mapping
+
+from trimaran.api.identity.issuers import Issuers
+from trimaran.cluster.network.wire import Notice, SelfChecks
+from trimaran.storage.records import AccessKey
+
+
+def describe_issuers(issuers: Issuers) -> dict[str, bytes]:
+    """Return a digest of each issuer's settings, without the paths, which may differ between nodes."""
+    digests = {}
+    for name, issuer in issuers.items():
+        each = issuer.settings
+        shared = (each.issuer, each.audience, each.name_claim, each.lifetime_max_ms, each.client_id, each.scopes)
+        digests[name] = hashlib.blake2b(repr(shared).encode(), digest_size=4).digest()
+    return digests
+
+
+def issuer_notices(
+    issuers: Issuers, node: str, keys: Collection[AccessKey], reports: Mapping[str, SelfChecks | None]
+) -> Iterator[Notice]:
+    """Return this node's problems. Those of the whole cluster have the same text on every node, and are merged."""
+    for name, issuer in issuers.items():
+        if issuer.error is not None:
+            effect = "It uses the last keys for a day" if issuer.keys else "It cannot issue temporary keys"
+            what = f"{node} cannot fetch the signing keys of the issuer {name}: {issuer.error}"
+            yield Notice("issuer-unreachable", "warning", what, f"{effect}. Check the issuer and [oidc.{name}].", node)
+        if (file := issuer.settings.client_secret_file) is not None and not os.access(file, os.R_OK):
+            what = f"{node} cannot read the client_secret_file of the issuer {name}"
+            yield Notice(
+                "issuer-unreachable", "warning", what, "Sign-in fails there until it can read that file.", node
+            )
+    by_node = {name: each.issuers for name, each in sorted(reports.items()) if each is not None}
+    configured = {name for digests in by_node.values() for name in digests} | issuers.keys()
+    for name in sorted(configured):
+        groups: dict[bytes | None, list[str]] = {}
+        for other, digests in by_node.items():
+            groups.setdefault(digests.get(name), []).append(other)
+        if len(groups) > 1:
+            listed = "; ".join(", ".join(nodes) + ("" if digest else " (none)") for digest, nodes in groups.items())
+            remedy = f"Give every node the same [oidc.{name}], and restart the changed nodes one at a time."
+            yield Notice("issuers-differ", "warning", f"The issuer {name} differs between nodes: {listed}", remedy, "")
+    for name in sorted({trust.issuer for key in keys for trust in key.trusts} - configured):
+        remedy = f"Add [oidc.{name}] to the settings of every node, or revoke those keys."
+        yield Notice("issuer-unknown", "warning", f"Access keys trust the issuer {name}, which no node has", remedy, "")
