@@ -1,8 +1,8 @@
 """Console authentication: the API's access keys, and a session cookie that proves that one was presented.
 
 The cookie holds the key id and an expiry time, and is signed with the key's secret. Every node therefore accepts it, no
-session state is stored, and revoking the key ends the session. Only console pages accept the cookie, so another site
-cannot make the browser use it against the API.
+session state is stored, and revoking the key ends the session. The key may be a temporary one, as after single sign-on.
+Only console pages accept the cookie, so another site cannot make the browser use it against the API.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import identify
 from trimaran.api.access.checks import is_on_this_machine
+from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import AccessKey, Grant
+from trimaran.api.access.temporary_keys import stored_id
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.storage.rights import Right
 
@@ -47,21 +49,29 @@ async def authenticate(request: web.Request) -> Grant:
     if cookie is None:
         raise SignInNeededError
     key_id, until_s, signature = cookie.groups()
-    key = await ring.find(key_id, known) if key_id in known.keys else None
-    if key is None or not hmac.compare_digest(signature, _signature(key, int(until_s))) or int(until_s) < time.time():
+    key = await ring.find(key_id, known) if stored_id(key_id) in known.keys else None
+    grant = Grant(key, known.error, known.throttle)
+    # The holder of a temporary secret can sign a cookie with any time, so the key's own expiry is checked too.
+    has_ended = int(until_s) < time.time() or grant.has_expired()
+    if key is None or not hmac.compare_digest(signature, _signature(key, int(until_s))) or has_ended:
         raise SignInNeededError("Your session has ended. Sign in again.")
     ring.uses.note(key.id)
-    return Grant(key, known.error, known.throttle)
+    return grant
 
 
-def set_session_cookie(response: web.StreamResponse, request: web.Request, key: AccessKey) -> None:
-    """Set the session cookie for `key`."""
+def set_session_cookie(response: web.StreamResponse, request: web.Request, key: AccessKey, path: str = "") -> None:
+    """Set the session cookie for `key`. A page that is not directly below `/console` must give the cookie's path."""
     until_s = int(time.time()) + SESSION_S
-    is_secure = (request.headers.get("X-Forwarded-Proto") or request.scheme) == "https"
-    value = f"{key.id}.{until_s}.{_signature(key, until_s)}"
+    value = f"{key.presented_id}.{until_s}.{_signature(key, until_s)}"
+    path = path or cookie_path(request)
     response.set_cookie(
-        COOKIE, value, path=cookie_path(request), max_age=SESSION_S, httponly=True, samesite="Lax", secure=is_secure
+        COOKIE, value, path=path, max_age=SESSION_S, httponly=True, samesite="Lax", secure=is_https(request)
     )
+
+
+def is_https(request: web.Request) -> bool:
+    """Whether the browser uses HTTPS, to this node or to a proxy."""
+    return first_value(request.headers.get("X-Forwarded-Proto") or request.scheme) == "https"
 
 
 def cookie_path(request: web.Request) -> str:

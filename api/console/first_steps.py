@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.responses import QueueOut
+from trimaran.storage.rights import Right
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the steps, using a queue name that the visitor's key covers."""
     request = visit.request
-    patterns = ("*",) if visit.key is None else visit.key.queues
+    patterns = request[GRANT].patterns(Right.MANAGE if visit.may_somewhere(Right.MANAGE) else Right.LOOK)
     name = next((each.replace("*", "hello") for each in patterns if "*" in each), "hello")
     try:
         queue = await visit.get(path_of(name), returns=QueueOut)

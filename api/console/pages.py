@@ -22,6 +22,7 @@ from trimaran.api.console import (
     settings,
     shards,
     sign_in,
+    single_sign_on,
     topics,
     workflows,
 )
@@ -49,6 +50,7 @@ PAGES: tuple[Page, ...] = (
     *audit_log.PAGES,
     *first_steps.PAGES,
     *sign_in.PAGES,
+    *single_sign_on.PAGES,
 )
 OPEN = {(method, page.path): Right.OPEN for page in PAGES for method in ("GET", "HEAD", "POST")}
 """The router requires no right for pages: they authenticate the visitor themselves, and call the API with that key."""

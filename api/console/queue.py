@@ -39,7 +39,7 @@ async def show(visit: Visit) -> web.Response:
             "/v1/search", returns=SearchOut, queue=name, text=contains, after=params.get("after") or 0
         )
         return await visit.render("queue_search.html", **summary, contains=contains, found=found)
-    if not visit.may(Right.READ):
+    if not visit.may(Right.READ, name):
         return await visit.render("queue.html", **summary, messages=None)
     filters = {each: params[each] for each in _FILTERS if params.get(each)}
     # Unlike the other filters, this one may be empty: it then selects the messages with an empty reason.

@@ -21,7 +21,6 @@ from trimaran.api.native.overview.flow_history import STEP_S, TIERS, Direction, 
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
-from trimaran.storage.rights import Right
 
 PAGE = 100
 SPARK_EVERY = 3
@@ -75,7 +74,6 @@ async def show(visit: Visit) -> web.Response:
         "queues.html",
         shown=shown.values(),
         queues=queues,
-        may_read=visit.may(Right.READ),
         rates={} if rates is None else {queue.queue: rates.get(series, Rates()) for series, queue in shown.items()},
         sparks={} if rates is None else await _sparks(history, shown),
         found=len(found),

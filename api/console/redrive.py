@@ -47,7 +47,7 @@ async def show(visit: Visit) -> web.Response:
     tasks = (await visit.get(path_of(queue, "redrive"), returns=RedrivesOut))["tasks"]
     preview = None
     # Check the right before requesting a preview, because a refused request would appear in the audit log.
-    may_move = visit.may(Right.MANAGE)
+    may_move = visit.may(Right.MANAGE, queue)
     if found["groups"] and may_move and not visit.is_stale:
         with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
             preview = await visit.call(

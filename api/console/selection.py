@@ -12,6 +12,7 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import ListedOut, RetriedOut, SummaryOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import RETRY_DEAD_LETTER_LEVEL
+from trimaran.storage.rights import Right
 
 Message = SummaryOut | ListedOut
 SELECTED_MAX = 100
@@ -51,7 +52,7 @@ def why_no_retry(visit: Visit, message: Message, queue: str) -> str:
         return "" if message["state"] == "delayed" else "It is ready already."
     if visit.level < RETRY_DEAD_LETTER_LEVEL:
         return "Until the upgrade is finished, dead letters can only be redriven by reason."
-    return "" if visit.sees(message["dead"]["queue"]) else "Your key does not cover its source queue."
+    return "" if visit.may(Right.SEND, message["dead"]["queue"]) else "Your key does not cover its source queue."
 
 
 def _selected(visit: Visit) -> dict[int, str]:

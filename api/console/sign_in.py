@@ -1,8 +1,9 @@
-"""Sign in with an access key, and sign out."""
+"""The sign-in page, signing in with an access key, and signing out."""
 
 from __future__ import annotations
 
 import re
+from urllib.parse import urlencode
 
 from aiohttp import web
 
@@ -10,6 +11,8 @@ from trimaran.api.access import authentication
 from trimaran.api.console.access import COOKIE, cookie_path, set_session_cookie
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import Problem
+from trimaran.api.http.request import SETTINGS
+from trimaran.api.identity.issuers import ISSUERS
 
 _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 
@@ -17,19 +20,32 @@ _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 async def show(visit: Visit) -> web.Response:
     """Show the sign-in form."""
     why = "Your session has ended. Sign in again." if visit.request.query.get("why") else ""
-    return await visit.render("sign_in.html", to=_next(visit.request.query.get("to", "")), why=why)
+    return await render_form(visit, 200, why)
+
+
+async def render_form(visit: Visit, status: int, why: str, remedy: str = "") -> web.Response:
+    """Render the sign-in form, with a link for each issuer that has a client for the console."""
+    request = visit.request
+    to = next_path(visit.form.get("to") or request.query.get("to", ""))
+    # The issuer returns the browser to the public URL, so the sign-in must set its cookie there.
+    root = request.app[SETTINGS].public_url.rstrip("/")
+    issuers = {
+        name: f"{root}/console/sign-in/{name}?{urlencode({'to': to})}"
+        for name, issuer in request.app[ISSUERS].items()
+        if issuer.settings.client_id
+    }
+    return await visit.render("sign_in.html", status, to=to, why=why, remedy=remedy, issuers=issuers)
 
 
 async def post(visit: Visit) -> web.Response:
     """Check the key and its secret, and start a session."""
-    to = _next(visit.form.get("to", ""))
     key_id = visit.form.get("id", "")
     secret = visit.form.get("secret", "")
     try:
         key = await authentication.sign_in(visit.request, key_id.strip(), secret.strip())
     except Problem as problem:
-        return await visit.render("sign_in.html", 401, to=to, why=problem.document["detail"])
-    response = visit.redirect(to)
+        return await render_form(visit, 401, problem.document["detail"])
+    response = visit.redirect(next_path(visit.form.get("to", "")))
     set_session_cookie(response, visit.request, key)
     return response
 
@@ -41,7 +57,7 @@ async def sign_out(visit: Visit) -> web.Response:
     return response
 
 
-def _next(path: str) -> str:
+def next_path(path: str) -> str:
     """Return the path to open after signing in. Only console paths are allowed, to prevent open redirects."""
     return path if _OWN.fullmatch(path) else "/console"
 

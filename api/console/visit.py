@@ -59,6 +59,7 @@ OUTAGE_CODES = ("no-majority", "no-leader")
 """The problem codes that mean that the cluster cannot accept changes."""
 RIGHTS = web.AppKey("rights", dict)
 """The right that each API route requires."""
+_CLUSTER_RIGHTS = (Right.OBSERVE, Right.INSPECT, Right.ADMINISTER)
 _LINK = re.compile(r'((?:href|src|action)=")(?=/)')
 """The start of a link to a path of this node. It cannot match users' text, in which quotes are escaped."""
 _compiled: set[str] = set()
@@ -104,13 +105,14 @@ class Visit:
         """The visitor's access key; None while the cluster has no keys."""
         return self.request[GRANT].key if GRANT in self.request else None
 
-    def may(self, right: Right) -> bool:
-        """Whether the visitor has a right. Pages use this to hide buttons that would be refused."""
-        return GRANT in self.request and self.request[GRANT].allows(Need(right))
+    def may(self, right: Right, name: str | None = None) -> bool:
+        """Whether the visitor has a right on a resource. Pages use this to hide buttons that would be refused."""
+        assert name is not None or right in _CLUSTER_RIGHTS, "a key may have this right on some names only"
+        return GRANT in self.request and self.request[GRANT].allows(Need(right, name))
 
-    def sees(self, name: str | None) -> bool:
-        """Whether `name` is set, and the visitor's key covers it."""
-        return name is not None and GRANT in self.request and self.request[GRANT].sees(name)
+    def may_somewhere(self, right: Right) -> bool:
+        """Whether the visitor has a right on any resource."""
+        return GRANT in self.request and self.request[GRANT].allows(Need(right))
 
     def shard_of(self, name: str) -> int:
         """Return the data shard of a queue, or 0 if shards are not enabled."""
@@ -227,7 +229,7 @@ class Visit:
                 leader=None if is_outage else cluster.shards[0].leader,
                 key=self.key,
                 may=self.may,
-                sees=self.sees,
+                may_somewhere=self.may_somewhere,
                 shard_of=self.shard_of,
                 done=None if self.request.method == "POST" else CONFIRMATIONS.get(self.request.query.get("done", "")),
                 is_stale=self.is_stale,

@@ -14,6 +14,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import WORKFLOWS_LEVEL
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.records.workflows import STATUSES, STEP_KEY_PREFIX
+from trimaran.storage.rights import Right
 
 PAGE = 50
 """The number of workflows on a page."""
@@ -46,6 +47,7 @@ async def show(visit: Visit) -> web.Response:
     is_open = workflow["ended"] is None
     dead = [each for each in failures if not (each["removed"] or each["tolerated"])]
     retryable = [each for each in dead if is_open and "message_id" in each]
+    is_manager = all(visit.may(Right.MANAGE, name) for name in workflow["queues"])
     has_steps_left = steps["total"] > steps["succeeded"] + steps["failed"] + steps["cancelled"]
     return await visit.render(
         "workflow.html",
@@ -53,7 +55,7 @@ async def show(visit: Visit) -> web.Response:
         retryable=retryable,
         unlisted=max(0, steps["dead"] + steps["failed"] - len(failures)),
         redrive_queues=sorted({each["queue"] for each in retryable}) if steps["dead"] > len(dead) else [],
-        can_cancel=is_open or (has_steps_left and workflow["status"] != "cancelled"),
+        can_cancel=is_manager and (is_open or (has_steps_left and workflow["status"] != "cancelled")),
     )
 
 
@@ -73,7 +75,10 @@ async def post(visit: Visit) -> web.Response:
 
 async def find_workflow(visit: Visit, queue: str, workflow_id: str) -> WorkflowOut | None:
     """Return a workflow if the visitor can open it now. The arguments may be any text."""
-    if not (queue and WORKFLOW_ID.fullmatch(workflow_id) and visit.sees(queue)) or visit.level < WORKFLOWS_LEVEL:
+    if (
+        not (queue and WORKFLOW_ID.fullmatch(workflow_id) and visit.may(Right.LOOK, queue))
+        or visit.level < WORKFLOWS_LEVEL
+    ):
         return None
     try:
         return await visit.get(path_of(queue, "workflows", workflow_id), returns=WorkflowOut)

@@ -51,7 +51,9 @@ UNREACHED = """[...document.querySelectorAll("a, button, input, select, textarea
 
 
 def test_browser_checks_cover_every_page() -> None:
-    looked_at = [f"/console{path.partition('?')[0]}" for path in (*PAGES, "/", "/sign-out")]  # these two redirect
+    redirects = ("/", "/sign-out")
+    with_issuer = ("/sign-in/corp", "/sign-in/corp/callback")  # checked in test_single_sign_on_browser.py
+    looked_at = [f"/console{path.partition('?')[0]}" for path in (*PAGES, *redirects, *with_issuer)]
     for page in pages.PAGES:
         assert any(re.fullmatch(re.sub(r"{\w+}", "[^/]+", page.path), path) for path in looked_at), page.path
 

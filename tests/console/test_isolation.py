@@ -42,7 +42,7 @@ async def share(recorded: Recorded, role: str) -> None:
 
 
 def pages_of(name: str) -> list[str]:
-    return [page.path.format(queue=name, topic=name, message_id=1, workflow=name) for page in PAGES]
+    return [page.path.format(queue=name, topic=name, message_id=1, workflow=name, issuer="corp") for page in PAGES]
 
 
 async def test_caches_do_not_leak_other_tenants_queues(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,7 +60,8 @@ async def test_caches_do_not_leak_other_tenants_queues(recorded: Recorded, monke
         assert "hush" in (await get(path, AS_ADMIN))[1], path
     for path in (*telling, "/readyz?verbose=1", *pages_of("shop-q")):
         status, text = await get(path)
-        assert (status in (200, 403), "hush" in text, ADMIN in text) == (True, False, False), path
+        expected = (404,) if path.startswith("/console/sign-in/") else (200, 403)  # the node has no issuer
+        assert (status in expected, "hush" in text, ADMIN in text) == (True, False, False), path
     for path in sorted(set(pages_of("hush-q")) - set(pages_of("shop-q"))):
         assert (await get(f"{path}?like=1"))[0] == (await get(f"{path}?like=1".replace("hush", "none")))[0] == 403
     for path in ("/v1/flow", "/v1/queues/hush-q/flow", "/v1/search?text=q&queue=hush-q"):
