@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from trimaran.client.blocking import Client, Message, Queue, Schedule, Topic
     from trimaran.client.client import AsyncClient
+    from trimaran.client.credentials import TemporaryKey
     from trimaran.client.errors import (
         AccessDenied,
         APIError,
@@ -57,6 +58,7 @@ __all__ = [
     "Queue",
     "RetryLater",
     "Schedule",
+    "TemporaryKey",
     "TooLarge",
     "TooManyRequests",
     "Topic",
@@ -70,6 +72,7 @@ __all__.extend(_LEGACY_NAMES)
 _MODULES = {
     "trimaran.client.blocking": ("Client", "Message", "Queue", "Schedule", "Topic"),
     "trimaran.client.client": ("AsyncClient",),
+    "trimaran.client.credentials": ("TemporaryKey",),
     "trimaran.client.messages": ("AsyncMessage",),
     "trimaran.client.queues": ("AsyncQueue",),
     "trimaran.client.schedules": ("AsyncSchedule",),

@@ -25,6 +25,7 @@ from trimaran.adapters.intake import Intake
 from trimaran.adapters.payloads import from_body, from_note, not_stored, to_body, to_note
 from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
+from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import DeadLetter, NotFound
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
@@ -43,13 +44,19 @@ class TrimaranBroker(Broker):
 
     Args:
         urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
+            with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         middleware: dramatiq middleware. Defaults to dramatiq's standard set.
     """
 
     def __init__(
-        self, urls: str | None = None, *, key: str | None = None, ca: str | None = None, middleware: Any = None
+        self,
+        urls: str | None = None,
+        *,
+        key: str | TemporaryKey | None = None,
+        ca: str | None = None,
+        middleware: Any = None,
     ) -> None:
         super().__init__(middleware=middleware)
         self.queues: dict[str, None] = {}

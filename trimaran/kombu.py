@@ -238,7 +238,8 @@ class Channel(Topology):
 class Transport(virtual.Transport, Aliased):
     """A kombu transport with one client for all nodes in the connection's URLs.
 
-    `ssl` (`broker_use_ssl` in Celery) enables HTTPS. Pass `{"ca_certs": "ca.pem"}` to trust a private CA.
+    `ssl` (`broker_use_ssl` in Celery) enables HTTPS. Pass `{"ca_certs": "ca.pem"}` to trust a private CA. If the URL
+    has no access key, the transport option `key` is the client's `key`, such as a `TemporaryKey`.
     """
 
     Channel = Channel
@@ -258,7 +259,7 @@ class Transport(virtual.Transport, Aliased):
         addresses += [(parsed["hostname"], parsed["port"]) for parsed in map(parse_url, client.alt)]
         urls = [self._node_url(host or "127.0.0.1", port or self.default_port, client.ssl) for host, port in addresses]
         self._credentials: dict[str, Any] = {
-            "key": f"{client.userid}:{client.password}" if client.userid else None,
+            "key": f"{client.userid}:{client.password}" if client.userid else client.transport_options.get("key"),
             "ca": client.ssl.get("ca_certs") if isinstance(client.ssl, dict) else None,
         }
         self._url = urls[0]

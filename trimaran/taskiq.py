@@ -24,6 +24,7 @@ from trimaran.adapters.intake import Intake
 from trimaran.adapters.payloads import from_body, not_stored, to_body, to_note
 from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
+from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
@@ -41,7 +42,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
     Args:
         urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
         queue: The name of the task queue.
-        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
+            with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         prefetch: How many tasks a worker fetches ahead. It fetches more while tasks are short, unless this is 1.
     """
@@ -51,7 +53,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         urls: str | None = None,
         *,
         queue: str = "taskiq",
-        key: str | None = None,
+        key: str | TemporaryKey | None = None,
         ca: str | None = None,
         prefetch: int = PREFETCH,
     ) -> None:

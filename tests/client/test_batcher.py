@@ -92,3 +92,18 @@ async def test_batcher_gives_each_caller_its_own_exception(error: Exception) -> 
     results = await asyncio.gather(*map(batcher_for(fail).submit, range(3)), return_exceptions=True)
     assert len({id(each) for each in results}) == 3
     assert {(type(each), str(each)) for each in results} == {(type(error), str(error))}
+
+
+async def test_abandon_fails_the_items_in_flight_and_those_that_wait_and_later_ones_are_sent() -> None:
+    requests = Requests()
+    batcher = batcher_for(requests)
+    futures = []
+    for item in range(IN_FLIGHT_MAX + 1):
+        futures.append(batcher.submit_nowait(item))
+        await asyncio.sleep(0)
+    await batcher.abandon(Unavailable("closed", "unknown"))
+    assert [str(future.exception()) for future in futures] == ["closed"] * (IN_FLIGHT_MAX + 1)
+    later = batcher.submit_nowait(9)
+    await asyncio.sleep(0)
+    requests.answers[-1].set_result(None)
+    assert await later == 9

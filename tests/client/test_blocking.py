@@ -42,6 +42,7 @@ def test_blocking_and_async_classes_have_the_same_methods() -> None:
         "logs_failure",
         "mark_lost",
         "settle",
+        "starts_span",
     }
     inner |= {alias for aliases in ATTRIBUTES.values() for alias in aliases}
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))

@@ -124,6 +124,22 @@ async def test_client_works_while_python_exits(node, client, ending):
     assert await bodies(client, "q") == ["late"]
 
 
+COLLECTED_AT_EXIT = """
+import atexit, gc, logging, os, trimaran.client.blocking
+logging.getLogger("asyncio").addFilter(lambda record: os._exit(1))
+gc.disable()
+atexit.register(gc.collect)
+cycle = [trimaran.Client()]
+cycle[0].queue("q").create()
+cycle.append(cycle)
+del cycle
+"""
+
+
+async def test_client_that_is_garbage_collected_at_exit_leaves_no_open_session(node):
+    await run(node, COLLECTED_AT_EXIT)
+
+
 @asynccontextmanager
 async def served(node, command, log):
     """Run a web server on an inherited socket, and yield a function that fetches a path."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+from contextlib import aclosing
 from datetime import timedelta
 from typing import Any
 
@@ -12,7 +13,7 @@ import pytest
 
 from tests.api.fake_client import Gateway, unknown
 from trimaran import AsyncClient, AsyncQueue, DeadLetter, LeaseLost, RetryLater
-from trimaran.client import leases
+from trimaran.client import leases, messages
 
 
 @pytest.fixture
@@ -156,14 +157,18 @@ async def test_transaction_sends_only_if_the_block_succeeds(client: AsyncClient,
     assert [item["state"] for item in await after.peek()] == ["delayed"]
 
 
-async def test_lease_is_extended_for_the_duration_of_the_block(queue: AsyncQueue[str], node: Gateway) -> None:
+async def test_lease_is_extended_for_the_duration_of_the_block(
+    queue: AsyncQueue[str], node: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (leases, messages):  # On its own clock, the client would lose the lease whenever the machine stalls.
+        monkeypatch.setattr(module, "now_s", lambda: node.client.now_ms / 1000)
     await queue.send("long work")
     (message,) = await queue.receive_batch(lease=1)
     async with message:
         until_ms = node.client.now_ms + 1_500
         while node.client.now_ms < until_ms:  # Longer than the lease.
             due = (await queue.peek())[0]["due"]
-            node.client.pass_time(300)
+            node.client.pass_time(400)
             while (await queue.peek())[0]["due"] == due:  # noqa: ASYNC110 - the next extension is under way
                 await asyncio.sleep(0)
     assert await state(queue) == []
@@ -399,3 +404,17 @@ async def test_rejected_ack_nacks_the_message(queue: AsyncQueue[str]) -> None:
         message.result = "x" * 65_537
     assert (await queue.history(message_id))[-1]["event"] == "nacked"
     assert await state(queue) == [("x", "ready")]
+
+
+@pytest.mark.parametrize(("left_ms", "expected_s"), [(2000, 2), (None, 60)], ids=["this release", "an older one"])
+async def test_lease_deadline_is_the_one_that_the_node_reports(
+    queue: AsyncQueue[str], node: Gateway, monkeypatch: pytest.MonkeyPatch, left_ms: int | None, expected_s: int
+) -> None:
+    node.client.date_ms_for = lambda name: left_ms and node.client.now_ms + 60_000 - left_ms
+    monkeypatch.setattr(queue.client.leases, "track", lambda message: setattr(message, "is_held", True))
+    await queue.send_batch(["polled", "pushed"])
+    before_s = leases.now_s()
+    (polled,) = await queue.receive_batch(lease=60)
+    async with aclosing(queue.receive(lease=60)) as messages:
+        for message in (polled, await anext(messages)):
+            assert before_s <= message.lease_deadline_s - expected_s <= leases.now_s()

@@ -19,6 +19,7 @@ from tests.processes.nodes import eventually
 from trimaran import AccessDenied, APIError, AsyncClient, TooManyRequests, Unavailable
 from trimaran.api.access import sealing
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.entry import Keyed
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ async def test_retry_reuses_the_idempotency_key(client: AsyncClient, node: Gatew
         await asyncio.sleep(0)
     node.client.fails_with = None
     await sending
-    deduplicate = {each.key for each in node.client.asked[requested:]}  # type: ignore[union-attr]
+    deduplicate = {(each if type(each) is Keyed else each.keys[0]).key for each in node.client.asked[requested:]}
     assert len(deduplicate) == 1, "the same request under the same key"
     assert len(await queue.peek()) == 1
 
@@ -84,6 +85,12 @@ def test_invalid_url_is_rejected_immediately(urls: str, monkeypatch: pytest.Monk
     monkeypatch.setenv("TRIMARAN_URL", urls or "nowhere")
     with pytest.raises(ValueError, match="is not a valid node URL"):
         AsyncClient(urls)
+
+
+def test_key_in_a_url_beside_another_key_is_rejected_without_quoting_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TRIMARAN_KEY", "ID:other")
+    with pytest.raises(ValueError, match=r"^https://\*+@127.0.0.1:1 contains an access key"):
+        AsyncClient("http://127.0.0.1:1,https://ID:secret@127.0.0.1:1")
 
 
 async def test_environment_provides_url_and_access_key(monkeypatch: pytest.MonkeyPatch) -> None:

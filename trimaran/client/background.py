@@ -15,7 +15,7 @@ from collections.abc import Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
-from weakref import WeakKeyDictionary, WeakSet, ref
+from weakref import WeakKeyDictionary, WeakSet, finalize, ref
 
 from trimaran.client.threads import Event, is_gevent_active, native_lock, start_thread, thread_id, unpatched
 
@@ -228,6 +228,9 @@ CONNECTIONS: WeakKeyDictionary[_Connections, asyncio.AbstractEventLoop] = WeakKe
 _TASKS: set[asyncio.Task[Any]] = set()
 """The running coroutines. The loop itself holds only weak references to its tasks."""
 if threading.main_thread().is_alive() or threading.current_thread() is not threading.main_thread():
+    # The first finalizer registers the `atexit` function that disables all finalizers. If that ran before the shutdown,
+    # nothing would close a client that is garbage-collected in between.
+    finalize(LOOP, int).detach()
     atexit.register(LOOP.shutdown)
 else:  # An `atexit` function is importing this module, so a newly registered function would never run.
     LOOP.shutdown()

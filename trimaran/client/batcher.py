@@ -35,6 +35,7 @@ class Batcher(Generic[A, B]):
         self._bytes_max = bytes_max
         self._waiting: deque[tuple[A, asyncio.Future[B]]] = deque()
         self._in_flight: set[asyncio.Task[None]] = set()
+        self._abandoned: BaseException | None = None
 
     async def submit(self, item: A) -> B:
         """Submit an item and return its result. Raises the error that the item would have caused on its own."""
@@ -54,6 +55,15 @@ class Batcher(Generic[A, B]):
         """Wait until every submitted item has a result."""
         while self._in_flight:
             await asyncio.wait(self._in_flight)
+
+    async def abandon(self, error: TrimaranError) -> None:
+        """Fail every submitted item that has no result yet."""
+        _fail(self._waiting, error)
+        self._abandoned = error
+        for task in self._in_flight:
+            task.cancel()
+        await self.flush()
+        self._abandoned = None
 
     async def _drain(self) -> None:
         try:
@@ -113,7 +123,7 @@ class Batcher(Generic[A, B]):
                     _fail(batch, rejection)
                     return
             except BaseException as error:
-                _fail(batch, error)
+                _fail(batch, self._abandoned or error)
                 if not isinstance(error, Exception):
                     raise
                 return

@@ -11,6 +11,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
+from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import NotFound
 from trimaran.client.messages import AsyncMessage, AsyncTransaction, BaseMessage
 from trimaran.client.options import Changes, Duration, Options, PushOptions, Settings
@@ -36,7 +37,8 @@ class Client(Aliased):
 
     Args:
         urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
+            with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
         stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
@@ -50,7 +52,7 @@ class Client(Aliased):
         self,
         urls: str | None = None,
         *,
-        key: str | None = None,
+        key: str | TemporaryKey | None = None,
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
         stream: bool | None = None,
@@ -108,9 +110,9 @@ class Client(Aliased):
         """Call any route of the HTTP API and return the decoded response. See `AsyncClient.request`."""
         return LOOP.run(self.core.request(method, path, body, idempotency_key=idempotency_key))
 
-    def close(self) -> None:
-        """Release all unsettled messages and close the connections."""
-        LOOP.run(self.core.close())
+    def close(self, *, timeout: Duration | None = None) -> None:
+        """Release all unsettled messages and close the connections. See `AsyncClient.close` for `timeout`."""
+        LOOP.run(self.core.close(timeout=timeout))
         self._direct.close()
 
     def __enter__(self) -> Self:
@@ -435,21 +437,29 @@ class Message(BaseMessage[T]):
     def transaction(self) -> Iterator[Transaction]:
         """Like `with message:`, but commit the ack and the transaction's sends atomically."""
         transaction = Transaction()
+        self._start_span(self.core.queue.name)
         try:
             yield transaction
         except BaseException as error:
-            if not LOOP.run(self.core.settle(error)):
+            if not self._settle(error):
                 raise
         else:
-            LOOP.run(self.core.settle(None, transaction.core.sends))
+            self._settle(None, transaction.core)
 
     def __enter__(self) -> Self:
+        self._start_span(self.core.queue.name)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        return LOOP.run(self.core.settle(error))
+        return self._settle(error)
+
+    def _settle(self, error: BaseException | None, transaction: AsyncTransaction | None = None) -> bool:
+        self._end_span(error)
+        if transaction is None:
+            return LOOP.run(self.core.settle(error))
+        return LOOP.run(self.core.settle(error, transaction.sends, transaction.trace))
 
 
 class Transaction:

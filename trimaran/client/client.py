@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import TracebackType
 from typing import Any, Self, TypeVar, overload
 from urllib.parse import quote
@@ -9,11 +10,13 @@ from weakref import WeakValueDictionary
 
 from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
+from trimaran.client.credentials import TemporaryKey
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.schedules import AsyncSchedule
 from trimaran.client.topics import AsyncTopic
+from trimaran.client.tracing import current_trace
 from trimaran.client.transport.streams import is_enabled
 
 T = TypeVar("T")
@@ -35,7 +38,8 @@ class AsyncClient(BaseClient, Aliased):
 
     Args:
         urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
+            with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
         stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
@@ -49,7 +53,7 @@ class AsyncClient(BaseClient, Aliased):
         self,
         urls: str | None = None,
         *,
-        key: str | None = None,
+        key: str | TemporaryKey | None = None,
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
         stream: bool | None = None,
@@ -108,12 +112,24 @@ class AsyncClient(BaseClient, Aliased):
         Returns:
             The decoded response body, or None if it is empty.
         """
-        return (await self.nodes.request(method, path, body, idempotency_key=idempotency_key)).document
+        response = await self.nodes.request(method, path, body, idempotency_key=idempotency_key, trace=current_trace())
+        return response.document
 
-    async def close(self) -> None:
-        """Finish pending sends and acks, release all unsettled messages, and close the connections."""
-        for queue in list(self._queues.values()):
-            await queue.flush()
+    async def close(self, *, timeout: Duration | None = None) -> None:
+        """Finish pending sends and acks, release all unsettled messages, and close the connections.
+
+        Args:
+            timeout: How long pending sends and acks may take. They then fail with `Unavailable`. Without it, an
+                outage delays the closing by `retry_timeout`. Releasing takes at most five seconds more.
+        """
+        queues = list(self._queues.values())
+        try:
+            async with asyncio.timeout(None if timeout is None else milliseconds(timeout) / 1000):
+                for queue in queues:
+                    await queue.flush()
+        except TimeoutError:
+            for queue in queues:
+                await queue._abandon()
         stopped = list(self.subscriptions)
         for subscription in stopped:
             await subscription.stop()

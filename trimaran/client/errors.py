@@ -13,6 +13,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Literal
 
 from trimaran.client.aliases import Aliased, add_legacy_names
@@ -99,6 +100,7 @@ class APIError(TrimaranError, Aliased):
         detail: Details of this occurrence.
         remedy: Advice on how to fix it.
         problem: The complete error response (RFC 9457).
+        outcome: `"not_done"`, or `"unknown"` after an internal error or an earlier attempt whose response was lost.
     """
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
@@ -108,6 +110,7 @@ class APIError(TrimaranError, Aliased):
         self.title, self.detail, self.remedy = (
             str(problem.get(name) or "").rstrip(".") for name in ("title", "detail", "remedy")
         )
+        self.outcome: Literal["not_done", "unknown"] = "unknown" if status == 500 else "not_done"
         self.error_type = str(problem.get("type", "")).rpartition(":")[2]
 
     def __str__(self) -> str:
@@ -156,3 +159,8 @@ def api_error(status: int, problem: dict[str, Any]) -> APIError:
 
 
 add_legacy_names(globals())
+
+
+def without_password(url: str) -> str:
+    """Return a node's URL for use in an error or a log line."""
+    return re.sub("//[^/]*@", "//****@", url)

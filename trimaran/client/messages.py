@@ -14,7 +14,9 @@ from trimaran.client.aliases import Aliased
 from trimaran.client.base_queue import Ack, BaseQueue
 from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
 from trimaran.client.leases import RENEWAL_DIVISOR, now_s
+from trimaran.client.nodes import Response
 from trimaran.client.options import Duration, Options, milliseconds
+from trimaran.client.tracing import ProcessSpan, current_trace, is_configured
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -49,6 +51,8 @@ class BaseMessage(Aliased, Generic[T]):
         priority: The message's priority, from 0 to 9.
     """
 
+    _span: ProcessSpan | None = None
+
     def __init__(self, raw: dict[str, Any], decode: Callable[[str | bytes, Mapping[str, Any]], T]) -> None:
         self.raw = raw
         """The message as the HTTP API returned it."""
@@ -75,6 +79,16 @@ class BaseMessage(Aliased, Generic[T]):
         """The time at which the message was sent."""
         return datetime.fromisoformat(self.raw["timestamp"])
 
+    def _start_span(self, queue: str) -> None:
+        """Continue the message's trace in the calling thread or task, until `_end_span`."""
+        if self._span is None and is_configured():
+            self._span = ProcessSpan(queue, self.id, self.attributes)
+
+    def _end_span(self, error: BaseException | None) -> None:
+        span, self._span = self._span, None
+        if span is not None:
+            span.end(error)
+
     def __repr__(self) -> str:
         return f"<message {self.id}, attempt {self.attempt}>"
 
@@ -92,6 +106,8 @@ class AsyncMessage(BaseMessage[T]):
 
     If the lease is lost, because the message was cancelled or no node was reachable in time, `is_lost` becomes true and
     the block is cancelled.
+
+    If OpenTelemetry is configured, the block runs in a span that continues the trace of the message.
     """
 
     result: str | None = None
@@ -100,19 +116,30 @@ class AsyncMessage(BaseMessage[T]):
     """Called when the message goes back to its queue, by a nack or because its lease was lost."""
     logs_failure = True
     """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
+    starts_span = True
+    """Internal: whether the block runs in a span. The task worker starts its own."""
     _may_be_acked = False
     """Whether an ack's outcome is still unknown. A failed extension then does not show a lost lease."""
 
-    def __init__(self, queue: BaseQueue[T], raw: dict[str, Any], lease_ms: int, *, is_repeat: bool = False) -> None:
+    def __init__(
+        self,
+        queue: BaseQueue[T],
+        raw: dict[str, Any],
+        lease_ms: int,
+        *,
+        is_repeat: bool = False,
+        remaining_ms: int | None = None,
+    ) -> None:
         """Wrap a message from a receive response, and start extending its lease.
 
-        If `is_repeat` is true, the response may be the stored result of an earlier attempt. The start of the lease is
-        then unknown, so it is extended immediately.
+        `remaining_ms` is the time left on the lease. Older nodes do not report it. If `is_repeat` is true, their
+        response may be the stored result of an earlier attempt, so the lease is extended immediately.
         """
         super().__init__(raw, queue.codec.decode)
         self.queue = queue
         self.lease_ms = lease_ms
-        self.lease_deadline_s = now_s() + lease_ms / 1000 * (1 - 1 / RENEWAL_DIVISOR if is_repeat else 1)
+        assumed_ms = lease_ms * (1 - 1 / RENEWAL_DIVISOR) if is_repeat else lease_ms
+        self.lease_deadline_s = now_s() + (assumed_ms if remaining_ms is None else remaining_ms) / 1000
         self.is_held = False
         self.is_lost = False
         self._lost_reason = ""
@@ -218,7 +245,7 @@ class AsyncMessage(BaseMessage[T]):
             if not await self.settle(error):
                 raise
         else:
-            await self.settle(None, transaction.sends)
+            await self.settle(None, transaction.sends, transaction.trace)
 
     async def __aenter__(self) -> Self:
         self._enter()
@@ -241,11 +268,17 @@ class AsyncMessage(BaseMessage[T]):
         if self._worker is not None:
             self._worker.cancel()
 
-    async def settle(self, error: BaseException | None, sends: list[dict[str, Any]] | None = None) -> bool:
+    async def settle(
+        self,
+        error: BaseException | None,
+        sends: list[dict[str, Any]] | None = None,
+        trace: dict[str, str] | None = None,
+    ) -> bool:
         """Internal: settle the message when its block exits, and return whether to suppress the block's exception.
 
         A failure to settle is only logged: the message will be redelivered, and the consumer should continue.
         """
+        self._end_span(error)
         worker, self._worker = self._worker, None
         if self.is_lost:
             log.warning("lost the lease of %r from %s during processing: %s", self, self.queue.name, self._lost_reason)
@@ -256,7 +289,7 @@ class AsyncMessage(BaseMessage[T]):
         try:
             if error is None and (self.is_held or sends):
                 try:
-                    await self._commit(sends or [])
+                    await self._commit(sends or [], trace)
                 except APIError as rejection:
                     error = rejection
                     self.logs_failure = True
@@ -287,11 +320,13 @@ class AsyncMessage(BaseMessage[T]):
                 await self.nack(describe_error(error))
 
     def _enter(self) -> None:
+        if self.starts_span:
+            self._start_span(self.queue.name)
         self._worker = asyncio.current_task()
         if self.is_lost and self._worker is not None:
             self._worker.cancel()
 
-    async def _commit(self, sends: list[dict[str, Any]]) -> None:
+    async def _commit(self, sends: list[dict[str, Any]], trace: dict[str, str] | None) -> None:
         if not sends:
             return (
                 await self.ack(self.result) if self.pending_acks is None else self._ack_in_background(self.pending_acks)
@@ -301,7 +336,7 @@ class AsyncMessage(BaseMessage[T]):
             ack["notes"] = {self.receipt: self.result}
         steps = {"acks": [ack], "sends": sends}
         try:
-            await self.queue.client.nodes.request("POST", "/v1/transactions", steps)
+            await self.queue.client.nodes.request("POST", "/v1/transactions", steps, trace=trace)
         except Conflict as rejection:
             if rejection.error_type != "stale-receipt":
                 raise
@@ -379,7 +414,20 @@ class AsyncTransaction:
 
     def __init__(self) -> None:
         self.sends: list[dict[str, Any]] = []
+        self.trace: dict[str, str] = {}
+        """Internal: the trace headers for the commit, from the first send that ran in a span."""
 
     def send(self, queue: BaseQueue[S], body: S, **options: Unpack[Options]) -> None:
         """Add a message, which is sent only if the transaction commits. Takes the options of `AsyncQueue.send`."""
         self.sends.append({"queue": queue.name, "messages": [queue.codec.message(body, options)]})
+        self.trace = self.trace or current_trace()
+
+
+def messages_of(queue: BaseQueue[T], response: Response, lease_ms: int) -> list[AsyncMessage[T]]:
+    """Wrap the messages of a receive's response, or of a delivery on a stream."""
+    document, is_repeat = response
+    remaining_ms = document.get("lease_remaining_ms")
+    return [
+        AsyncMessage(queue, raw, lease_ms, is_repeat=is_repeat, remaining_ms=remaining_ms)
+        for raw in document["messages"]
+    ]

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import logging
 import math
 import os
+import random
 import re
 import ssl
 import time
@@ -20,29 +20,36 @@ from urllib.parse import parse_qs, quote, urlsplit
 
 import aiohttp
 import msgspec
+from msgspec.structs import replace
 
 from trimaran import __version__
 from trimaran.client.background import CONNECTIONS
-from trimaran.client.errors import Unencodable
+from trimaran.client.credentials import TemporaryKey, find_key
+from trimaran.client.errors import AccessDenied, APIError, Unencodable, without_password
 from trimaran.client.pem import context_trusting
 from trimaran.client.transport.attempts import (
-    CONNECT_TIMEOUT_S,
     MSGPACK,
     RESPONSE_TIMEOUT_S,
     Request,
     RetryableError,
-    describe,
+    attempt_by_http,
+    basic,
     interpret,
 )
-from trimaran.client.transport.progress import exchange
 from trimaran.client.transport.resolver import Resolver
 from trimaran.client.transport.stream import Stream, StreamBrokenError
 from trimaran.client.transport.streams import Streams, frame_for
+from trimaran.client.transport.temporary_keys import KEY_EXPIRED, TemporaryKeys
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
 """The addresses of `trimaran local`."""
 BACKOFF_S = 0.05
-"""Backoff after every node has failed, multiplied by the number of attempts so far and capped at one second."""
+"""Backoff after every node has failed, multiplied by the number of attempts so far and capped at one second. It
+is then shortened by up to half, so that clients that failed together do not retry together.
+"""
+_jitter = random.SystemRandom().uniform  # An application may have seeded the shared generator.
+SECRET_CHARACTERS_MIN = 32
+"""An invalid URL of this length may be a key, so no error quotes it."""
 LOG_OUTAGE_AFTER_S = 1.0
 """Longer outages are logged, so that a program that is retrying does not appear to hang."""
 FRAME_BYTES_MAX = 256 * 1024
@@ -66,38 +73,47 @@ class Nodes:
     def __init__(
         self,
         urls: str | None,
-        access_key: str | None,
+        access_key: str | TemporaryKey | None,
         ca_file: str | None,
         retry_timeout_s: float,
         media_type: str = MSGPACK,
         *,
         uses_stream: bool = False,
     ) -> None:
-        """Validate the settings. Missing ones are read from TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA.
+        """Validate the settings. Missing ones are read from the environment.
 
         Every node is tried at least once, even if `retry_timeout_s` is 0. `media_type` is the encoding of both requests
         and responses. `uses_stream` needs MessagePack.
         """
         given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
-        access_key = (access_key or os.environ.get("TRIMARAN_KEY", "")).strip()
+        access_key = find_key(access_key)
         named = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
         self.urls = [_with_scheme(url, has_key=bool(access_key)) for url in named]
         for url in self.urls or [given]:
             if not _is_url(url):
-                raise ValueError(f"{url!r} is not a valid node URL: give one or more, such as http://127.0.0.1:7700")
+                shown = repr(url) if len(url) < SECRET_CHARACTERS_MIN and "@" not in url else "****"
+                raise ValueError(f"{shown} is not a valid node URL: give one or more, such as http://127.0.0.1:7700")
+            if access_key and "@" in urlsplit(url).netloc:
+                raise ValueError(
+                    f"{without_password(url)} contains an access key, and another one is set or saved: remove the "
+                    "one in the URL, and give the key that you want in TRIMARAN_KEY"
+                )
         self.headers = {
             "Content-Type": media_type,
             "Accept": media_type,
             "User-Agent": f"trimaran-python/{__version__}",
         }
-        self._encode = msgspec.msgpack.encode if media_type == MSGPACK else msgspec.json.encode
-        if access_key:
+        self._codec: Any = msgspec.msgpack if media_type == MSGPACK else msgspec.json
+        self.temporary_keys: TemporaryKeys | None = None
+        if isinstance(access_key, TemporaryKey):
+            self.temporary_keys = TemporaryKeys(access_key, self.urls)
+        elif access_key:
             if ":" not in access_key:
                 raise ValueError("the access key must have the form ID:SECRET")
-            self.headers["Authorization"] = "Basic " + base64.b64encode(access_key.encode()).decode()
+            self.headers["Authorization"] = basic(access_key)
         self._ca_file = os.path.expanduser(ca_file or os.environ.get("TRIMARAN_CA", "").strip()) or None
         if self._ca_file and not Path(self._ca_file).is_file():
-            raise ValueError(f"CA file {self._ca_file} not found: set ca or TRIMARAN_CA to the cluster's ca.pem")
+            raise ValueError(f"CA file {self._ca_file} not found: set ca or TRIMARAN_CA to the cluster's ca.crt")
         self._tls: ssl.SSLContext | None = None
         self.retry_timeout_s = retry_timeout_s
         self._http: aiohttp.ClientSession | None = None
@@ -115,7 +131,7 @@ class Nodes:
         streams, self._streams = self._streams, None
         if http is not None:
             self._finalizer.detach()
-            await _close(http, streams)
+            await _close(http, streams, self.temporary_keys)
 
     async def stream(self, *, is_urgent: bool = False) -> Stream | None:
         """Return the stream for a subscription, opening it if necessary. None means that HTTP must be used.
@@ -167,6 +183,7 @@ class Nodes:
             Unavailable: No node completed the request in time.
             Unencodable: `document` cannot be encoded.
         """
+        wait_s = _wait_s(path, document)
         request = self.prepare(
             method,
             path,
@@ -174,8 +191,10 @@ class Nodes:
             idempotency_key=idempotency_key,
             deduplicate=deduplicate,
             trace=trace,
-            response_timeout_s=response_timeout_s + _wait_s(path, document),
+            response_timeout_s=response_timeout_s + wait_s,
         )
+        if wait_s:
+            request.wait_until_s = time.monotonic() + wait_s
         if only_new:
             request.headers["If-None-Match"] = "*"
         if by_program:
@@ -200,7 +219,7 @@ class Nodes:
                 os.urandom(16).hex() if idempotency_key is None else _header_value(idempotency_key)
             )
         try:
-            data = None if document is None else self._encode(document)
+            data = None if document is None else self._codec.encode(document)
         except ENCODING_ERRORS as error:
             raise Unencodable(f"cannot encode the request, so nothing was sent: {error}") from error
         return Request(method, path, data, headers, response_timeout_s)
@@ -234,16 +253,20 @@ class Nodes:
                         document = await self._attempt_by_http(url, request)
                 except RetryableError as error:
                     failure = error
+                except APIError as rejection:
+                    if is_repeat:
+                        rejection.outcome = "unknown"
+                    raise
                 else:
                     self._has_logged_outage = False
                     return Response(document, is_repeat)
-            failures[url] = str(failure)
+            failures[without_password(url)] = str(failure)
             is_repeat |= failure.is_unknown
             untrusted += failure.is_untrusted
             pause_s = failure.pause_s
             if not pause_s:
                 _demote(self.urls, url)
-                pause_s = 0.0 if attempts % len(self.urls) else min(BACKOFF_S * attempts, 1.0)
+                pause_s = 0.0 if attempts % len(self.urls) else min(BACKOFF_S * attempts, 1.0) * _jitter(0.5, 1)
             # The retry timeout starts at the first failure, so it excludes the wait of a long poll.
             first_failure_s = first_failure_s or time.monotonic()
             elapsed_s = time.monotonic() - first_failure_s
@@ -253,7 +276,8 @@ class Nodes:
             if LOG_OUTAGE_AFTER_S < elapsed_s < self.retry_timeout_s and not self._has_logged_outage:
                 self._has_logged_outage = True
                 cause = "the cluster limits the rate of requests" if failure.pause_s else "the cluster is unavailable"
-                log.warning("%s; retrying for up to %g s. %s: %s", cause, self.retry_timeout_s, url, failure)
+                shown = without_password(url)
+                log.warning("%s; retrying for up to %g s. %s: %s", cause, self.retry_timeout_s, shown, failure)
             await asyncio.sleep(pause_s)
 
     def tls_context(self) -> ssl.SSLContext:
@@ -265,35 +289,55 @@ class Nodes:
     async def _attempt(self, url: str, request: Request) -> Any:
         """Send the request to one node. Raises `RetryableError` if a retry may succeed, and `APIError` otherwise."""
         await self._session()
-        if (
-            self._streams is not None
-            and request.method == "POST"
-            and request.data
-            and (frame := frame_for(request.path))
-        ):
+        if self._streams is not None and (frame := frame_for(request)):
+            kind, name, body = frame
             stream = self._streams.for_request(url)
-            size = len(request.data) + len(request.path) + sum(map(len, request.headers.values()))
-            if stream is not None and size < min(FRAME_BYTES_MAX, stream.message_bytes_max // 2):
+            size = len(body) + len(request.path) + sum(map(len, request.headers.values()))
+            if (
+                stream is not None
+                and kind not in stream.missing_features
+                and size < min(FRAME_BYTES_MAX, stream.message_bytes_max // 2)
+            ):
                 options = {_OPTIONS[name]: value for name, value in request.headers.items() if name in _OPTIONS}
-                return await stream.request(*frame, msgspec.Raw(request.data), options, timeout_s=request.timeout_s)
+                return await stream.request(kind, name, msgspec.Raw(body), options, timeout_s=request.timeout_s)
         return await self._attempt_by_http(url, request)
 
     async def _attempt_by_http(self, url: str, request: Request) -> Any:
         http = await self._session()
-        try:
-            response, data = await exchange(
-                *(http, request.method, url + request.path, request.data, request.timeout_s),
-                headers=request.headers,
-                timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
-                allow_redirects=False,
-            )
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-            raise RetryableError(
-                describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
-            ) from error
-        except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
-            raise RetryableError(describe(error), is_unknown=True) from error
-        return interpret(url, request.path, response.status, response.headers, data)
+        if self.temporary_keys is not None:
+            return await self._attempt_with_temporary_key(http, self.temporary_keys, url, request)
+        return await _send(http, url, request)
+
+    async def _attempt_with_temporary_key(
+        self, http: aiohttp.ClientSession, keys: TemporaryKeys, url: str, request: Request
+    ) -> Any:
+        """Send the request by HTTP, and again with a new key if its key expires before or during the request."""
+        was_refused = False
+        while True:
+            key = await keys.get(http, url)
+            try:
+                document = await _send(http, url, request, key.authorization)
+            except AccessDenied as denied:
+                if denied.error_type != KEY_EXPIRED:
+                    raise
+                keys.discard(key)
+                if was_refused:  # Even a new key has expired, so the nodes' clocks may differ.
+                    raise RetryableError(str(denied), rejection=denied) from None
+                was_refused = True
+                continue
+            # A node ends a long poll when its key expires.
+            if not key.expires_s <= time.monotonic() < request.wait_until_s or (document or {}).get("messages"):
+                return document
+            was_refused = False
+            request = self._with_remaining_wait(request)
+
+    def _with_remaining_wait(self, request: Request) -> Request:
+        """Shorten a long poll that is sent again. The idempotency key of a receive does not cover its wait."""
+        wait_ms = max(0, round(1000 * (request.wait_until_s - time.monotonic())))
+        path, count = re.subn(r"(?<=[?&]wait_ms=)\d+", str(wait_ms), request.path)
+        if count:
+            return replace(request, path=path)
+        return replace(request, data=self._codec.encode(self._codec.decode(request.data) | {"wait_ms": wait_ms}))
 
     async def _session(self) -> aiohttp.ClientSession:
         """Return the HTTP session. A session is bound to its event loop, so each `asyncio.run` gets a new one."""
@@ -309,13 +353,19 @@ class Nodes:
             tls = self.tls_context() if self._ca_file else True
             connector = aiohttp.TCPConnector(limit=0, ssl=tls, resolver=Resolver())
             self._http = aiohttp.ClientSession(headers=self.headers, connector=connector)
-            self._streams = Streams(self._http, partial(_demote, self.urls)) if self._uses_stream else None
+            keys = self.temporary_keys
+            self._streams = Streams(self._http, keys, partial(_demote, self.urls)) if self._uses_stream else None
             CONNECTIONS[self] = loop
             self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(
-                self, _close_soon, loop, self._http, self._streams
+                self, _close_soon, loop, self._http, self._streams, keys
             )
             self._finalizer.atexit = False
         return self._http
+
+
+async def _send(http: aiohttp.ClientSession, url: str, request: Request, authorization: str = "") -> Any:
+    response, data = await attempt_by_http(http, url, request, authorization)
+    return interpret(url, request.path, response.status, response.headers, data)
 
 
 def _demote(urls: list[str], url: str) -> None:
@@ -323,18 +373,22 @@ def _demote(urls: list[str], url: str) -> None:
     urls.sort(key=url.__eq__)
 
 
-async def _close(http: aiohttp.ClientSession, streams: Streams | None) -> None:
+async def _close(http: aiohttp.ClientSession, streams: Streams | None, keys: TemporaryKeys | None) -> None:
     try:
         if streams is not None:
             await streams.close()
+        if keys is not None:
+            await keys.close()
     finally:
         await http.close()
 
 
-def _close_soon(loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession, streams: Streams | None) -> None:
+def _close_soon(
+    loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession, streams: Streams | None, keys: TemporaryKeys | None
+) -> None:
     """Close the connections of a garbage-collected client. Safe to call from any thread."""
     with suppress(RuntimeError):  # The loop is closed.
-        loop.call_soon_threadsafe(lambda: loop.create_task(_close(http, streams)))
+        loop.call_soon_threadsafe(lambda: loop.create_task(_close(http, streams, keys)))
 
 
 def _wait_s(path: str, document: Any) -> float:
@@ -347,7 +401,7 @@ def _wait_s(path: str, document: Any) -> float:
 
 
 def _with_scheme(url: str, *, has_key: bool) -> str:
-    """Add http:// to HOST:PORT, unless that guess could send an access key over a network unencrypted."""
+    """Add http:// to HOST:PORT, unless that guess could send a key or a token over a network unencrypted."""
     address = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d+(/.*)?", url)
     if address is None:
         return url

@@ -14,9 +14,10 @@ from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
-from trimaran.client.errors import Conflict, Full, NotFound
+from trimaran.client.errors import Conflict, Full, NotFound, Unavailable
 from trimaran.client.leases import now_s
-from trimaran.client.messages import AsyncMessage
+from trimaran.client.messages import AsyncMessage, messages_of
+from trimaran.client.nodes import Response
 from trimaran.client.options import (
     Changes,
     Duration,
@@ -29,6 +30,7 @@ from trimaran.client.options import (
 )
 from trimaran.client.receiver import Receiver
 from trimaran.client.subscription import WAIT_S, receive_params
+from trimaran.client.tracing import TRACE_ATTRIBUTES, current_trace, with_current_trace
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S, Request
 
 T = TypeVar("T")
@@ -106,7 +108,7 @@ class AsyncQueue(BaseQueue[T], Aliased):
         message = self.codec.message(body, options)
         if idempotency_key is not None:
             return (await self._post_messages([message], idempotency_key))[0]
-        return await self._sends.submit(message)
+        return await self._sends.submit(with_current_trace(message))
 
     async def send_batch(
         self, bodies: Iterable[T], *, idempotency_key: str | None = None, **options: Unpack[Options]
@@ -140,8 +142,7 @@ class AsyncQueue(BaseQueue[T], Aliased):
             The messages, or an empty list if none arrived within `wait`.
         """
         params = {"max": max_messages, "wait_ms": milliseconds(wait)} | receive_params(lease, consumer, where)
-        document, is_repeat = await self._receive(params)
-        return [AsyncMessage(self, item, params["lease_ms"], is_repeat=is_repeat) for item in document["messages"]]
+        return messages_of(self, await self._receive(params), params["lease_ms"])
 
     async def receive(
         self,
@@ -391,6 +392,10 @@ class AsyncQueue(BaseQueue[T], Aliased):
         await self._sends.flush()
         await self.acks.flush()
 
+    async def _abandon(self) -> None:
+        for batcher in (self._sends, self.acks):
+            await batcher.abandon(Unavailable("the client was closed before a node completed the request", "unknown"))
+
     async def _push_request(
         self, method: str, resource: str, params: dict[str, Any] | None = None, *, wait_s: float = 0
     ) -> dict[str, Any]:
@@ -412,12 +417,12 @@ class AsyncQueue(BaseQueue[T], Aliased):
         return result
 
     async def _send_batched(self, messages: Sequence[dict[str, Any]]) -> list[int]:
-        return await self._post_messages(messages, None)
+        """Send without trace headers: this runs in the context of an arbitrary earlier caller."""
+        return _message_ids(await self.post("messages", {"messages": messages}))
 
     async def _post_messages(self, messages: Sequence[dict[str, Any]], idempotency_key: str | None) -> list[int]:
         params, trace = _send_params(messages, idempotency_key)
-        response = await self.post("messages", params, idempotency_key=idempotency_key, trace=trace)
-        return [item["message_id"] for item in response.document["messages"]]
+        return _message_ids(await self.post("messages", params, idempotency_key=idempotency_key, trace=trace))
 
     def _send_request(self, body: T, idempotency_key: str | None, options: Options) -> Request:
         """Return the request that `send` would make, for the blocking client."""
@@ -426,16 +431,20 @@ class AsyncQueue(BaseQueue[T], Aliased):
         return self.client.nodes.prepare("POST", path, params, idempotency_key=idempotency_key, trace=trace)
 
 
+def _message_ids(response: Response) -> list[int]:
+    return [item["message_id"] for item in response.document["messages"]]
+
+
 def _send_params(
     messages: Sequence[dict[str, Any]], idempotency_key: str | None
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the body of a send, and its trace context headers."""
-    trace: dict[str, str] = {}
+    trace = current_trace()
     if idempotency_key is not None and "traceparent" in messages[0].get("attributes", ()):
         # A retry has a different span, but must have an identical body. So send the trace context as headers, which
         # the node copies to the messages.
         attributes = dict(messages[0]["attributes"])
-        trace = {name: str(attributes.pop(name)) for name in ("traceparent", "tracestate") if name in attributes}
+        trace = {name: str(attributes.pop(name)) for name in TRACE_ATTRIBUTES if name in attributes}
         messages = [message | {"attributes": attributes} for message in messages]
     return {"messages": messages}, trace
 

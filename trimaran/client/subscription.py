@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import APIError, Unavailable, Unencodable
 from trimaran.client.leases import RECEIPTS_MAX
-from trimaran.client.messages import AsyncMessage
+from trimaran.client.messages import AsyncMessage, messages_of
 from trimaran.client.nodes import ENCODING_ERRORS, Response
 from trimaran.client.options import Duration, milliseconds
 from trimaran.client.transport.stream import Stream
@@ -100,8 +100,8 @@ class Subscription(Generic[T]):
 
     async def poll(self, count: int) -> list[AsyncMessage[T]]:
         """Receive up to `count` messages without waiting, regardless of the credit."""
-        document, is_repeat = await self._queue._receive(self._poll_params(count, 0))
-        return self._wrap(document["messages"], is_repeat=is_repeat)
+        response = await self._queue._receive(self._poll_params(count, 0))
+        return messages_of(self._queue, response, self._params["lease_ms"])
 
     async def stop(self) -> None:
         """Stop delivering. Messages that were on their way are released, and `BaseClient.release` waits for that."""
@@ -175,12 +175,12 @@ class Subscription(Generic[T]):
         late = list[str]()
         errors = list[Exception]()
 
-        def on_messages(items: list[dict[str, Any]]) -> None:
+        def on_messages(delivery: dict[str, Any]) -> None:
             if self._pushing is not pushing:
-                late.extend(item["receipt"] for item in items)
+                late.extend(item["receipt"] for item in delivery["messages"])
                 return
             try:
-                self._add(items, is_repeat=False)
+                self._add(Response(delivery, is_repeat=False))
             except Exception as error:  # An error of this subscription's owner must not end the shared stream.
                 errors.append(error)
                 ended.set()
@@ -240,7 +240,7 @@ class Subscription(Generic[T]):
             self._carried = None
             if not acked.done():
                 acked.set_result(Response({"results": response.document["ack_results"]}, response.is_repeat))
-        self._add(response.document["messages"], is_repeat=response.is_repeat)
+        self._add(response)
 
     def _poll_params(self, count: int, wait_s: float) -> dict[str, Any]:
         params = {name: value for name, value in self._params.items() if name not in STREAM_FIELDS}
@@ -249,11 +249,7 @@ class Subscription(Generic[T]):
         params |= {"max": min(max(count, 1), RECEIPTS_MAX), "wait_ms": milliseconds(wait_s)}
         return params | {"bytes_max": POLL_BYTES_MAX} if count > 1 else params
 
-    def _wrap(self, items: list[dict[str, Any]], *, is_repeat: bool) -> list[AsyncMessage[T]]:
-        lease_ms = self._params["lease_ms"]
-        return [AsyncMessage(self._queue, item, lease_ms, is_repeat=is_repeat) for item in items]
-
-    def _add(self, items: list[dict[str, Any]], *, is_repeat: bool) -> None:
-        if items:
+    def _add(self, response: Response) -> None:
+        if items := response.document["messages"]:
             self.credit = max(0, self.credit - len(items))
-            self._deliver(self._wrap(items, is_repeat=is_repeat))
+            self._deliver(messages_of(self._queue, response, self._params["lease_ms"]))

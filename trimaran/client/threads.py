@@ -7,11 +7,15 @@ real thread, and greenlets wait for it through their hub.
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 
 def is_gevent_active() -> bool:
@@ -43,6 +47,29 @@ def start_thread(run: Callable[[], object], name: str) -> bool:
     except RuntimeError:  # Python 3.12 starts no threads in `atexit` functions.
         return False
     return True
+
+
+async def call_in_thread(function: Callable[[], T], name: str) -> T:
+    """Call a blocking function in a thread of its own, or on the event loop where no thread can be started.
+
+    Unlike asyncio's thread pool, this still works after the main thread has ended.
+    """
+    loop = asyncio.get_running_loop()
+    result: asyncio.Future[T] = loop.create_future()
+
+    def report(finish: Callable[[Any], None], value: object) -> None:
+        with suppress(RuntimeError):  # The loop is closed.
+            loop.call_soon_threadsafe(lambda: None if result.done() else finish(value))
+
+    def run() -> None:
+        try:
+            report(result.set_result, function())
+        except Exception as error:
+            report(result.set_exception, error)
+
+    if not start_thread(run, name):
+        run()
+    return await result
 
 
 def _is_uwsgi_master() -> bool:

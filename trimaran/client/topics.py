@@ -13,6 +13,7 @@ from trimaran.client.options import (
     Options,
 )
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.tracing import current_trace
 from trimaran.client.transport.attempts import Request
 
 T = TypeVar("T")
@@ -89,7 +90,8 @@ class AsyncTopic(Aliased, Generic[T]):
 
     def _publish_request(self, body: T, routing_key: str, idempotency_key: str | None, options: Options) -> Request:
         message = self.codec.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
-        return self.client.nodes.prepare("POST", f"{self.path}/messages", message, idempotency_key=idempotency_key)
+        path = f"{self.path}/messages"
+        return self.client.nodes.prepare("POST", path, message, idempotency_key=idempotency_key, trace=current_trace())
 
 
 def receiving_queues(document: dict[str, Any]) -> list[str]:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
+from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import APIError, TrimaranError
 from trimaran.client.nodes import Nodes
 from trimaran.client.transport.attempts import JSON
@@ -83,7 +84,9 @@ class Relay:
         database: A SQLAlchemy URL or engine. Of an `AsyncEngine`, only the URL is used. In a test, it can also be a
             connection, in whose transaction `drain` then works.
         urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`. All relays of an outbox need the same one.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
+            with `TRIMARAN_TOKEN_FILE`. All relays of an outbox need the same key, and with a token
+            the same holder.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
 
     Raises:
@@ -95,7 +98,7 @@ class Relay:
         database: str | URL | Engine | AsyncEngine | Connection | AsyncConnection | Database,
         urls: str | None = None,
         *,
-        key: str | None = None,
+        key: str | TemporaryKey | None = None,
         ca: str | None = None,
     ) -> None:
         self._database = open_database(database)

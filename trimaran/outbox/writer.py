@@ -9,8 +9,9 @@ from uuid import uuid4
 from trimaran.client.background import in_background
 from trimaran.client.codec import BodyCodec
 from trimaran.client.options import Options, encode_settings
+from trimaran.client.tracing import with_current_trace
 from trimaran.outbox.jobs import AsyncOutboxJob, OutboxJob, PendingRef
-from trimaran.outbox.rows import Row, to_row, to_workflow_row
+from trimaran.outbox.rows import ATTRIBUTES_MAX, Row, to_row, to_workflow_row
 from trimaran.tasks.app import DEFAULT_QUEUE_SETTINGS, App
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.sending import encode_call
@@ -34,7 +35,7 @@ class _Encoder:
         if unknown := options.keys() - Options.__annotations__.keys():
             raise TypeError(f"a message in the outbox cannot have the option {min(unknown)}")
         message = _CODEC.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
-        return self._row(str(uuid4()), f"{kind}s/" + name, message)
+        return self._row(str(uuid4()), f"{kind}s/" + name, with_current_trace(message, ATTRIBUTES_MAX))
 
     async def _job_rows(self, work: BoundTask[Any] | Workflow) -> tuple[list[Row], PendingRef]:
         if isinstance(work, Workflow):

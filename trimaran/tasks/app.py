@@ -14,6 +14,7 @@ from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
+from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, Conflict, Full, NotFound
 from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
@@ -63,7 +64,8 @@ class App(Aliased):
 
     Args:
         urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`. Defaults to `TRIMARAN_KEY`.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
+            with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         queue: The queue for tasks that do not name one.
         queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`.
@@ -82,7 +84,7 @@ class App(Aliased):
         self,
         urls: str | None = None,
         *,
-        key: str | None = None,
+        key: str | TemporaryKey | None = None,
         ca: str | None = None,
         queue: str = "tasks",
         queues: Mapping[str, Settings] | None = None,
@@ -111,7 +113,8 @@ class App(Aliased):
         """Internal: the start hooks without which a worker must not take jobs."""
         self.stop_hooks: list[WorkerHook] = []
         self.failure_hooks: list[FailureHook] = []
-        self._key = key
+        self.key = key
+        """Internal: the `key` of the clients that `connect` and `create_client` make."""
         self._ca = ca
         self.connect(urls)
 
@@ -120,7 +123,7 @@ class App(Aliased):
         self.urls = urls
         self.collisions = Collisions()
         """Internal: detects unique keys that several tasks use."""
-        self.client = Client(urls, key=self._key, ca=self._ca, retry_timeout=self._retry_timeout_s)
+        self.client = Client(urls, key=self.key, ca=self._ca, retry_timeout=self._retry_timeout_s)
         self._clients: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[AsyncClient, AsyncGenerator[None, None]]]
         self._clients = WeakKeyDictionary()
         """The client of each event loop, with the generator that closes it when the loop shuts down."""
@@ -151,11 +154,11 @@ class App(Aliased):
     @property
     def connection(self) -> dict[str, Any]:
         """Internal: the arguments with which another process creates a client for the application's cluster."""
-        return {"urls": self.urls, "key": self._key, "ca": self._ca}
+        return {"urls": self.urls, "key": self.key, "ca": self._ca}
 
     def create_client(self) -> AsyncClient:
         """Return a new client for the application's cluster. The caller must close it."""
-        return AsyncClient(self.urls, key=self._key, ca=self._ca)
+        return AsyncClient(self.urls, key=self.key, ca=self._ca)
 
     @overload
     def task(self, function: Callable[P, Coroutine[Any, Any, T]], /) -> Task[P, Coroutine[Any, Any, T], T]: ...

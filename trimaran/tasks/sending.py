@@ -12,6 +12,7 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.errors import NotFound, Unavailable
 from trimaran.client.options import Options, encode_options
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.tracing import TRACE_ATTRIBUTES
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.signature import CallBody, write_body
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
@@ -20,7 +21,6 @@ from trimaran.tasks.unique import Collisions, scoped_key
 T = TypeVar("T")
 BATCH_CALLS_MAX = 1000
 """The most messages that a transaction can send."""
-TRACE_ATTRIBUTES = ("traceparent", "tracestate")
 
 
 class Producer(Protocol):

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from importlib.util import find_spec
 from typing import Any
 
+from trimaran.client.tracing import is_configured, span_attributes
 from trimaran.tasks.middleware import Call, Middleware
 
 
@@ -17,13 +18,11 @@ def middleware() -> list[Middleware]:
 
     async def span(call: Call, call_next: Callable[[], Awaitable[Any]]) -> Any:
         """Record a span by OpenTelemetry's messaging conventions. The producer's span is the consumer's parent."""
-        if isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):  # Tracing is not configured.
+        if not is_configured():
             return await call_next()
         tracer = trace.get_tracer("trimaran")
         name = call.task.queue
-        attributes: dict[str, str] = {"messaging.system": "trimaran", "messaging.destination.name": call.task.queue}
-        operation = "send" if call.message is None else "process"
-        attributes |= {"messaging.operation.type": operation, "messaging.operation.name": operation}
+        attributes = span_attributes("send" if call.message is None else "process", name)
         attributes["messaging.trimaran.task"] = call.task.name
         if call.message is None:
             with tracer.start_as_current_span(f"send {name}", kind=trace.SpanKind.PRODUCER, attributes=attributes):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import errno
 import ssl
 from collections.abc import Mapping
@@ -13,7 +14,8 @@ from urllib.parse import urlsplit
 import aiohttp
 import msgspec
 
-from trimaran.client.errors import APIError, Unavailable, api_error
+from trimaran.client.errors import APIError, Unavailable, api_error, without_password
+from trimaran.client.transport.progress import exchange
 
 CONNECT_TIMEOUT_S = 2.0
 """A node that does not accept a connection within this time is treated as down."""
@@ -34,6 +36,8 @@ class Request(msgspec.Struct):
     headers: dict[str, str]
     timeout_s: float
     """How long one node may take to respond, or to take or send the next piece of a large body."""
+    wait_until_s: float = 0.0
+    """For a long poll, the monotonic time at which its wait ends."""
 
 
 class RetryableError(Exception):
@@ -68,6 +72,7 @@ class RetryableError(Exception):
     ) -> Exception:
         """Return the exception to raise when no attempts are left."""
         if self._rejection is not None:
+            self._rejection.outcome = outcome
             return self._rejection
         details = "; ".join(f"{url}: {reason}" for url, reason in failures.items())
         if self.is_untrusted:
@@ -76,6 +81,30 @@ class RetryableError(Exception):
         return Unavailable(
             f"no node completed the request within {retry_timeout_s:g} s. {details}. {remedy}.", outcome, failures
         )
+
+
+def basic(access_key: str) -> str:
+    """Return the Authorization header for ID:SECRET."""
+    return "Basic " + base64.b64encode(access_key.encode()).decode()
+
+
+async def attempt_by_http(
+    http: aiohttp.ClientSession, url: str, request: Request, authorization: str = ""
+) -> tuple[aiohttp.ClientResponse, bytes]:
+    """Send a request to one node, and return the response with its body. Raises `RetryableError`."""
+    try:
+        return await exchange(
+            *(http, request.method, url + request.path, request.data, request.timeout_s),
+            headers=request.headers | {"Authorization": authorization} if authorization else request.headers,
+            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
+            allow_redirects=False,
+        )
+    except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+        raise RetryableError(
+            describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
+        ) from error
+    except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
+        raise RetryableError(describe(error), is_unknown=True) from error
 
 
 def interpret(url: str, path: str, status: int, headers: Mapping[str, str], data: bytes) -> Any:
@@ -136,7 +165,7 @@ def _decode(url: str, path: str, status: int, headers: Mapping[str, str], data: 
     """Decode a response body. Responses from proxies and other servers are converted to the API's error format."""
     if 300 <= status < 400:
         to = headers.get("location", "elsewhere")
-        return {"title": f"{url}{path} redirects to {to}", "remedy": "Give the client that URL"}
+        return {"title": f"{without_password(url)}{path} redirects to {to}", "remedy": "Give the client that URL"}
     if not data and status < 300:
         return None
     try:

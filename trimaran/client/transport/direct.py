@@ -14,10 +14,12 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from trimaran.client.background import LOOP
+from trimaran.client.errors import AccessDenied
 from trimaran.client.nodes import Nodes
 from trimaran.client.threads import is_gevent_active, native_lock, thread_id
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, Request, RetryableError, describe, interpret
 from trimaran.client.transport.progress import PIECE_BYTES, limit_unsent
+from trimaran.client.transport.temporary_keys import KEY_EXPIRED
 
 IDLE_S = 15.0
 """An idle connection is replaced after this time, because a firewall may have dropped it silently."""
@@ -40,6 +42,8 @@ class DirectConnection:
         self._url = ""
         self._prefix = ""
         self._headers = ""
+        self._authorization = ""
+        """The header line of the temporary key for the current request."""
         self._owner: int | None = None
         """Under gevent, the thread that opened the socket, which no other thread can use."""
         self._used_s = 0.0
@@ -48,7 +52,15 @@ class DirectConnection:
 
     def acquire(self) -> bool:
         """Reserve the connection until `release`. Returns False if the caller must use the background loop instead."""
-        return self._nodes.urls[0] not in self._unsupported and LOOP.can_block and self._lock.acquire(blocking=False)
+        keys = self._nodes.temporary_keys
+        key = None if keys is None else keys.fresh
+        if self._nodes.urls[0] in self._unsupported or (keys is not None and key is None):
+            return False
+        if not (LOOP.can_block and self._lock.acquire(blocking=False)):
+            return False
+        if key is not None:
+            self._authorization = f"Authorization: {key.authorization}\r\n"
+        return True
 
     def release(self) -> None:
         """End the reservation."""
@@ -67,6 +79,10 @@ class DirectConnection:
             return self._attempt(url, request)
         except RetryableError as error:
             failure = error
+        except AccessDenied as denied:
+            if denied.error_type != KEY_EXPIRED:
+                raise
+            return LOOP.run(self._nodes.perform(request)).document
         except _UnsupportedResponseError:
             self._unsupported.add(url)
             return LOOP.run(self._nodes.perform(request, is_repeat=True)).document
@@ -77,7 +93,9 @@ class DirectConnection:
         connection = connection or self._connect(url)
         data = request.data or b""
         headers = "".join([f"{name}: {value}\r\n" for name, value in request.headers.items()])
-        head = f"{request.method} {self._prefix}{request.path} HTTP/1.1\r\n{self._headers}{headers}"
+        head = (
+            f"{request.method} {self._prefix}{request.path} HTTP/1.1\r\n{self._headers}{self._authorization}{headers}"
+        )
         is_reusable = False
         try:
             connection.settimeout(request.timeout_s)

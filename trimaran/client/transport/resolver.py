@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
-from contextlib import suppress
-from typing import Any
+from functools import partial
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from trimaran.client.threads import start_thread, unpatched
+from trimaran.client.threads import call_in_thread, unpatched
 
 
 class Resolver(AbstractResolver):
@@ -19,22 +17,11 @@ class Resolver(AbstractResolver):
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
         """Return the addresses of a host. Raises `OSError`."""
-        loop = asyncio.get_running_loop()
-        found: asyncio.Future[Any] = loop.create_future()
-
-        def look_up() -> None:
-            result: Any
-            try:
-                result = unpatched("_socket", "getaddrinfo")(host, port, family, socket.SOCK_STREAM)
-            except (OSError, UnicodeError) as error:
-                result = error if isinstance(error, OSError) else OSError(None, str(error))
-            with suppress(RuntimeError):  # The loop is closed.
-                loop.call_soon_threadsafe(lambda: None if found.done() else found.set_result(result))
-
-        if not start_thread(look_up, "trimaran-resolver"):
-            look_up()
-        if isinstance(addresses := await found, OSError):
-            raise addresses
+        look_up = partial(unpatched("_socket", "getaddrinfo"), host, port, family, socket.SOCK_STREAM)
+        try:
+            addresses = await call_in_thread(look_up, "trimaran-resolver")
+        except UnicodeError as error:
+            raise OSError(None, str(error)) from None
         return [
             ResolveResult(
                 hostname=host,

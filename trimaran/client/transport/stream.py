@@ -13,9 +13,10 @@ from typing import Any, NamedTuple
 import aiohttp
 import msgspec
 
-from trimaran.client.errors import APIError
+from trimaran.client.errors import AccessDenied, APIError, without_password
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, RESPONSE_TIMEOUT_S, RetryableError, failure
 from trimaran.client.transport.forks import not_inherited
+from trimaran.client.transport.temporary_keys import KEY_EXPIRED, IssuedKey, TemporaryKeys
 
 SUBPROTOCOL = "trimaran.v1.msgpack"
 REOPEN_AFTER_FAILURE_S = 1.0
@@ -26,14 +27,15 @@ HEARTBEAT_S = 20.0
 IDLE_S = 60.0
 """A stream without subscriptions is closed after this time, or up to twice as long, without a request."""
 CLOSE_TIMEOUT_S = 1.0
-FEATURES = frozenset({"one_per_group", "return_after_ms", "silence_ms"})
-"""The fields of a subscription that are sent only to a node whose hello lists them."""
+FEATURES = frozenset({"one_per_group", "return_after_ms", "silence_ms", "complete", "input"})
+"""The fields of a subscription, and the frames, that are sent only to a node whose hello lists them."""
 _ARRAY_HEADER_BYTES = 5
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[str, int, Any]]).decode
 log = logging.getLogger("trimaran")
 
-Deliver = Callable[[list[dict[str, Any]]], None]
+Deliver = Callable[[dict[str, Any]], None]
+"""Gets the payload of a `messages` frame."""
 
 
 class _Listener(NamedTuple):
@@ -57,8 +59,13 @@ class Stream:
     closes once the requests in flight have their responses.
     """
 
-    def __init__(self, url: str, http: aiohttp.ClientSession, on_node_failure: Callable[[], None]) -> None:
+    def __init__(
+        self, url: str, http: aiohttp.ClientSession, keys: TemporaryKeys | None, on_node_failure: Callable[[], None]
+    ) -> None:
         self.url = url
+        self._keys = keys
+        self._key: IssuedKey | None = None
+        """The temporary key that the node has accepted last."""
         self._on_node_failure = on_node_failure
         self.is_open = False
         """Whether the stream takes new requests and subscriptions."""
@@ -94,7 +101,7 @@ class Stream:
         if self._has_ended:
             raise StreamBrokenError
         number = next(self._ids)
-        self._is_used = True
+        self._is_used |= kind != "auth"
         self._write(self._frames, (kind, number, *arguments))
         response = self._requests[number] = self._loop.create_future()
         self._timers[number] = self._loop.call_later(timeout_s, self._time_out, number, timeout_s)
@@ -184,20 +191,28 @@ class Stream:
         helpers = []
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                if self._keys is not None:
+                    self._key = await self._keys.get(http, self.url)
+                    session.headers["Authorization"] = self._key.authorization
                 socket = await self._connect(session)
                 await self._read_hello(socket)
             helpers = [asyncio.create_task(self._send_frames(socket)), asyncio.create_task(self._retire_when_idle())]
+            if self._keys is not None and self._key is not None:
+                helpers.append(asyncio.create_task(self._renew(http, self._keys, self._key)))
             with not_inherited(socket.get_extra_info("socket")):
                 while (message := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
                     self._heard_s = self._loop.time()
                     self._handle(_decode(message.data))
-            log.debug("the stream to %s ended with code %s", self.url, socket.close_code)
+            log.debug("the stream to %s ended with code %s", without_password(self.url), socket.close_code)
             self._leave_node()
         except _RefusedError as refusal:
-            log.debug("%s provides no stream, so HTTP is used: %s", self.url, refusal)
+            log.debug("%s provides no stream, so HTTP is used: %s", without_password(self.url), refusal)
             self.retire(REOPEN_AFTER_REFUSAL_S)
-        except (aiohttp.ClientError, OSError, RuntimeError, ValueError) as error:
-            log.debug("the stream to %s failed: %r", self.url, error)
+        except AccessDenied as denied:  # A request by HTTP gets another key, or reports the cause.
+            log.debug("the stream to %s has no valid temporary key: %s", without_password(self.url), denied)
+            self.retire(REOPEN_AFTER_FAILURE_S)
+        except (aiohttp.ClientError, OSError, RuntimeError, ValueError, RetryableError) as error:
+            log.debug("the stream to %s failed: %r", without_password(self.url), error)
             self._leave_node()
         finally:
             self._end()
@@ -219,6 +234,8 @@ class Stream:
             status = error.status
         if status in (429, 502, 503, 504):
             raise ConnectionError(f"HTTP {status}")
+        if status == 401 and self._discard_key():
+            raise AccessDenied(status, {})
         if status in (400, 403, 405, 501):  # A proxy may reject the upgrade, but pass on a plain request.
             async with session.get(url) as response:
                 status = response.status
@@ -254,7 +271,7 @@ class Stream:
                     response.set_exception(failure(payload["status"], payload, after_ms and after_ms / 1000))
             elif (subscription := self._subscriptions.get(number)) is not None:
                 if kind == "messages":
-                    subscription.deliver(payload["messages"])
+                    subscription.deliver(payload)
                 elif kind == "ok":
                     subscription.on_accepted()
                 elif kind in ("error", "unsubscribed"):
@@ -263,6 +280,28 @@ class Stream:
                         self._leave_node()
             elif kind == "draining":
                 self._leave_node()
+            elif kind == "closing" and payload["type"].endswith(KEY_EXPIRED) and self._discard_key():
+                self.retire()  # The node is healthy, so the next stream may open at once.
+
+    def _discard_key(self) -> bool:
+        """Make the client get another temporary key. Returns False if it uses none."""
+        if self._keys is None or self._key is None:
+            return False
+        self._keys.discard(self._key)
+        return True
+
+    async def _renew(self, http: aiohttp.ClientSession, keys: TemporaryKeys, key: IssuedKey) -> None:
+        """Send each new temporary key to the node, which would otherwise close the stream when the old one expires."""
+        while True:
+            latest = await keys.successor(http, key)
+            try:
+                await self.request("auth", {"key_id": latest.id, "secret": latest.secret})
+                key = self._key = latest
+            except RetryableError:
+                await asyncio.sleep(key.retry_s)
+            except (APIError, StreamBrokenError):  # A token of another holder, for example, needs a new stream.
+                self.retire()
+                return
 
     async def _send_frames(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         """Write the frames of each pass of the event loop in as few WebSocket messages as the limits allow."""

@@ -11,15 +11,21 @@ from functools import lru_cache
 from urllib.parse import unquote
 
 import aiohttp
+import msgspec
 
+from trimaran.client.transport.attempts import Request
 from trimaran.client.transport.stream import Stream
+from trimaran.client.transport.temporary_keys import TemporaryKeys
 
 _ROUTE = re.compile(r"/v1/(queues|topics)/([^/?#]+)/(\w+)")
+_INPUT = re.compile(r"/v1/queues/([^/?#]+)/messages/([0-9]{1,16})/input(\?check_only=true)?")
+"""The first request for a step's input. One with `start` uses HTTP, because the frame omits a large page."""
 _FRAMES = {
     ("queues", "messages"): "send",
     ("queues", "ack"): "ack",
     ("queues", "nack"): "nack",
     ("queues", "extend"): "extend",
+    ("queues", "complete"): "complete",
     ("topics", "messages"): "publish",
 }
 _SWITCH = dict.fromkeys(("", "1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
@@ -35,9 +41,18 @@ def is_enabled(argument: bool | None) -> bool:
     return _SWITCH[text.lower()]
 
 
+def frame_for(request: Request) -> tuple[str, str, bytes] | None:
+    """Return the type, the queue or topic, and the body of the frame that stands for a request, if there is one."""
+    if request.method == "POST" and request.data and (frame := _frame_for_post(request.path)):
+        return *frame, request.data
+    if request.method == "GET" and (route := _INPUT.fullmatch(request.path)):
+        params = {"message_id": int(route[2]), "check_only": bool(route[3])}
+        return "input", unquote(route[1]), msgspec.msgpack.encode(params)
+    return None
+
+
 @lru_cache(maxsize=1024)
-def frame_for(path: str) -> tuple[str, str] | None:
-    """Return the type and the queue or topic of the frame that equals a POST to `path`, if there is one."""
+def _frame_for_post(path: str) -> tuple[str, str] | None:
     route = _ROUTE.fullmatch(path)
     kind = route and _FRAMES.get((route[1], route[3]))
     return (kind, unquote(route[2])) if route and kind else None
@@ -46,8 +61,11 @@ def frame_for(path: str) -> tuple[str, str] | None:
 class Streams:
     """Keeps one stream open, to the node that the client prefers. `on_node_failure` is called with a URL."""
 
-    def __init__(self, http: aiohttp.ClientSession, on_node_failure: Callable[[str], None]) -> None:
+    def __init__(
+        self, http: aiohttp.ClientSession, keys: TemporaryKeys | None, on_node_failure: Callable[[str], None]
+    ) -> None:
         self._http = http
+        self._keys = keys
         self._on_node_failure = on_node_failure
         self._latest: dict[str, Stream] = {}
         """The most recent stream to each URL, in any state."""
@@ -107,7 +125,7 @@ class Streams:
                 self._failed.add(url)
             for other in self._latest.values():
                 other.retire()
-            stream = self._latest[url] = Stream(url, self._http, lambda: self._on_node_failure(url))
+            stream = self._latest[url] = Stream(url, self._http, self._keys, lambda: self._on_node_failure(url))
             self._tasks.add(stream.task)
             stream.task.add_done_callback(self._tasks.discard)
         return stream

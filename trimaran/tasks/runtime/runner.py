@@ -50,6 +50,7 @@ class LocalRunner:
         execution = Execution(self._app, message, self)
         started_s = time.monotonic() - elapsed_s
         message.logs_failure = False
+        message.starts_span = False
         try:
             await execution.run(error)
         finally:

@@ -73,6 +73,7 @@ class TaskProcesses:
         """
         result: Event | Exception | None = None
         message.logs_failure = False
+        message.starts_span = False
         started_s = time.monotonic()
         # A lost lease cancels this block. At shutdown, leaving the block releases the message.
         async with message:

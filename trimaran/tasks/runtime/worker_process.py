@@ -20,7 +20,6 @@ import gc
 import inspect
 import logging
 import math
-import os
 import signal
 import time
 import traceback
@@ -40,6 +39,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.runtime import logs
+from trimaran.tasks.runtime.connection import connection_for_supervisor
 from trimaran.tasks.runtime.hook_calls import StartHookFailed, conclude
 from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal, JournalWriter
 from trimaran.tasks.runtime.monitoring import Stats
@@ -283,6 +283,7 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
     logs.install_default_handler()
     try:
         app = find_app(options.target)
+        connection = connection_for_supervisor(app)
         relay = Relay(app.outbox, **app.connection) if app.outbox and options.relays_outbox else None
     except (ValueError, TrimaranError) as error:
         if not isinstance(error, AppNotFound):
@@ -291,9 +292,7 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
         return
     logs.set_levels(options.log_level)
     ignore_signals()
-    # Importing the application may have set these variables, so the supervisor needs this process's values.
-    from_environment = {"urls": "TRIMARAN_URL", "key": "TRIMARAN_KEY", "ca": "TRIMARAN_CA"}
-    parent.send("loaded", {name: app.connection[name] or os.getenv(each) for name, each in from_environment.items()})
+    parent.send("loaded", connection)
     _tune_garbage_collector()
     run_loop(_work(parent, SupervisedWorker(app, options, parent, journal, turn, is_temporary, relay)))
 

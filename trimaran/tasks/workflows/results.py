@@ -31,9 +31,9 @@ async def fetch(client: BaseClient, path: str, tasks: Tasks, hint: Any = Any) ->
     """Read and decode all pages of a result. `read_result` describes `hint` and the errors."""
     whole: list[Any] = []
     incomplete = [(whole, 1, hint)]
-    start = 0
-    while start is not None:
-        page = (await client.nodes.request("GET", f"{path}?start={start}")).document
+    query: str | None = ""
+    while query is not None:
+        page = (await client.nodes.request("GET", path + query)).document
         for item in page["items"]:
             members, _, outer_hint = incomplete[-1]
             hint = outer_hint if members is whole else member_hint(outer_hint, len(members))
@@ -43,7 +43,7 @@ async def fetch(client: BaseClient, path: str, tasks: Tasks, hint: Any = Any) ->
                 incomplete.append((value, item["members"], hint))
             while incomplete and len(incomplete[-1][0]) == incomplete[-1][1]:
                 incomplete.pop()
-        start = page.get("next")
+        query = f"?start={page['next']}" if "next" in page else None
     if not whole:
         raise NoResult("the step has no predecessor")
     return whole[0]

@@ -1,0 +1,110 @@
+"""A client's credentials: a permanent access key, or the token with which it gets temporary keys."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
+
+from trimaran.client.errors import AccessDenied
+
+KEY_VARIABLE = "TRIMARAN_KEY"
+KEY_ID_VARIABLE = "TRIMARAN_KEY_ID"
+TOKEN_FILE_VARIABLE = "TRIMARAN_TOKEN_FILE"
+_FILE_BYTES_MAX = 64 * 1024
+"""More than a node accepts as a token."""
+_JWT = re.compile(r"[\w=-]+\.[\w=-]+\.[\w=-]*", re.ASCII)
+_JWT_IN_TEXT = re.compile(r"eyJ[\w=-]+\.eyJ", re.ASCII)
+"""The header and the claims are JSON objects, so their Base64 begins with `eyJ`."""
+_PATH = re.compile(r"(?:[./~]|\w:\\)[\w ./\\~@-]*|[\w./-]+\.[a-z]{2,6}")
+"""The name of a missing file is quoted only if it has this form, because it may be a secret."""
+
+
+@dataclass(frozen=True, repr=False)
+class TemporaryKey:
+    """Pass this as a client's `key`, and the client exchanges an OIDC token for temporary keys and renews them.
+
+        Client(key=TemporaryKey(key_id, token_file="/var/run/secrets/trimaran/token"))
+
+    Args:
+        key_id: The id of an access key that trusts the token.
+        token_file: The path of a file with the token. It is read for every exchange.
+        token: Instead of a file, a function that returns a current token. It is called in a thread, so it may block.
+
+    Raises:
+        ValueError: `key_id` is malformed, or there is not exactly one of `token_file` and `token`.
+    """
+
+    key_id: str
+    _: KW_ONLY
+    token_file: str | os.PathLike[str] | None = None
+    token: Callable[[], str] | None = None
+
+    def __post_init__(self) -> None:
+        # No error quotes a value, because a secret may have been given in the wrong place.
+        if not (self.key_id.isascii() and self.key_id.isalnum()):
+            raise ValueError(f"key_id or {KEY_ID_VARIABLE} must be the id of an access key, without a secret")
+        if bool(self.token_file) == (self.token is not None):
+            raise ValueError("a TemporaryKey needs exactly one of token_file and token")
+        if self.token is not None and not callable(self.token):
+            raise ValueError("token must be a function that returns a current token, because tokens expire")
+        if _JWT_IN_TEXT.search(str(self.token_file)):
+            raise ValueError(f"token_file or {TOKEN_FILE_VARIABLE} is a token: give the path of a file that holds it")
+
+    def __repr__(self) -> str:
+        """Omit the function's own representation, which may show its arguments."""
+        source = f"token_file={self.token_file!r}" if self.token is None else f"token={object.__repr__(self.token)}"
+        return f"TemporaryKey({self.key_id!r}, {source})"
+
+    def _read_token(self) -> str:
+        """Return the current token. This may block. Raises `AccessDenied`."""
+        token: object
+        if self.token is not None:
+            source = "the token function's result"
+            remedy = "Correct the function that was given to TemporaryKey"
+            try:
+                token = self.token()
+            except Exception as error:
+                raise no_temporary_key(f"the token function raised {type(error).__name__}", remedy) from error
+        else:
+            name = str(self.token_file)
+            source = f"the token file {name if os.path.lexists(name) or _PATH.fullmatch(name) else '****'}"
+            remedy = f"Set {TOKEN_FILE_VARIABLE} or token_file to the path of a file with an OIDC token"
+            try:
+                with open(os.path.expanduser(self.token_file or ""), "rb") as file:
+                    token = file.read(_FILE_BYTES_MAX).decode("utf-8-sig", errors="replace")
+            except OSError as error:
+                raise no_temporary_key(f"{source} cannot be read: {error.strerror}", remedy) from None
+        if not isinstance(token, str):
+            raise no_temporary_key(f"{source} has the type {type(token).__name__} instead of str", remedy)
+        if not _JWT.fullmatch(token := token.strip()):  # The wrong file may hold another secret, so it is not sent.
+            raise no_temporary_key(f"{source} is {'not a JSON Web Token' if token else 'empty'}", remedy)
+        return token
+
+
+def find_key(given: str | TemporaryKey | None) -> str | TemporaryKey:
+    """Return the given credentials, or else those in the environment; empty if there are none. Raises `ValueError`."""
+    if given:
+        return given.strip() if isinstance(given, str) else given
+    key, key_id, token_file = (
+        os.environ.get(name, "").strip() for name in (KEY_VARIABLE, KEY_ID_VARIABLE, TOKEN_FILE_VARIABLE)
+    )
+    if key and token_file:
+        raise ValueError(f"both {KEY_VARIABLE} and {TOKEN_FILE_VARIABLE} are set: unset one of them")
+    if key or not (key_id or token_file):
+        return key
+    if not key_id:
+        raise ValueError(
+            f"{TOKEN_FILE_VARIABLE} needs {KEY_ID_VARIABLE}: set it to the id of a key that trusts the token"
+        )
+    if not token_file:
+        raise ValueError(f"{KEY_ID_VARIABLE} needs {TOKEN_FILE_VARIABLE}: set it to the path of a file with a token")
+    return TemporaryKey(key_id, token_file=token_file)
+
+
+def no_temporary_key(detail: str, remedy: str) -> AccessDenied:
+    """Return the error for an exchange that has failed for another reason than a refused token."""
+    title = "The client cannot get a temporary key"
+    problem = {"type": "urn:trimaran:no-temporary-key", "title": title, "detail": detail, "remedy": remedy}
+    return AccessDenied(401, problem)
