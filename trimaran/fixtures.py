@@ -34,7 +34,8 @@ def trimaran_client(
     """Provide a client for an empty in-process cluster. Sets `TRIMARAN_URL`, so that new clients use it too."""
     from trimaran.testing import InMemoryCluster
 
-    monkeypatch.delenv("TRIMARAN_KEY", raising=False)
+    for name in ("TRIMARAN_KEY", "TRIMARAN_KEY_ID", "TRIMARAN_TOKEN_FILE"):
+        monkeypatch.delenv(name, raising=False)
     with InMemoryCluster(trimaran_app, worker=trimaran_worker) as client:
         monkeypatch.setenv("TRIMARAN_URL", client.url)
         yield client

@@ -265,8 +265,36 @@ def test_access_keys_are_created_used_and_revoked(
         code, _, err = trimaran("keys", "show", made["id"])
         assert (code, "There is no such access key" in err) == (1, True)
         assert trimaran("bench", "--messages", "20", "--connections", "2")[0] == 0
+        flags = ["--role", "monitor", "--grant", "consumer:a", "--grant", "producer:b*,c", "--trust", "k8s:sub=a:b=[c]"]
+        code, out, err = trimaran("keys", "create", *flags)
+        assert "warning" not in err
+        (trusting,) = (key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"] if key["trusts"])
+        shown = " ".join(trimaran("keys", "show", trusting)[1].split())
+        assert trimaran("keys", "revoke", trusting)[0] == 0
+        assert "monitor for *; consumer for a; producer for b*, c. It has no secret" in out
+        assert shown.endswith("k8s:sub=a:b=[c] consumer a producer b*, c")
+        code, out, err = trimaran("keys", "create", "--role", "monitor", "--trust", "k8s:aud=trimaran", "--json")
+        assert trimaran("keys", "revoke", json.loads(out)["id"])[0] == 0
+        assert "trusts them all" in err
     finally:
         assert trimaran("keys", "revoke", admin)[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("flags", "advice"),
+    [
+        ("", "--role ROLE or --grant"),
+        ("--grant consumer", "ROLE:PATTERN"),
+        ("--grant orders:consumer", "The roles are"),
+        ("--grant consumer:a --queues b", "--queues belongs to --role"),
+        ("--role viewer --trust okta=support", "ISSUER:CLAIM=VALUE"),
+        ("--role viewer --trust https://issuer.example:sub=a", "[oidc.NAME]"),
+        ("--role viewer --trust okta:groups=a --save", "no secret to save"),
+    ],
+)
+def test_key_creation_explains_wrong_flags(trimaran: Trimaran, flags: str, advice: str) -> None:
+    code, _, err = trimaran("keys", "create", *flags.split())
+    assert (code, advice in err) == (2, True)
 
 
 def test_seal_key_is_not_replaced(trimaran: Trimaran, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from trimaran.cli.messages import send
 from trimaran.cli.terminal import file_sender
 from trimaran.cli.terminal.client import Client
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.send import Sent
 
 __all__ = ["node", "queue", "trimaran"]
 pytestmark = pytest.mark.usefixtures("queue")
@@ -58,7 +58,7 @@ async def test_send_file_retries_or_names_an_unconfirmed_batch(node, trimaran, s
 
     async def lose_second_response(operation, *arguments, **options):
         reply = await submit(operation, *arguments, **options)
-        if isinstance(getattr(operation, "operation", None), Send):
+        if isinstance(reply.outcome, Sent):
             sends.append(operation)
             if len(sends) == 2:
                 raise ClusterError("unknown", "the leader was lost")

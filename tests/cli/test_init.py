@@ -164,11 +164,12 @@ def test_init_rejects_bad_input_before_it_writes(run, arguments, said):
 
 def test_init_encrypts_by_default_and_later_nodes_get_the_rotated_key_also_from_a_new_ca(run):
     assert "If you lose every copy" in run("init", *NODES)[1]
-    assert len({read_keys(path)[0] for path in OUT.rglob("storage.key")}) == 1
+    (first,) = {read_keys(path)[0] for path in OUT.rglob("storage.key")}
     run("encryption", "new-key", str(OUT / "storage.key"))
     run("certs", "init", "--dir", "new", "--from", str(OUT))
     assert run("init", *NODES, "n4=10.0.0.4", "--add", "n4", "--dir", "new")[0] == 0
-    assert read_keys(Path("new/n4/storage.key"))[1:] == read_keys(OUT / "n1/storage.key")
+    assert read_keys(Path("new/n4/storage.key")) == read_keys(OUT / "n1/storage.key")
+    assert read_keys(OUT / "n1/storage.key")[1:] == [first]
     (OUT / "storage.key").unlink()
     assert "cannot read the storage key" in run("init", *NODES, "n5=10.0.0.5", "--add", "n5")[2]
 

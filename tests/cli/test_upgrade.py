@@ -8,7 +8,7 @@ import pytest
 from trimaran.cli import upgrade
 from trimaran.cli.main import run
 from trimaran.cli.terminal import polling
-from trimaran.cli.terminal.client import Unavailable
+from trimaran.cli.terminal.client import Refused, Unavailable
 
 
 def member(name, **fields):
@@ -34,6 +34,8 @@ class Script:
         if method != "GET":
             self.writes.append((method, path, content))
             return content
+        if path != "/v1/cluster":
+            raise Refused(404, {})  # these releases have no storage keys
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         if isinstance(answer, Exception):
             raise answer

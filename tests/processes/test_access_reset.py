@@ -30,7 +30,7 @@ async def reset(cluster, capsys, *flags):
 
 async def problem(cluster, asked, key, code, node):
     async def found():
-        status, answer = await cluster.call(asked, "GET", "/v1/problems", **signed(key))
+        status, answer = await cluster.call(asked, "GET", "/v1/problems", **(signed(key) if key else {}))
         listed = answer["problems"] if status == 200 else []
         return [each for each in listed if (each["code"], each.get("node")) == (code, node)]
 
@@ -103,8 +103,9 @@ async def test_wrong_seal_key_and_expiring_certificate_show_on_other_nodes(tmp_p
     async with cluster:
         (certs / "n3" / "seal.key").write_bytes(wrong)
         await not_ready_for_seal_key(cluster, "n3")  # no access key exists yet: the majority decides
+        assert "n3/seal.key" in (await problem(cluster, "n1", None, "wrong-seal-key", "n3"))["remedy"]
         admin = await cluster.ok("n1", "POST", "/v1/keys", {"roles": ["admin"]})
-        assert "n3/seal.key" in (await problem(cluster, "n1", admin, "wrong-seal-key", "n3"))["remedy"]
+        assert "n3/seal.key lacks" in (await problem(cluster, "n1", admin, "seal-key-unreadable", "n3"))["what"]
         assert "expires in 4 days" in (await problem(cluster, "n1", admin, "certificate", "n2"))["what"]
         (certs / "n3" / "seal.key").write_bytes(right)
         await cluster.ready("n3")

@@ -152,7 +152,8 @@ async def test_idempotent_retry_on_another_node_after_failover_takes_effect_once
     cluster.nodes[leader].kill()
     assert await cluster.ok(second, "POST", "/v1/queues/q/messages", document, Idempotency_Key="order-1") == sent
     again = await cluster.ok(second, "POST", "/v1/queues/q/receive", {"max": 1}, Idempotency_Key="fetch-1")
-    assert again == received
+    assert again["messages"] == received["messages"]
+    assert 0 <= again["lease_remaining_ms"] < received["lease_remaining_ms"] < 31_000
     assert await cluster.counts(second, "q") == {"ready": 1, "leased": 1, "delayed": 0}
     status, problem = await cluster.call(
         second, "POST", "/v1/queues/q/messages", {"body": "c"}, Idempotency_Key="order-1"

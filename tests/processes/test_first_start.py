@@ -57,11 +57,15 @@ async def test_first_key_is_required_from_the_first_request_on(tmp_path):
                 return (await cluster.call("n1", "GET", "/v1/cluster", Authorization=ADMIN))[0] == 200
 
             await eventually(shows_cluster, "the key shows why there is no leader")
+            assert "queues-unknown" in await problems(cluster)
+            status, _ = await cluster.call("n1", "GET", "/v1/audit", Authorization=ADMIN)
+            assert status == 503, "an empty node cannot tell whether the key was revoked"
             early = asyncio.create_task(anonymous_status("/v1/queues"))
             cluster.nodes["n2"].start()
             cluster.nodes["n3"].start()
             assert await early in (401, 503)
             assert await asyncio.to_thread(run, ["ready", "--wait", "90s", "--url", cluster.nodes["n3"].url]) == 0
+            await cluster.ready("n1", "n2")
             assert [await key_ids(cluster, name) for name in cluster.nodes] == [[ID]] * 3
             for node in cluster.nodes.values():
                 arguments = b"".join(Path(f"/proc/{pid}/cmdline").read_bytes() for pid in node.children())
@@ -109,11 +113,13 @@ async def test_first_key_does_not_hide_that_a_new_node_has_the_wrong_seal_key(tm
             node.kill()
 
 
+@pytest.mark.extended
 async def test_nodes_are_ready_only_when_they_have_applied_their_definitions(tmp_path):
     (file := tmp_path / "queues.toml").write_text("".join(f"[queues.q{number}]\n" for number in range(200)))
     async with Cluster(tmp_path, extra=("--apply", str(file), "--gateways", "2")) as cluster:
         assert len((await cluster.ok("n1", "GET", "/v1/queues", Authorization=ADMIN))["queues"]) == 200
-        assert all("definitions applied" in node.log.read_text() for node in cluster.nodes.values())
+        for node in cluster.nodes.values():
+            assert "definitions applied" in node.log.read_text()
         assert not [code for code in await problems(cluster) if code.startswith("definitions")]
 
 

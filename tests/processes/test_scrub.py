@@ -83,6 +83,7 @@ async def repaired(cluster: Cluster, by: str, name: str, before: int = 0) -> Non
     await cluster.ready(name)
 
 
+@pytest.mark.extended
 async def test_scrub_finds_and_repairs_disk_corruption_without_loss(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3, ("--scrub-interval-ms", "0")) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})

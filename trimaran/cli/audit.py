@@ -45,6 +45,8 @@ def _row(change: AuditedChangeOut) -> list[str]:
     when = change["timestamp"][:19].replace("T", " ")
     where = f"{change['address']} at {change['node']}"
     key = f"{change['key']} ({change['key_note']})" if change.get("key_note") else change["key"] or "-"
+    if change.get("holder"):
+        key = f"{change['holder']} with {key}"
     details = "; ".join(map(_detail, change.get("details", ())))
     return [when, key, where, f"{change['what']} {change['on']}{times}", change["refusal"] or "done", details]
 

@@ -6,13 +6,15 @@ import os
 import socket
 import sys
 import time
+from itertools import zip_longest
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypedDict
 
 from cyclopts import App, Parameter
 
 from trimaran.api.input.container import in_container
-from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut, RotationOut
+from trimaran.api.input.grants import read_grant, read_trust
+from trimaran.api.responses import CreatedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
@@ -21,6 +23,7 @@ from trimaran.cli.terminal.output import (
     Exit,
     Json,
     Url,
+    UsageError,
     print_json,
     print_line,
     print_stderr,
@@ -30,7 +33,7 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.saved_key import VARIABLE, check_can_save, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
-Role = Literal["monitor", "viewer", "producer", "consumer", "manager", "admin"]
+Role = Literal["monitor", "viewer", "producer", "consumer", "subscriber", "manager", "admin"]
 Save = Annotated[bool, Parameter(name="--save", help="Save the key for this user's later commands.")]
 Force = Annotated[bool, Parameter(help="With --save: replace an already saved key.")]
 RESET_WAIT_S = 15.0
@@ -54,7 +57,7 @@ keys = App(
 
     ```
     trimaran keys create --role admin --save
-    trimaran keys create --role producer --role consumer --queues 'orders-*' --note "the shop"
+    trimaran keys create --grant consumer:orders --grant 'producer:mails*' --note "the shop"
     trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
     ```
     """,
@@ -86,9 +89,19 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 @keys.command
 def create(
     *,
-    role: Annotated[tuple[Role, ...], Parameter(help="The key's role; repeatable. monitor and viewer are read-only.")],
+    role: Annotated[
+        tuple[Role, ...], Parameter(help="The key's role; repeatable. monitor and viewer are read-only.")
+    ] = (),
     queues: Annotated[
-        tuple[str, ...], Parameter(help="A queue name, or a pattern with * wildcards; repeatable. Default: all.")
+        tuple[str, ...],
+        Parameter(help="With --role: a queue name, or a pattern with * wildcards; repeatable. Default: all."),
+    ] = (),
+    grant: Annotated[
+        tuple[str, ...], Parameter(help="A role with patterns of its own, as ROLE:PATTERN[,PATTERN]; repeatable.")
+    ] = (),
+    trust: Annotated[
+        tuple[str, ...],
+        Parameter(help="Tokens whose holders may get a temporary key, as ISSUER:CLAIM=VALUE; repeatable."),
     ] = (),
     note: Annotated[str, Parameter(help="A description of the key's purpose.")] = "",
     save_: Save = False,
@@ -96,17 +109,38 @@ def create(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Create a key. Its secret is shown only once.
+    """Create a key. Its secret is shown only once, and never if the key has a trust.
 
     ```
     trimaran keys create --role admin --save
     trimaran keys create --role manager --queues 'celery*' --note "Celery"
+    trimaran keys create --grant consumer:orders --grant 'producer:mails*,alerts'
+    trimaran keys create --role viewer --trust okta:groups=support
     ```
     """
+    if not (role or grant):
+        raise UsageError("the key needs --role ROLE or --grant ROLE:PATTERN")
+    if queues and not role:
+        raise UsageError("--queues belongs to --role. A grant has its own patterns: --grant ROLE:PATTERN,PATTERN")
+    if save_ and trust:
+        raise UsageError("a key with a trust has no secret to save: omit --save")
+    grants: list[dict[str, Any]] = [{"roles": list(role), "queues": list(queues or ["*"])}] if role else []
+    try:
+        grants += map(read_grant, grant)
+        trusts = [read_trust(each) for each in trust]
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    for each in trusts:
+        if each["claim"] in ("aud", "iss"):
+            print_stderr(f"warning: all tokens of an issuer have the same {each['claim']}, so the key trusts them all")
+    # A single grant keeps the form that older nodes know.
+    params: dict[str, Any] = (grants[0] if len(grants) == 1 else {"grants": grants}) | {"note": note}
+    if trusts:
+        params["trusts"] = trusts
     if save_:
         check_can_save(force=force)
-    params: dict[str, Any] = {"roles": list(role), "note": note} | ({"queues": list(queues)} if queues else {})
-    _deliver(Client(url).request("POST", "/v1/keys", params, returns=CreatedKeyOut), save_, force, json)
+    created = Client(url).request("POST", "/v1/keys", params, returns=CreatedKeyOut)
+    _deliver(created, _in_words(created), save_, force, json)
     return Exit.DONE
 
 
@@ -177,7 +211,7 @@ def reset(
         write_request(data, ResetRequest(key_id, secret, time.time() + VALID_HOURS * 3600, seal_key_lost, revoke))
     except OSError as error:
         raise CommandError(f"{data} cannot be written: {error.strerror}") from error
-    _deliver({"id": key_id, "roles": ["admin"], "queues": ["*"], "secret": secret}, save_, force, json)
+    _deliver({"id": key_id, "roles": ["admin"], "queues": ["*"], "secret": secret}, "admin for *", save_, force, json)
     is_running = _is_running(data)
     deadline_s = time.monotonic() + RESET_WAIT_S
     while is_running and (data / REQUEST_FILE).exists():
@@ -212,7 +246,7 @@ def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /
     except OSError as error:
         raise CommandError(f"{file} cannot be written: {error.strerror}") from error
     if not created:
-        raise CommandError(f"{file} exists: replacing a seal key would make the existing access keys unusable")
+        raise CommandError(f"{file} exists: to rotate it, run trimaran encryption new-key {file}")
     print_line(f"created {file}: pass it to every node with --seal-key, and keep it secret")
     return Exit.DONE
 
@@ -270,9 +304,9 @@ def _is_running(data: Path) -> bool:
         os.close(descriptor)
 
 
-def _deliver(created: _NewKey, save_: bool, force: bool, json: bool) -> None:
+def _deliver(created: _NewKey, grants: str, save_: bool, force: bool, json: bool) -> None:
     """Print a new key, and only then save it: if saving fails, the secret is not lost."""
-    print_json(created) if json else _print_created(created)
+    print_json(created) if json else _print_created(created, grants)
     if save_:
         path = save(created["id"], created["secret"], force=force)
         if not json:
@@ -280,25 +314,44 @@ def _deliver(created: _NewKey, save_: bool, force: bool, json: bool) -> None:
 
 
 def _print_keys(found: list[KeyOut]) -> None:
-    columns = ("id", "roles", "queues", "note", "created", "last used")
-    rows = (
-        (
-            key["id"],
-            ", ".join(key["roles"]),
-            ", ".join(key["queues"]),
-            key["note"],
-            key["created"][:10],
-            (key.get("last_used") or "-")[:16].replace("T", " "),
+    """Print a row for each key, and continue it in further rows for its other grants and trusts."""
+    columns = ["id", "roles", "queues", "note", "created", "last used"]
+    if any(key.get("trusts") for key in found):
+        columns.append("trusts")
+    rows = list[tuple[str, ...]]()
+    for key in found:
+        cells = (
+            [key["id"]],
+            [", ".join(grant["roles"]) for grant in _grants(key)],
+            [", ".join(grant["queues"]) for grant in _grants(key)],
+            [key["note"]],
+            [key["created"][:10]],
+            [(key.get("last_used") or "-")[:16].replace("T", " ")],
+            [f"{trust['issuer']}:{trust['claim']}={trust['value']}" for trust in key.get("trusts", ())],
         )
-        for key in found
-    )
+        rows += zip_longest(*cells[: len(columns)], fillvalue="")
     print_table(columns, rows)
 
 
-def _print_created(created: _NewKey) -> None:
-    print_line(
-        f"created a key: {' and '.join(created['roles'])} for {', '.join(created['queues'])}. Save its secret now."
-    )
+def _grants(key: KeyOut) -> list[GrantOut]:
+    """Return a key's grants. An older node lists none."""
+    return key.get("grants") or [{"roles": key["roles"], "queues": key["queues"]}]
+
+
+def _in_words(key: KeyOut) -> str:
+    return "; ".join(f"{' and '.join(grant['roles'])} for {', '.join(grant['queues'])}" for grant in _grants(key))
+
+
+def _print_created(created: _NewKey, grants: str) -> None:
+    if not created["secret"]:
+        print_line(f"""created a key: {grants}. It has no secret: a trusted token is exchanged for a temporary key.
+
+  id      {created["id"]}
+
+To use it, see docs/operate/single-sign-on.md.
+""")
+        return
+    print_line(f"created a key: {grants}. Save its secret now.")
     print_line(f"""
   id      {created["id"]}
   secret  {created["secret"]}

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import traceback
 from collections.abc import Sequence
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
@@ -16,6 +17,7 @@ from typing import Annotated
 from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
 
 from trimaran.api.input.container import with_container_advice
+from trimaran.api.input.secret_values import MASK, given_variables, hide_secrets
 from trimaran.cli.terminal.legacy_flags import translate
 from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, print_stderr, printable
 from trimaran.cli.terminal.platforms import check_platform
@@ -34,7 +36,10 @@ trimaran receive orders --ack
 """
 
 EPILOGUE = """Exit codes: 0 success; 1 rejected or failed; 2 invalid usage or configuration; 3 nothing received;
-4 cluster unavailable; 5 `diff` found differences; 130 interrupted."""
+4 cluster unavailable; 5 `diff` found differences; 130 interrupted.
+
+Credentials: TRIMARAN_KEY=ID:SECRET; or TRIMARAN_KEY_ID and TRIMARAN_TOKEN_FILE, to get temporary keys for an OIDC
+token; or else the saved key."""
 
 
 def _version() -> str:
@@ -169,6 +174,20 @@ def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
             )
 
 
+def _print_error(text: str, tokens: Sequence[str]) -> None:
+    text = _without_secrets(text, tokens)
+    note = f"\n{MASK} stands for a value that may be a secret. Check that it is in the right place."
+    print_stderr(f"trimaran: {text}{note if MASK in text else ''}")
+
+
+def _without_secrets(text: str, tokens: Sequence[str]) -> str:
+    return hide_secrets(text, [*tokens, *(token.partition("=")[2] for token in tokens), *given_variables()])
+
+
+def _print_traceback(_: object, error: BaseException, __: object) -> None:
+    sys.stderr.write(_without_secrets("".join(traceback.format_exception(error)), sys.argv[1:]))
+
+
 def run(tokens: Sequence[str]) -> int:
     """Run one command line and return its exit code. Only a bug raises an exception."""
     try:
@@ -176,13 +195,13 @@ def run(tokens: Sequence[str]) -> int:
         check_platform(tokens)
         return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
     except CycloptsError as error:
-        print_stderr(f"trimaran: {error}")
+        _print_error(str(error), tokens)
         return Exit.USAGE
     except CommandError as error:
-        print_stderr(with_container_advice(f"trimaran: {error}"))
+        _print_error(with_container_advice(str(error)), tokens)
         return error.code
     except CertificateError as error:
-        print_stderr(f"trimaran: {error}")
+        _print_error(str(error), tokens)
         return Exit.FAILED
     except ImportError as error:
         # If a command cannot be imported, cyclopts wraps the error in an `ImportError` of its own.
@@ -197,6 +216,7 @@ def run(tokens: Sequence[str]) -> int:
 
 def main() -> None:
     """Run as a program."""
+    sys.excepthook = _print_traceback
     if sys.platform == "win32":  # redirected output would use a code page, which cannot encode every message
         sys.stdout.reconfigure(encoding="utf-8")
     try:

@@ -11,6 +11,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.api.input.secret_values import hide_secrets
 from trimaran.cli.terminal.ca import tls_context
 from trimaran.cli.terminal.output import DEFAULT_URL, Duration, Exit, UsageError, print_line, printable
 
@@ -38,6 +39,8 @@ def ready(
     urls = [each.strip().rstrip("/") for each in url.split(",") if each.strip()]
     if not urls or not all(each.startswith(("http://", "https://")) for each in urls):
         raise UsageError(f"--url {printable(url)}: give one or more URLs with their scheme, such as {DEFAULT_URL}")
+    if any("@" in each for each in urls):  # urllib would take the password for a part of the host
+        raise UsageError("--url must not contain a user or a password: the check needs no access key")
     deadline_s = time.monotonic() + wait / 1000
     while True:
         lines = []
@@ -47,7 +50,7 @@ def ready(
                 return Exit.DONE
             lines.append(f"{each} is not ready: {reason}")
         if time.monotonic() >= deadline_s:
-            print_line("\n".join(map(printable, lines)))
+            print_line(hide_secrets("\n".join(map(printable, lines))))
             return Exit.FAILED
         time.sleep(POLL_S)
 

@@ -1,16 +1,18 @@
 """Commands for a rolling upgrade: `cluster may-stop`, `cluster upgrade` and `cluster upgrade finish`.
 
-They read only `GET /v1/cluster`, and treat missing fields as release 0.1.0, so they also work against that release.
+They treat missing fields and routes as those of release 0.1.0, so they also work against that release.
 """
 
 from __future__ import annotations
 
+import time
 from math import inf
 from typing import Annotated, TypedDict
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import LevelOut, NodeStatus, Status
+from trimaran.api.responses import LevelOut, NodeStatus, ProblemsOut, Status
+from trimaran.cli.setup.encryption import read_key_status
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -28,9 +30,12 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
+from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
 
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
+KEY_REPORT_S = 1.5
+"""How long a node may take to report a key file that has just been replaced."""
 
 FIRST_RELEASE = "0.1.0"
 """The release of a node that does not report one."""
@@ -72,6 +77,9 @@ def may_stop(
     /,
     *,
     wait: Annotated[Duration, Parameter(help="Wait this long for it to become safe, such as 30s or 10m.")] = 0,
+    ignore_missing_key: Annotated[
+        bool, Parameter(help="Agree although the node has a key or a certificate only in memory.")
+    ] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
@@ -79,7 +87,7 @@ def may_stop(
 
     It does if the other voters are a majority that is reachable and ready, and that has every log entry which the
     leader had when this command began. That must hold for every shard of the node, and the shards must not be changing.
-    Stop one node at a time.
+    The node must also be able to start again with its key files and certificates. Stop one node at a time.
 
     ```
     trimaran cluster may-stop n2 --wait 10m && systemctl restart trimaran
@@ -87,7 +95,7 @@ def may_stop(
 
     Exit code 1: the node must not stop; the reasons are printed.
     """
-    reasons = _wait_until_safe(Client(url), node, max(wait, REPORT_LAG_MS) / 1000)
+    reasons = _wait_until_safe(Client(url), node, max(wait, REPORT_LAG_MS) / 1000, ignore_missing_key)
     if json:
         print_json({"node": node, "may_stop": not reasons, "reasons": reasons})
     elif reasons:
@@ -97,13 +105,14 @@ def may_stop(
     return Exit.FAILED if reasons else Exit.DONE
 
 
-def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
+def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: bool) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
     shown: list[str] = []
     for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
-        reasons = ["the shards are being changed"] if cluster.get("shards_changing") else []
+        reasons = [] if ignores_keys else _missing_keys(client, node, poller)
+        reasons += ["the shards are being changed"] if cluster.get("shards_changing") else []
         for shard in replicas_by_shard(cluster):
             needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
             reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
@@ -112,6 +121,35 @@ def _wait_until_safe(client: Client, node: str, wait_s: float) -> list[str]:
         if poller.report(f"waiting: {'; '.join(reasons)}", after_s=REMINDER_S if reasons == shown else PROGRESS_S):
             shown = reasons
     return reasons
+
+
+def _missing_keys(client: Client, node: str, poller: Poller) -> list[str]:
+    """Return why the node could not start again with its key files and certificates."""
+    try:
+        found = read_key_status(client)
+        has_keys = found is not None and (found["key_id"] or ("seal" in found and found["seal"]["keys"]))
+        if has_keys and poller.elapsed_s < KEY_REPORT_S:
+            time.sleep(max(0.0, KEY_REPORT_S - poller.elapsed_s))
+            found = read_key_status(client)
+        if found is None:
+            return []
+        problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
+    except Unavailable:
+        return ["its keys could not be checked"]
+    reasons = [
+        f"{each['next_step']} {last_resort}"
+        for nodes, last_resort in (
+            (found["nodes"], "To give it a new key and an empty disk, add --ignore-missing-key"),
+            (
+                found["seal"]["nodes"] if "seal" in found else [],
+                "If every copy is lost, see trimaran keys reset --help",
+            ),
+        )
+        for each in nodes
+        if (each["node"], each["state"]) == (node, "key-missing")
+    ]
+    unusable = [each for each in problems if (each["code"], each.get("node")) == ("tls-files-unusable", node)]
+    return reasons + [f"{each['what']}. {each['remedy']}" for each in unusable]
 
 
 def leader_index(cluster: Status, shard: int = 0) -> int | None:
@@ -175,7 +213,8 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran cluster upgrade --json | jq .level
     ```
     """
-    found = _read_upgrade(Client(url))
+    client = Client(url)
+    found = _read_upgrade(client)
     level = found["level"]
     possible = found["possible_level"]
     nodes = found["nodes"]
@@ -189,10 +228,22 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     elif obstacle := _obstacle(found):
         print_line(f"{obstacle}.")
     elif possible > level:
-        print_line("Any node can still go back to the previous release. To finish: trimaran cluster upgrade finish")
+        print_line(printable(f"{_describe_rollback(client, level)}. To finish: trimaran cluster upgrade finish"))
     else:
         print_line("No upgrade is waiting to be finished.")
     return Exit.DONE
+
+
+def _describe_rollback(client: Client, level: int) -> str:
+    """Say which nodes can go back to a release of this level. Their stores or key files may be too new for it."""
+    if (found := read_key_status(client)) is not None:
+        encrypted = [each["node"] for each in found["nodes"] if any(each["stores"].values())]
+        if encrypted and level < ENCRYPTION_LEVEL:
+            return f"{', '.join(encrypted)} cannot go back to release 0.2.0, which opens no encrypted store"
+        rotated = [each["node"] for each in found["seal"]["nodes"] if each["key_ids"][1:]] if "seal" in found else []
+        if rotated and level < KEY_RECORD_LEVEL:
+            return f"{', '.join(rotated)} can go back to the previous release only with a file of one seal key"
+    return "Any node can still go back to the previous release"
 
 
 @upgrade.command

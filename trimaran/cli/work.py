@@ -69,7 +69,8 @@ def work(
     trimaran work shop.tasks:app --max-memory 500MB --http 127.0.0.1:9700
     ```
 
-    The worker uses TRIMARAN_URL, TRIMARAN_KEY and TRIMARAN_CA, unless the application sets its own connection options.
+    The worker uses TRIMARAN_URL, TRIMARAN_CA and the credentials of other commands, unless the application sets its own
+    connection options.
     On SIGTERM or Ctrl-C it releases prefetched tasks to other workers, and gives running tasks --grace to finish. After
     that time, or on a second Ctrl-C, it interrupts them so that they run again elsewhere, and exits with code 1.
     """

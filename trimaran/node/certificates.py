@@ -20,6 +20,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -110,20 +111,45 @@ def create_ca(
     return directory / CA_CERT
 
 
-def issue_from_secret(directory: Path, node: str, secret: bytes, *, encrypt: bool = True) -> None:
+def issue_from_secret(directory: Path, node: str, secret: bytes, *older: bytes, encrypt: bool = True) -> None:
     """Write this node's certificate files to `directory`, signed by a CA that is derived from `secret`.
 
     Nodes can then authenticate each other by a shared secret without sending it. If `encrypt`, the node's key gets a
     password that is derived from the secret too. Raises `CertificateError`.
+
+    The CAs of `older` secrets are trusted too, and each signs the next newer one. So a peer accepts the chain if it has
+    any of the secrets, and an empty node need not know which of them is current.
     """
+    authorities = [_derive_ca(each) for each in (secret, *older)]
+    key, certificate = _sign(node, [], *authorities[0], *ALWAYS)
+    chain = [certificate, *(_cross_sign(newer, *signer) for (newer, _), signer in pairwise(authorities))]
+    contents = {
+        CA_CERT: b"".join(_pem(ca) for ca, _ in authorities),
+        NODE_KEY: _pem(key, derive_password(secret) if encrypt else b""),
+        NODE_CERT: b"".join(map(_pem, chain)),
+    }
+    _write(directory, contents, public=False)
+
+
+def _derive_ca(secret: bytes) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     # Any 31-byte number is below the order of the curve, and is as hard to guess as the curve is to break.
     number = HKDF(hashes.SHA256(), 31, None, b"trimaran: the authority of nodes that share a seal key").derive(secret)
-    ca_key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
-    which = hashlib.sha256(_public(ca_key)).hexdigest()[:8]
-    ca = _self_sign(f"Trimaran seal key {which}", ca_key, *ALWAYS)
-    key, certificate = _sign(node, [], ca, ca_key, *ALWAYS)
-    key_pem = _pem(key, derive_password(secret) if encrypt else b"")
-    _write(directory, {CA_CERT: _pem(ca), NODE_KEY: key_pem, NODE_CERT: _pem(certificate)}, public=False)
+    key = ec.derive_private_key(int.from_bytes(number, "big"), ec.SECP256R1())
+    which = hashlib.sha256(_public(key)).hexdigest()[:8]
+    return _self_sign(f"Trimaran seal key {which}", key, *ALWAYS, path_length=None), key
+
+
+def _cross_sign(
+    ca: x509.Certificate, signer: x509.Certificate, signer_key: ec.EllipticCurvePrivateKey
+) -> x509.Certificate:
+    """Return the certificate of a derived CA, as another one issues it."""
+    key = ca.public_key()
+    assert isinstance(key, ec.EllipticCurvePublicKey)
+    builder = _builder(ca.subject, signer.subject, key, *ALWAYS)
+    for extension in ca.extensions:
+        builder = builder.add_extension(extension.value, extension.critical)
+    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer_key.public_key())
+    return builder.add_extension(issuer, critical=False).sign(signer_key, hashes.SHA256())
 
 
 def issue(
@@ -277,12 +303,12 @@ def _sign(
 
 
 def _self_sign(
-    name: str, key: ec.EllipticCurvePrivateKey, not_before: datetime, not_after: datetime
+    name: str, key: ec.EllipticCurvePrivateKey, not_before: datetime, not_after: datetime, path_length: int | None = 0
 ) -> x509.Certificate:
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     return (
         _builder(subject, subject, key.public_key(), not_before, not_after)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
         .add_extension(_usage("key_cert_sign", "crl_sign"), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())

@@ -15,7 +15,7 @@ from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, 
 from trimaran.node.config import SHARD_PORTS
 from trimaran.node.errors import CertificateError
 from trimaran.storage.base.cipher import StorageKey
-from trimaran.storage.base.key_file import STORAGE_KEY, StorageKeyError, read_keys, write_keys
+from trimaran.storage.base.key_file import RETIRED_SUFFIX, STORAGE_KEY, StorageKeyError, read_keys, write_keys
 from trimaran.storage.base.private_files import write_atomically
 
 CONFIG_FILE = "trimaran.toml"
@@ -93,6 +93,15 @@ def write_storage_keys(folder: Path, keys: list[StorageKey]) -> None:
             write_keys(folder / STORAGE_KEY, keys)
     except OSError as error:
         raise CertificateError(f"{folder / STORAGE_KEY} cannot be written: {error.strerror}") from error
+
+
+def copy_retired_keys(previous: Path, directory: Path) -> None:
+    """Carry the retired keys, which earlier backups need, over to a new CA's directory. Raises `CertificateError`."""
+    try:
+        for path in previous.glob(f"*{RETIRED_SUFFIX}"):
+            write_atomically(directory / path.name, path.read_bytes(), replace=False)
+    except OSError as error:
+        raise CertificateError(f"{error.filename} cannot be copied: {error.strerror}") from error
 
 
 def _write_node(directory: Path, plan: ClusterPlan, node: str, days: int, keys: list[StorageKey]) -> None:

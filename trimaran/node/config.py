@@ -23,7 +23,9 @@ import msgspec
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.input.admin_key import AdminKey, read_admin_key
 from trimaran.api.input.container import in_container
+from trimaran.api.input.issuers import IssuerSettings, read_issuers
 from trimaran.api.input.proxy import Proxy, read_proxy
+from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
 from trimaran.api.push.allow_list import AllowList
@@ -235,6 +237,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "variable TRIMARAN_ADMIN_KEY can hold the key instead."
         ),
     ] = None
+    oidc: Annotated[
+        dict[str, IssuerSettings],
+        _setting(
+            "OIDC issuers, for temporary keys and for sign-in to the console: one table [oidc.NAME] for each. As a "
+            "flag or a variable, give the same tables as a JSON object. Set the same on every node."
+        ),
+    ] = {}
     insecure_listen: Annotated[
         bool,
         # Without this setting, remote clients need an access key, and so are rejected until one exists.
@@ -323,9 +332,15 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None,
     }
     given |= {name: each for name, each in _by_current_name(variables).items() if name in FIELDS}
     given |= {name: (value, flag(name)) for name, value in flags.items()}
+    try:
+        return _build(given, environment or {})
+    except ConfigError as error:
+        raise ConfigError(hide_secrets(str(error), (str(value) for value, _ in given.values()))) from None
 
+
+def _build(given: Mapping[str, tuple[Any, str]], environment: Mapping[str, str]) -> Config:
     values = {name: _convert(name, value, source) for name, (value, source) in given.items()}
-    if "http" not in values and in_container(environment or {}):
+    if "http" not in values and in_container(environment):
         # A published port does not lead to the container's loopback address.
         values = {"http": "*:7700", "plain_http": "https_cert" not in values} | values
     if not values.get("raft"):
@@ -502,6 +517,8 @@ def _convert(name: str, value: Any, source: str) -> Any:
     if name == "push_allow" and isinstance(value, list):
         value = ",".join(map(str, value))
     try:
+        if name == "oidc":
+            return read_issuers(value)
         parsed = _parse_text(name, kind, value) if isinstance(value, str) else value
     except ValueError as error:
         raise ConfigError(f"{source}: {error}") from None

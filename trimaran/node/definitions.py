@@ -23,7 +23,7 @@ from trimaran.node.config import Config
 
 POLL_S = 0.1
 RETRY_DELAYS_S = (0.0, 1.0, 3.0)
-"""The delay before each attempt. One can fail because another node applies the same file at that moment."""
+"""The delay before each attempt. One can fail because another node changes the cluster at that moment."""
 EXIT_USAGE = 2
 
 _log = structlog.get_logger()

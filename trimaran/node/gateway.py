@@ -18,6 +18,7 @@ from trimaran.api.http.request import HttpSettings, prepare
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.container import in_container
 from trimaran.api.monitoring.metrics.routes import report_periodically
+from trimaran.api.native.admin.key_rotation import KeyRotation
 from trimaran.api.native.overview.flow_history import FlowHistory
 from trimaran.api.native.overview.flow_recorder import FlowRecorder
 from trimaran.api.native.overview.problems import track_start_times
@@ -96,6 +97,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
             sns_certificate_url_for_dotnet=config.sns_certificate_url_for_dotnet,
             admin_key=admin_key(config, os.environ),
             applies_definitions=config.apply is not None,
+            oidc=config.oidc,
         ),
         certificate,
         around,
@@ -111,9 +113,16 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
         tasks.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
         definitions = StartupDefinitions(client, server, config)
         checker = SelfChecker(
-            client, server.keys, config, gateway.derived_from, gateway.conversion_error, lambda: definitions.notices
+            client,
+            server.keys,
+            server.issuers,
+            config,
+            gateway.derived_from,
+            gateway.conversion_error,
+            lambda: definitions.notices,
         )
         tasks += [forever(checker.run()), forever(definitions.run())]
+        tasks.append(forever(KeyRotation(client, server.keys.seal_file, config.request_timeout_ms).run()))
         tasks += [forever(Controller(client).run()), forever(Upkeep(client).run())]
     if gateway.number == 0 and gateway.unsealed:
         tasks.append(forever(_stop_at_access_key(client, config)))

@@ -51,7 +51,7 @@ async def run(config: Config, process: GatewayConfig) -> None:
     files = tls_files(config, process.unsealed)
     router = ShardRouter(config.node, f"unix:{process.socket}", None if files is None else Tls(files, config.node))
     await router.start()
-    seal_file = SealFile(None if process.unsealed else seal_key(config))
+    seal_file = SealFile(None if process.unsealed else seal_key(config), lambda: router.shard_0.key_record().seal)
     context = GatewayContext(router, seal_file, config.request_timeout_ms)
     sender = Sender(
         AllowList.parse(config.push_allow), OwnPorts(router), push_proxy(config), config.push_response_bytes

@@ -5,22 +5,27 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 
 import msgspec
 import structlog
 
 from trimaran.api.access.key_cache import KeyCache
 from trimaran.api.access.reset import AccessReset
-from trimaran.api.access.seal_check import check_seal_key
-from trimaran.api.access.sealing import SealError, fingerprint, read
+from trimaran.api.access.seal_check import check_seal_key, describe_seal_keys
+from trimaran.api.access.sealing import SealError
+from trimaran.api.identity.issuers import Issuers
+from trimaran.api.identity.problems import describe_issuers, issuer_notices
 from trimaran.api.input.addresses import Address
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.wire import Notice
+from trimaran.node import derived_tls
 from trimaran.node.config import Config
 from trimaran.node.errors import CertificateError
+from trimaran.node.exposed_files import find_exposed_files
 from trimaran.node.serve import TLS_FOLDER
 from trimaran.node.storage_keys import describe_keys
+from trimaran.node.tls_check import TlsFileCheck
+from trimaran.storage.base.seal_file import id_of
 
 INTERVAL_S = 1.0
 
@@ -34,19 +39,22 @@ class SelfChecker:
         self,
         client: ShardRouter,
         ring: KeyCache,
+        issuers: Issuers,
         config: Config,
-        derived_from: bytes,
+        derived_from: list[str],
         conversion_error: str = "",
         other_notices: Callable[[], list[Notice]] = list,
     ) -> None:
-        """derived_from: the fingerprint of the seal key from which the node derived its certificate, if it did."""
+        """derived_from: the ids of the seal keys from which the node derived its certificate, if it did."""
         self._client = client
         self._ring = ring
+        self._issuers = issuers
         self._config = config
         self._derived_from = derived_from
         self._reset = AccessReset(client, ring.seal_file, config.data, config.request_timeout_ms)
         self._conversion_error = conversion_error
         self._other_notices = other_notices
+        self._tls_files = TlsFileCheck(config)
         self._trouble: str | None = None
 
     async def run(self) -> None:
@@ -73,31 +81,38 @@ class SelfChecker:
                 _log.error("wrong seal key: not ready", cause=checks.trouble, remedy=checks.notices[0].remedy)
         notices = [*checks.notices, *self._reset.notices(self._config.node), *self._other_notices()]
         config = self._config
+        notices += await asyncio.to_thread(self._tls_files.notices)
+        notices += issuer_notices(self._issuers, config.node, keys, client.shard_0.self_checks())
+        seal_keys = describe_seal_keys(seal)
+        if derives:
+            # The node does not have a new key until its certificate files trust it.
+            held = (*self._derived_from, *seal.history().retired)
+            seal_keys = msgspec.structs.replace(seal_keys, configured=[k for k in seal_keys.configured if k in held])
         options = (config.push_proxy, config.push_response_bytes)
         checks = msgspec.structs.replace(
             checks,
             push_allow=config.push_allow,
             http_port=Address.parse(config.http).port,
             push_options=str(options) if any(options) else "",
+            issuers=describe_issuers(self._issuers),
+            seal_keys=seal_keys,
+            exposed_files=await asyncio.to_thread(find_exposed_files, config, seal.path),
         )
         client.publish_self_checks(msgspec.structs.replace(checks, notices=notices, storage_keys=storage_keys))
 
     async def _follow_seal_key(self) -> None:
-        """Derive a new certificate when the seal key has changed. The node's processes watch those files."""
+        """Derive a new certificate when the seal keys have changed. The node's processes watch those files."""
         seal = self._ring.seal_file
-        if not self._derived_from or seal.path is None:
+        if not self._derived_from:
             return
+        folder = self._config.data / TLS_FOLDER
         # `check_seal_key` reports an unreadable key.
         with suppress(SealError):
-            if seal.sealer().fingerprint != self._derived_from:
+            keys = await asyncio.to_thread(derived_tls.trusted_keys, folder, seal.needed_keys(), seal.history().retired)
+            if (ids := list(map(id_of, keys))) != self._derived_from:
                 try:
-                    self._derived_from = await asyncio.to_thread(self._derive, seal.path)
+                    await asyncio.to_thread(derived_tls.issue, folder, self._config.node, keys)
                 except CertificateError as error:
                     _log.error("cannot derive a certificate from the new seal key", cause=str(error))
-
-    def _derive(self, seal_key: Path) -> bytes:
-        from trimaran.node.certificates import issue_from_secret  # slow to import
-
-        secret = read(seal_key)
-        issue_from_secret(self._config.data / TLS_FOLDER, self._config.node, secret)
-        return fingerprint(secret)
+                else:
+                    self._derived_from = ids

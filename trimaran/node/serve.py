@@ -50,8 +50,8 @@ class GatewayConfig(msgspec.Struct, frozen=True):
     number: int
     unsealed: bool = False
     """Whether the node runs without a seal key. This is decided at start; a file that appears later has no effect."""
-    derived_from: bytes = b""
-    """The fingerprint of the seal key from which the node derived its certificate, if it did."""
+    derived_from: list[str] = []
+    """The ids of the seal keys from which the node derived its certificate, if it did."""
     state_descriptor: int | None = None
     """The file descriptor for `notify.report_state`, if systemd expects notifications."""
     conversion_error: str = ""
@@ -160,13 +160,13 @@ async def _supervise(config: Config, shard: ReplicaConfig, gateway: GatewayConfi
     return await run(children, on_stopping=notifier.stopping)
 
 
-def check_certificates(config: Config, unsealed: bool = False) -> bytes:
+def check_certificates(config: Config, unsealed: bool = False) -> list[str]:
     """Check that the node's certificates are usable, deriving the peer certificate if none is configured.
 
     Returns `GatewayConfig.derived_from`. Raises `TlsError`, `SealError` and `OSError`.
     """
     https(config)
-    derived_from = b""
+    derived_from = []
     if config.raft and unsealed:
         from trimaran.node.certificates import issue_from_secret  # slow to import
 

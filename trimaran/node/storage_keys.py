@@ -76,6 +76,8 @@ def describe_keys(config: Config, conversion_error: str) -> NodeKeys | None:
         stores = {directory.name: read_key_id(store_folder(directory)) for directory in _stores(config)}
         folders = [directory / DAMAGED_FOLDER for directory in _directories(config)]
         damaged = {str(each.relative_to(config.data)): read_key_id(each) for each in folders if each.exists()}
+        key_file = config.storage_key if configured else None
+        is_beside_data = key_file is not None and key_file.stat().st_dev == config.data.stat().st_dev
     except OSError:
         return None
-    return NodeKeys(configured, stores, damaged, file_error, conversion_error)
+    return NodeKeys(configured, stores, damaged, file_error, conversion_error, is_beside_data)

@@ -12,7 +12,7 @@ from trimaran.client.options import Duration
 from trimaran.tasks.app import App
 from trimaran.tasks.task import Task
 from trimaran.testing.enqueued import EnqueuedJob
-from trimaran.testing.harness import Harness
+from trimaran.testing.harness import Harness, without_token
 from trimaran.testing.node import Node
 
 IDLE_TIMEOUT_S = 60.0
@@ -100,7 +100,7 @@ class InMemoryCluster:
 
     async def __aenter__(self) -> AsyncTestClient:
         url = await self._start(in_thread=False)
-        client = self._async = AsyncTestClient(url)
+        client = self._async = AsyncTestClient(url, key=without_token())
         client.node = self._harness.node
         client._harness = self._harness
         client.url = url
@@ -120,7 +120,7 @@ class InMemoryCluster:
 
     def __enter__(self) -> TestClient:
         url = in_background(self._start(in_thread=True))
-        client = self._blocking = TestClient(url)
+        client = self._blocking = TestClient(url, key=without_token())
         client.node = self._harness.node
         client._harness = self._harness
         client.url = url

@@ -7,6 +7,7 @@ from concurrent.futures import Future
 from threading import Thread
 
 from trimaran.client.client import AsyncClient
+from trimaran.client.credentials import TemporaryKey, find_key
 from trimaran.client.options import Duration, milliseconds
 from trimaran.tasks.app import App
 from trimaran.tasks.schedules import sync_schedules
@@ -51,6 +52,12 @@ class _RunningWorker:
             done.set_result(None)
 
 
+def without_token(key: str | TemporaryKey | None = None) -> str:
+    """Return a client's `key` for a test node, which knows no issuer, and ignores an access key while it has none."""
+    found = find_key(key)
+    return "TEST:unused" if isinstance(found, TemporaryKey) else found
+
+
 class Harness:
     """A test node, with an optional application and its worker."""
 
@@ -69,10 +76,12 @@ class Harness:
         if app is None:
             return url
         self._previous_urls = app.urls
+        self._previous_key = app.key
+        app.key = without_token(app.key)
         app.connect(url)
         app.middleware.insert(0, self.log.middleware)
         try:
-            async with AsyncClient(url) as client:
+            async with AsyncClient(url, key=without_token()) as client:
                 for name in app.queue_names:
                     await app.create_queue(client.queue(name, str))
                 await sync_schedules(app, client)
@@ -94,6 +103,7 @@ class Harness:
         """Point the application at its previous cluster."""
         if self._app is not None:
             self._app.middleware[:] = [each for each in self._app.middleware if each != self.log.middleware]
+            self._app.key = self._previous_key
             self._app.connect(self._previous_urls)
 
     async def advance_time(self, duration: Duration) -> None:

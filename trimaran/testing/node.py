@@ -41,6 +41,7 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.replica import Replica
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.dates import read_calendar
 from trimaran.storage.keys import read_u32
 from trimaran.storage.limits import HOLD_MS_MAX
 from trimaran.storage.lookup import find_queue, segments_after, state_of
@@ -107,6 +108,10 @@ class _Shard(ShardClient):
             self._run_due()  # In the meantime, the worker may have received messages or shortened a lease again.
         self._clock_offset_s += duration_s
         self._run_due()
+
+    def date_ms(self) -> int:
+        """Return the calendar time."""
+        return read_calendar(self._store).date_by_age(self._replica.clock.now_ms())
 
     def is_idle(self, queues: Sequence[str]) -> bool:
         """Whether no message in these queues is ready or leased, and no blocked step is about to be enqueued."""
@@ -214,6 +219,10 @@ class _Router(ShardRouter):
 
     def _connect_shard_0(self) -> ShardClient:
         return self._shard
+
+    def date_ms_for(self, name: str) -> int:
+        """See `ShardRouter`."""
+        return self._shard.date_ms()
 
 
 class Node:

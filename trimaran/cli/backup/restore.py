@@ -77,6 +77,9 @@ def restore(
     storage_key: Annotated[
         UserPath | None, Parameter(help="The key file that encrypts the restored data. Default: that in the settings.")
     ] = None,
+    unencrypted: Annotated[
+        bool, Parameter(help="Restore without a storage key, although the original cluster required encryption.")
+    ] = False,
     json: Json = False,
 ) -> int:
     """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
@@ -106,6 +109,11 @@ def restore(
             _check_raft(restoration.point, settings)
         else:
             restoration = _from_id(restore_id.strip(), catalogs, settings, without_keys, ports)
+        if not keys and restoration.point.requires_encryption and not unencrypted:
+            raise CommandError(
+                "the original cluster required encryption, but no --storage-key is set, so nothing was restored. The "
+                "key may be a new one, from trimaran encryption new-key. For a readable copy, add --unencrypted"
+            )
         if not keys and restoring.was_encrypted(restoration.catalog, restoration.point):
             print_stderr(
                 "warning: the original storage was encrypted, but this copy will not be, because no --storage-key is "
@@ -164,15 +172,15 @@ def _temporary_folder(prefix: str) -> Iterator[Path]:
 def _check_seal_key(path: Path, access_keys: list[AccessKey]) -> None:
     """Warn if the node cannot open the access keys. The data is valid, and is needed even if the seal key is lost."""
     try:
-        if not access_keys or not decrypts_none(Sealer(sealing.read(path)), access_keys):
+        if not access_keys or not decrypts_none(Sealer(*sealing.read_all(path)), access_keys):
             return
         cause = "is not the one that encrypted the restored access keys"
     except SealError:
         cause = "is missing or unreadable"
     print_stderr(
         f"warning: the seal key {path} {cause}, so this node will not become ready. Put the original seal key there "
-        "on every node before you start them; the restore need not be repeated. If it is lost, see trimaran keys "
-        "reset --help"
+        "on every node before you start them or, if it was rotated since, append it to the file. The restore need not "
+        "be repeated. If that key is lost or has leaked, see trimaran keys reset --help"
     )
 
 

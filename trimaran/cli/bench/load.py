@@ -83,6 +83,7 @@ def load(
         seed=seed,
     )
     client.request("PUT", path_of("queue", queue), {})
+    client.export_temporary_key()
     try:
         with _progress(quiet=json) as progress:
             results, verdict = run(plan, workload, progress)

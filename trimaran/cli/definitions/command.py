@@ -142,4 +142,4 @@ def _execute(client: RetryingClient, plan: Plan) -> None:
     finally:
         for queue, secret in sorted(secrets.items()):
             hidden = f"not shown outside a terminal. Get a new one: trimaran push rotate-secret {queue}"
-            print_stderr(f"signing secret of {queue}: {secret if sys.stderr.isatty() else hidden}")
+            print_stderr(f"signing secret of {queue}: {secret if sys.stderr.isatty() else hidden}", shows_secret=True)

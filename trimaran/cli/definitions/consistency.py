@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from math import inf
 
+from trimaran.api.input.queue_settings import large_body_remedy
 from trimaran.cli.definitions.connection import as_body
 from trimaran.cli.definitions.resources import Fields, InvalidError, Resource, references
 from trimaran.cli.definitions.writer import dotted
@@ -77,8 +77,10 @@ def _mismatch(resource: Resource, field: str, final: Mapping[Resource, Fields]) 
         return "a fifo queue can only subscribe to a fifo topic"
     elif resource.kind == "schedule" and "fifo" in target and "group" not in fields.get("message", {}):
         return f"that {field} is fifo, so the message needs a group"
-    elif resource.kind == "schedule" and _body_bytes(fields.get("message", {})) > target.get("body_bytes_max", inf):
-        return "the message's body exceeds the body_bytes_max of that queue: shorten it, or raise the limit"
+    elif resource.kind == "schedule" and "body_bytes_max" in target:
+        limit = target["body_bytes_max"]
+        if (size := _body_bytes(fields.get("message", {}))) > limit:
+            return f"the message's body exceeds the body_bytes_max of that queue. {large_body_remedy(limit, size)}"
     return ""
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from functools import partial
 from itertools import groupby
 
-from trimaran.cli.definitions.changes import Change
+from trimaran.api.responses import QueueOut
+from trimaran.cli.definitions.changes import Change, changed_fields
 from trimaran.cli.definitions.connection import Progress, as_body
 from trimaran.cli.definitions.consumers import unfinished_workflows
 from trimaran.cli.definitions.owners import Owner
 from trimaran.cli.definitions.plan import Plan
 from trimaran.cli.definitions.quotas import is_raised
-from trimaran.cli.definitions.resources import Resource, references
+from trimaran.cli.definitions.resources import Resource, definition, references
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import CommandError, print_stderr
@@ -32,7 +33,7 @@ def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
     stage = partial(_stage, plan)
     try:
         for _, changes in groupby(sorted(plan.changes, key=stage), stage):
-            progress.run(partial(_make, client, secrets), list(changes))
+            progress.run(partial(_make, client, plan, secrets), list(changes))
     except (CommandError, KeyboardInterrupt):
         print_stderr(
             f"Stopped after {progress.done:,} of {len(plan.changes):,} changes. The next apply continues there."
@@ -77,7 +78,7 @@ def _dead_letter_depth(plan: Plan, queue: Resource) -> int:
     return DEAD_LETTER_DEPTH_MAX
 
 
-def _make(client: Client, secrets: dict[str, str], change: Change) -> None:
+def _make(client: Client, plan: Plan, secrets: dict[str, str], change: Change) -> None:
     resource = change.resource
     only_new = change.action == "create" and resource.kind == "queue"
     if (planned := change.workflows) is not None:
@@ -92,6 +93,14 @@ def _make(client: Client, secrets: dict[str, str], change: Change) -> None:
         except Refused as refused:
             if method == "DELETE" and refused.slug.endswith("-not-found"):
                 return
+            if refused.slug in ("queue-exists", "settings-changed") and _is_as_planned(client, plan, resource):
+                return
             raise CommandError(f"{dotted(resource.table)}: {_OUTDATED.get(refused.slug, refused)}") from refused
         if response and "secret" in response:
             secrets[resource.name] = response["secret"]
+
+
+def _is_as_planned(client: Client, plan: Plan, queue: Resource) -> bool:
+    """Whether a queue has its planned settings already, as when several nodes apply one file at the same time."""
+    settings = client.request("GET", queue.path, returns=QueueOut)["settings"]
+    return not changed_fields(definition("queue", settings), plan.final[queue])

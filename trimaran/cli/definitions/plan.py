@@ -177,7 +177,7 @@ class Plan:
             return None
         body = topic_request(old or {}, new) if resource.kind == "topic" else new
         response = self._check(resource, self._without_program_attributes(resource, body))
-        if resource.kind in self.state.hidden:
+        if self.state.is_hidden(resource):
             self.not_compared.append(dotted(resource.table))
             return None
         if resource.kind == "schedule":  # a node stores time zones, cron expressions and bodies in one spelling

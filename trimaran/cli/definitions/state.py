@@ -64,6 +64,17 @@ class ClusterState:
         """Return the record of a resource's owner, which is empty if there is none."""
         return self._owners.get(resource.identifier, Owner())
 
+    def is_hidden(self, resource: Resource) -> bool:
+        """Whether the access key may not read a resource. It may read the schedules of only some of its grants."""
+        if resource.kind in self.hidden:
+            return True
+        if resource.kind == "schedule" and resource not in self.definitions:
+            try:
+                self._client.request("GET", resource.path)
+            except Refused as refused:
+                return refused.status == 403
+        return False
+
     def _add(self, resource: Resource, fields: Fields, unmanaged: str = "") -> None:
         self.definitions[resource] = definition(resource.kind, fields)
         if unmanaged:

@@ -52,11 +52,13 @@ def init(
     ```
     """
     from trimaran.node.certificates import BOTH_CERTS, CA_KEY, create_ca
-    from trimaran.node.cluster_files import read_storage_keys, write_storage_keys
+    from trimaran.node.cluster_files import copy_retired_keys, read_storage_keys, write_storage_keys
 
     storage_keys = read_storage_keys(previous) if previous is not None else []
     made = create_ca(directory, days=days, previous=previous, seal_key=seal_key)
     write_storage_keys(directory, storage_keys)
+    if previous is not None:
+        copy_retired_keys(previous, directory)
     print_line(f"created a CA, valid for {days} days: {made}")
     print_line(f"Anyone with {directory / CA_KEY} can pose as a node: keep it off the nodes, and back it up.")
     if previous is not None:

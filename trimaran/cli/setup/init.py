@@ -12,6 +12,7 @@ from typing import Annotated
 from cyclopts import Parameter, validators
 
 from trimaran.api.input.addresses import NODE_NAME, Address
+from trimaran.api.input.secret_values import is_secret_as_path
 from trimaran.cli.setup.certs import DIRECTORY, NodeDays
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr
@@ -132,6 +133,8 @@ def _parse_host(text: str) -> str:
 def _path_on_nodes(flag: str, text: str) -> PurePosixPath:
     if not text.startswith("/") or not text.isprintable():
         raise UsageError(f"{flag} {text!r}: use an absolute path on the nodes")
+    if is_secret_as_path(text):
+        raise UsageError(f"{flag} looks like a key or another secret: use an absolute path on the nodes")
     return PurePosixPath(text)
 
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any, TypeVar, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
-from trimaran.cli.terminal.saved_key import missing_key_remedy, saved_key
+from trimaran.cli.terminal.saved_key import credentials, missing_key_remedy
 from trimaran.client import errors
 from trimaran.client.background import in_background
+from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
@@ -84,7 +86,7 @@ class Client:
             tls_context()  # fail early, with a clear error, if the file is unusable
         try:
             self._nodes = Nodes(
-                urls, saved_key(), str(authority or ""), retry_timeout_s=retry_timeout_s, media_type=JSON
+                urls, credentials(), str(authority or ""), retry_timeout_s=retry_timeout_s, media_type=JSON
             )
         except ValueError as error:
             raise UsageError(f"--url {error}") from error
@@ -127,6 +129,12 @@ class Client:
             found += page
             after = page[-1][key]
         return found
+
+    def export_temporary_key(self) -> None:
+        """Make the temporary key of the last request this process's key, for a load generator, which gets none."""
+        if self._nodes.temporary_keys is not None and (key := self._nodes.temporary_keys.fresh) is not None:
+            os.environ[KEY_VARIABLE] = f"{key.id}:{key.secret}"
+            del os.environ[TOKEN_FILE_VARIABLE]
 
     def close(self) -> None:
         """Close the connections."""

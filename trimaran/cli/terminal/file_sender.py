@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import Any, NamedTuple
 
+from trimaran.api.input.queue_settings import large_body_remedy
 from trimaran.api.responses import QueueOut, SentOut
 from trimaran.cli.terminal.body_file import BodyFile, Line
 from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
@@ -89,7 +90,7 @@ class FileSender:
             raise CommandError(
                 f"{name}: line {first.number} has {len(first.body):,} bytes, and body_bytes_max is {limit:,}"
                 + (f" ({others + 1:,} lines exceed it)" if others else "")
-                + ". Nothing was sent. Shorten the line, or raise that queue setting"
+                + f". Nothing was sent. {large_body_remedy(limit, len(first.body))}"
             )
         held = info["ready"] if settings.get("count_only_ready") else info["backlog"] + info["delayed"] + info["dead"]
         if 0 < settings["messages_max"] < held + self._count:

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 
 from cyclopts import Parameter, Token
 
+from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import BYTE_ORDER_MARK
 from trimaran.api.input.values import parse_duration_ms
 from trimaran.cluster.runtime.journal import is_journal, with_priority
@@ -70,8 +71,10 @@ def print_line(text: str = "") -> None:
     sys.stdout.write(f"{text}\n")
 
 
-def print_stderr(text: str) -> None:
-    """Print progress, a warning or an error to standard error."""
+def print_stderr(text: str, *, shows_secret: bool = False) -> None:
+    """Print progress, a warning or an error to standard error. Secrets are masked, unless `shows_secret` is set."""
+    if not shows_secret:
+        text = hide_secrets(text)
     if is_journal():
         text = with_priority(_LEVELS.get(text.partition(": ")[0], "info"), text)
     sys.stderr.write(f"{text}\n")

@@ -10,9 +10,10 @@ from trimaran.api.input.admin_key import FILE_VARIABLE, AdminKey, read_admin_key
 from trimaran.api.input.container import in_container
 from trimaran.api.input.text import decode_text
 from trimaran.cli.terminal.output import CommandError, UsageError
+from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE, TemporaryKey, find_key
 from trimaran.storage.base.private_files import write_atomically
 
-VARIABLE = "TRIMARAN_KEY"
+VARIABLE = KEY_VARIABLE
 
 
 def key_file() -> Path:
@@ -27,8 +28,18 @@ def authorization() -> str | None:
     return None if key is None else "Basic " + base64.b64encode(key.encode()).decode()
 
 
+def credentials() -> str | TemporaryKey:
+    """Return this user's key or token, as a client's `key`; empty without one. Raises `UsageError`."""
+    try:
+        return find_key(saved_key())
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+
+
 def saved_key() -> str | None:
-    """Return this user's key as ID:SECRET; None without one. Raises `UsageError`."""
+    """Return this user's key as ID:SECRET; None without one, or if a token file is set. Raises `UsageError`."""
+    if os.environ.get(TOKEN_FILE_VARIABLE, "").strip():
+        return None
     text = os.environ.get(VARIABLE, "").strip()
     source = VARIABLE
     if not text and (first := _admin_key()):

@@ -10,7 +10,7 @@ from cyclopts import Parameter
 
 from trimaran.cli.terminal.ca import ca_file
 from trimaran.cli.terminal.output import CA_VARIABLE, UsageError
-from trimaran.cli.terminal.saved_key import VARIABLE, saved_key
+from trimaran.cli.terminal.saved_key import VARIABLE, credentials
 
 Http = Annotated[
     str | None, Parameter(metavar="HOST:PORT", help="Serve /healthz, /readyz and /metrics at this address.")
@@ -27,7 +27,7 @@ def read_address(text: str) -> tuple[str, int]:
 
 def export_credentials() -> None:
     """Make the Python clients of this process and its children use the saved key and the CA."""
-    if key := saved_key():
+    if (key := credentials()) and isinstance(key, str):
         os.environ[VARIABLE] = key
     if authority := ca_file():
         os.environ[CA_VARIABLE] = str(authority)

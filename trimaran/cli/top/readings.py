@@ -78,6 +78,9 @@ class Readings:
         cluster = self._request("/v1/cluster", Status)
         self.problems = self._request("/v1/problems", ProblemsOut)
         self.cluster = cluster
+        if any(problem.get("code") == "queues-unknown" for problem in self.problems["problems"]):
+            self.rows = []
+            return
         began_s = self._monotonic()
         if began_s < self._due_s and not force:
             return
