@@ -72,7 +72,18 @@ class Machines:
             Path(target).mkdir(parents=True, exist_ok=True)
         script = "".join(f"mount --bind '{source}' '{target}' && " for target, source in mounts.items()) + 'exec "$@"'
         path = f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}"
-        return (*self._network.inside(machine), "unshare", "--mount", "sh", "-c", script, "sh", "env", path)
+        return (
+            *self._network.inside(machine),
+            "unshare",
+            "--mount",
+            "sh",
+            "-c",
+            script,
+            "sh",
+            "env",
+            path,
+            "no_proxy=*",
+        )
 
     def start(self, name: str, argv: Sequence[str]) -> Node:
         node = Node(name, self.directory, self.directory / f"{name}.log", http="", raft="")

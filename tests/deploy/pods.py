@@ -41,6 +41,18 @@ def command_line(container: dict) -> list[str]:
     return [*container.get("command", image.ENTRYPOINT), *container.get("args", ())]
 
 
+def write_files(directory: Path, files: dict[str, bytes], mode: int) -> None:
+    """Write or replace a volume's files behind symbolic links, as a kubelet does."""
+    directory.mkdir(parents=True, exist_ok=True)
+    for name, content in files.items():
+        (file := directory / "..data" / "..new").parent.mkdir(exist_ok=True)
+        file.write_bytes(content)
+        file.chmod(mode)
+        file.replace(file.with_name(name))
+        if not (directory / name).is_symlink():
+            (directory / name).symlink_to(f"..data/{name}")
+
+
 class Pod:
     """One pod of the StatefulSet. `secrets` has the files of the Secrets that the chart does not create."""
 
@@ -93,7 +105,6 @@ class Pod:
         return (*self._machines.prefix(self.machine, mounts), "TMPDIR=/run/pod/tmp", *environment)
 
     def _fill(self, volume: dict) -> None:
-        """Write a volume's files behind symbolic links, as a kubelet does."""
         files = {}
         if "configMap" in volume:
             data = self.objects[f"ConfigMap/{volume['configMap']['name']}"]["data"]
@@ -102,10 +113,4 @@ class Pod:
             files = self._secrets.get(secret) or {
                 name: base64.b64decode(text) for name, text in self.objects[f"Secret/{secret}"]["data"].items()
             }
-        (directory := self.volume(volume["name"])).mkdir(parents=True, exist_ok=True)
-        for name, content in files.items():
-            (file := directory / "..data" / name).parent.mkdir(exist_ok=True)
-            file.write_bytes(content)
-            file.chmod(volume.get("secret", {}).get("defaultMode", 0o644))
-            if not (directory / name).is_symlink():
-                (directory / name).symlink_to(f"..data/{name}")
+        write_files(self.volume(volume["name"]), files, volume.get("secret", {}).get("defaultMode", 0o644))

@@ -21,6 +21,13 @@ from trimaran.node.config import load, shard_ports
 
 SET, SEAL = "StatefulSet/trimaran", "Secret/trimaran-seal-key"
 BACKUP = {"enabled": True, "destination": "/backups", "keySecret": "backup-key", "volume": {"emptyDir": {}}}
+ISSUER = {"issuer": "https://login.example", "audience": "trimaran"}
+CONSOLE = {
+    "issuer": "https://login.example",
+    "client_id": "c",
+    "client_secret_file": "secret",
+    "existingSecret": "login",
+}
 EVERYTHING = {
     "plainHttp": False,
     "https": {"existingSecret": "tls"},
@@ -36,6 +43,11 @@ EVERYTHING = {
     "networkPolicy": {"enabled": True},
     "storageKey": {"existingSecret": "storage-key"},
     "adminKey": {"existingSecret": "admin-key"},
+    "oidc": {
+        "k8s": ISSUER | {"issuer": "https://oidc.eks.example/id/1", "inCluster": True, "lifetime_max_ms": 43_200_000},
+        "our_login": CONSOLE | {"ca": "ca.crt"},
+        "public": ISSUER | {"issuer": "https://tokens.example"},
+    },
     "shardPorts": 4,
     "podLabels": {"team": "a", "app.kubernetes.io/name": "ignored"},
     "tolerations": [{"key": "queues", "operator": "Exists"}],
@@ -75,6 +87,24 @@ def test_helm_gives_the_admin_key_to_the_node_only(objects, tmp_path):
     assert volume["secret"]["secretName"] == "admin-key"
     assert prepare(objects, tmp_path).admin_key_file == Path(relocated(mount["mountPath"], tmp_path), "admin.key")
     assert "admin" not in json.dumps(backup) + json.dumps(render({})[SET])
+
+
+def test_chart_gives_the_issuers_and_their_files_to_the_node_only(objects, tmp_path):
+    init, node, backup = containers_of(objects)
+    issuers, spec = prepare(objects, tmp_path).oidc, pod_of(objects)["spec"]
+    volumes = {each["name"]: each for each in spec["volumes"]}
+    mounted = {Path(relocated(each["mountPath"], tmp_path)): volumes.get(each["name"]) for each in node["volumeMounts"]}
+    k8s, login, public = (issuers[name] for name in EVERYTHING["oidc"])
+    assert (k8s.jwks_url, k8s.lifetime_max_ms) == ("https://kubernetes.default.svc/openid/v1/jwks", 43_200_000)
+    assert mounted[k8s.token_file.parent]["projected"]["sources"] == [
+        {"serviceAccountToken": {"path": k8s.token_file.name}},
+        {"configMap": {"name": "kube-root-ca.crt"}},
+    ]
+    assert mounted[login.client_secret_file.parent]["secret"]["secretName"] == "login"
+    assert (login.client_secret_file.name, login.ca) == ("secret", login.client_secret_file.with_name("ca.crt"))
+    assert (public.issuer, public.ca, public.token_file) == ("https://tokens.example", None, None)
+    assert spec["automountServiceAccountToken"] is False
+    assert "oidc" not in json.dumps([init, backup, render({"oidc": None})[SET]]).lower()
 
 
 @pytest.mark.parametrize(
@@ -239,6 +269,14 @@ def test_chart_upgrade_can_repair_a_cluster_without_any_ready_pod(objects):
         ({"replicas": MEMBERS_MAX + 1}, "replicas"),
         ({"config": {"peers": "a=b:1"}}, "the chart sets it"),
         ({"config": {"shard_ports": "9000-9009"}}, "the chart sets it"),
+        ({"config": {"oidc": "{}"}}, "under `oidc`"),
+        ({"oidc": {"k8s": {"inCluster": True, "audience": "trimaran"}}}, "issuer"),
+        ({"oidc": {"k8s": {"issuer": "https://login.example"}}}, "audience"),
+        ({"oidc": {"k" * 65: ISSUER}}, "k" * 65),
+        ({"oidc": {"k8s": ISSUER | {"inCluster": True, "ca": "ca.crt"}}}, "remove `oidc.k8s.ca`"),
+        ({"oidc": {"login": CONSOLE | {"existingSecret": ""}}}, "set `oidc.login.existingSecret`"),
+        ({"oidc": {"login": CONSOLE | {"ca": "/etc/ssl/ca.crt"}}}, "oidc/login/ca"),
+        ({"oidc": {"login": CONSOLE | {"client_secret": "x"}}}, "client_secret"),
         ({"backup": {"enabled": True}}, "backups need"),
         ({"backup": BACKUP | {"volume": {}}}, "need `backup.volume`"),
         ({"backup": BACKUP | {"destination": "/tmp"}}, "destination"),

@@ -33,6 +33,13 @@ storageKey:
   # The chart creates none, because deleting the namespace would then destroy the only copy of the key.
   existingSecret: ""
 
+# The issuers of the OIDC tokens that access keys can trust, by name. Each has the settings of [oidc.NAME], and may have:
+#   inCluster       true for the service accounts of this Kubernetes cluster. The nodes then get a token of their own, with
+#                   which they read the signing keys from the API server.
+#   existingSecret  A Secret with the files that `ca`, `token_file`, `jwks_file` and `client_secret_file` name.
+# For example: {k8s: {inCluster: true, issuer: "https://kubernetes.default.svc.cluster.local", audience: trimaran}}
+oidc: {}
+
 # Further node settings, named as in the configuration file: {gateways: 2, public_url: "https://queues.example.com"}.
 # HTTP push is off until its addresses are allowed: {push_allow: "public,10.2.0.0/16"}.
 config: {}

@@ -1,4 +1,7 @@
-"""Real etcd, API server and controller manager on the loopback interface of a sandbox, with which they end."""
+"""Real etcd, API server and controller manager in a sandbox, with which they end.
+
+As with kubeadm, the issuer of service account tokens is the API server's Service, and its key set has an IP address.
+"""
 
 import json
 import secrets
@@ -6,12 +9,16 @@ import ssl
 import sys
 
 import aiohttp
+from joserfc.jwk import RSAKey
 
+from tests.chaos.network import HUB
 from tests.deploy.machines import START_S, Machines, output
-from tests.processes.nodes import eventually
+from tests.processes.nodes import Node, eventually
 from tests.programs import need
 
-URL = "https://127.0.0.1:6443"
+URL = "https://127.0.0.1"
+HOSTS = dict.fromkeys(("kubernetes.default.svc", "kubernetes.default.svc.cluster.local"), HUB)
+"""The names under which pods reach the API server."""
 _ETCD = "http://127.0.0.1:2379"
 
 
@@ -27,29 +34,39 @@ class ControlPlane:
         # /run is in memory, so a busy disk cannot stall etcd.
         self._run("etcd", data_dir="/run/etcd", listen_client_urls=_ETCD, advertise_client_urls=_ETCD)
         await self._create_credentials()
-        key = self._directory / "api/node.key"
-        self._run(
-            "kube-apiserver",
-            etcd_servers=_ETCD,
-            bind_address="127.0.0.1",
-            advertise_address="127.0.0.1",
-            endpoint_reconciler_type="none",
-            tls_cert_file=self._directory / "api/node.crt",
-            tls_private_key_file=key,
-            token_auth_file=self._directory / "tokens.csv",
-            service_account_issuer=URL,
-            service_account_key_file=self._directory / "api/node.crt",
-            service_account_signing_key_file=key,
-            service_cluster_ip_range="10.96.0.0/24",
-        )
-        await eventually(self._is_ready, "the API server is ready", START_S)
+        await self._start_api_server()
         self._run(
             "kube-controller-manager",
             kubeconfig=self.kubeconfig,
-            controllers="statefulset,serviceaccount,pvc-protection,disruption",
+            controllers="statefulset,serviceaccount,pvc-protection,disruption,root-ca-cert-publisher",
+            root_ca_file=self._directory / "ca.crt",
             leader_elect="false",
             secure_port=0,
         )
+
+    async def replace_signing_key(self) -> None:
+        """Restart the API server with a new key, which makes all service account tokens invalid."""
+        self._api_server.kill()
+        await self._start_api_server()
+
+    async def _start_api_server(self) -> None:
+        (signing_key := self._directory / "signing.key").write_bytes(RSAKey.generate_key().as_pem(private=True))
+        self._api_server = self._run(
+            "kube-apiserver",
+            etcd_servers=_ETCD,
+            secure_port=443,
+            advertise_address=HUB,
+            endpoint_reconciler_type="none",
+            tls_cert_file=self._directory / "api/node.crt",
+            tls_private_key_file=self._directory / "api/node.key",
+            token_auth_file=self._directory / "tokens.csv",
+            authorization_mode="RBAC",
+            service_account_issuer="https://kubernetes.default.svc.cluster.local",
+            service_account_key_file=signing_key,
+            service_account_signing_key_file=signing_key,
+            service_cluster_ip_range="10.96.0.0/24",
+        )
+        await eventually(self._is_ready, "the API server is ready", START_S)
 
     async def call(self, method: str, path: str, document: object = None) -> dict | None:
         """Return the API's response, or None if the object is gone or has changed meanwhile."""
@@ -59,12 +76,28 @@ class ControlPlane:
             assert response.ok, await response.text()
             return await response.json()
 
-    def _run(self, program: str, **flags: object) -> None:
+    async def projected_files(self, pod: dict, volume: dict) -> dict[str, bytes]:
+        """Return the files of a pod's projected volume, with a new token."""
+        base, files = f"/api/v1/namespaces/{pod['metadata']['namespace']}", {}
+        for source in volume["projected"]["sources"]:
+            if token := source.get("serviceAccountToken"):
+                spec = {
+                    "audiences": [token["audience"]] if "audience" in token else [],
+                    "expirationSeconds": token["expirationSeconds"],
+                    "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod["metadata"]["name"]},
+                }
+                path = f"{base}/serviceaccounts/{pod['spec']['serviceAccountName']}/token"
+                files[token["path"]] = (await self.call("POST", path, {"spec": spec}))["status"]["token"]
+            else:
+                files |= (await self.call("GET", f"{base}/configmaps/{source['configMap']['name']}"))["data"]
+        return {name: text.encode() for name, text in files.items()}
+
+    def _run(self, program: str, **flags: object) -> Node:
         arguments = [f"--{name.replace('_', '-')}={value}" for name, value in flags.items()]
-        self._machines.start(program, [need(program), *arguments])
+        return self._machines.start(program, [need(program), *arguments])
 
     async def _create_credentials(self) -> None:
-        for command in (("init",), ("issue", "api", "--host=127.0.0.1")):
+        for command in (("init",), ("issue", "api", *(f"--host={host}" for host in ("127.0.0.1", HUB, *HOSTS)))):
             await output(sys.executable, "-m", "trimaran.cli.main", "certs", *command, f"--dir={self._directory}")
         ca = str(self._directory / "ca.crt")
         (self._directory / "tokens.csv").write_text(f"{self._token},admin,admin,system:masters\n")

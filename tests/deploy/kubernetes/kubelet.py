@@ -14,9 +14,9 @@ from pathlib import Path
 import aiohttp
 
 from tests.deploy.helm import NAMESPACE
-from tests.deploy.kubernetes.control_plane import ControlPlane
+from tests.deploy.kubernetes.control_plane import HOSTS, ControlPlane
 from tests.deploy.machines import Machines
-from tests.deploy.pods import Pod
+from tests.deploy.pods import Pod, write_files
 
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 APPS = f"/apis/apps/v1/namespaces/{NAMESPACE}"
@@ -42,6 +42,13 @@ class ScheduledPod(Pod):
     def volume(self, name: str) -> Path:
         return self._machines.directory / "volumes" / (self.claim if name == "data" else self.uid) / name
 
+    async def project_volumes(self, api: ControlPlane) -> None:
+        """Write the projected volumes, or renew their tokens."""
+        for volume in self.spec["volumes"]:
+            if "projected" in volume:
+                files = await api.projected_files(self._manifest, volume)
+                write_files(self.volume(volume["name"]), files, volume["projected"]["defaultMode"])
+
     def send_signal(self, number: int) -> None:
         for container in self.containers.values():
             for pid in container.children():
@@ -65,13 +72,13 @@ class ScheduledPod(Pod):
 
 
 class Kubelet:
-    """`pods` has the running pods by name."""
+    """`pods` has the running pods by name, and `addresses` the host names."""
 
     def __init__(self, machines: Machines, api: ControlPlane) -> None:
         self._machines, self._api = machines, api
         self.pods: dict[str, ScheduledPod] = {}
         self._lost_claims: set[str] = set()
-        self._addresses: dict[str, str] = {}
+        self.addresses = dict(HOSTS)
 
     async def run(self) -> None:
         while True:
@@ -108,8 +115,9 @@ class Kubelet:
         machine = f"n{pod.number + 1}"
         binding = {"metadata": {"name": pod.name, "uid": pod.uid}, "target": {"name": machine}}
         if await self._api.call("POST", f"{path}/binding", binding):
-            self._addresses[pod.host] = self._machines.ipv4(machine)
-            self._machines.resolve(self._addresses)
+            self.addresses[pod.host] = self._machines.ipv4(machine)
+            self._machines.resolve(self.addresses)
+            await pod.project_volumes(self._api)
             await asyncio.to_thread(pod.start, machine)
             self.pods[pod.name] = pod
 

@@ -1,6 +1,7 @@
 """The commands of docs/operate/kubernetes.md work with real Helm, a real control plane and real nodes."""
 
 import asyncio
+import base64
 import json
 import os
 import re
@@ -46,14 +47,14 @@ class Operator:
         self.machines, self.api, self.kubelet = machines, api, kubelet
         self.values = yaml.safe_load(documented("Install", "yaml")[0])
         self.sent: list[str] = []
-        self._home = machines.directory / "home"
-        self._home.mkdir()
-        (self._home / "deploy").symlink_to(ROOT / "deploy")
-        machines.ca = self._home / "trimaran-certs/ca.crt"
+        self.home = machines.directory / "home"
+        self.home.mkdir()
+        (self.home / "deploy").symlink_to(ROOT / "deploy")
+        machines.ca = self.home / "trimaran-certs/ca.crt"
 
     async def run(self, script: str) -> str:
         """Run each line, which must succeed, and return the output of the last."""
-        (self._home / "my-values.yaml").write_text(yaml.safe_dump(self.values))
+        (self.home / "my-values.yaml").write_text(yaml.safe_dump(self.values))
         for line in script.replace("\\\n", "").strip().splitlines():
             sys.stderr.write(f"{time.strftime('%X')} {line}\n")
             match words := shlex.split(line):
@@ -68,14 +69,14 @@ class Operator:
         return printed
 
     async def _output(self, *argv: str) -> str:
-        variables = [f"HOME={self._home}", f"PATH={os.environ['PATH']}", f"KUBECONFIG={self.api.kubeconfig}"]
+        variables = [f"HOME={self.home}", f"PATH={os.environ['PATH']}", f"KUBECONFIG={self.api.kubeconfig}"]
         if key := self.machines.key:
             variables += [
                 f"TRIMARAN_KEY={key}",
                 f"TRIMARAN_CA={self.machines.ca}",
                 "TRIMARAN_URL=https://localhost:7700",
             ]
-        return await output("env", "--ignore-environment", f"--chdir={self._home}", *variables, "timeout", "400", *argv)
+        return await output("env", "--ignore-environment", f"--chdir={self.home}", *variables, "timeout", "400", *argv)
 
     def url(self, number: int) -> str:
         return f"https://{self.machines.ipv4(f'n{number + 1}')}:7700"
@@ -108,6 +109,7 @@ async def scenario(machines: Machines) -> None:
         kubelet = tasks.create_task(operator.kubelet.run())
         await install(operator)
         await upgrade_to_encryption(operator)
+        await rotate_keys(operator)
         await scale(operator)
         await recover(operator)
         await operator.run("trimaran shards enable --yes")
@@ -121,11 +123,11 @@ async def scenario(machines: Machines) -> None:
         kubelet.cancel()
 
 
-async def install(operator: Operator) -> None:
+async def install(operator: Operator, preparation: str = "") -> None:
     create_namespace, rest = documented("Install")[0].split("\n", 1)
     await operator.run(create_namespace)
     await operator.run(f"kubectl label namespace {NAMESPACE} pod-security.kubernetes.io/enforce=restricted")
-    operator.machines.key = created_key(await operator.run(rest))
+    operator.machines.key = created_key(await operator.run(preparation + rest))
     await operator.check_health("the installation")
 
 
@@ -135,6 +137,17 @@ async def upgrade_to_encryption(operator: Operator) -> None:
     await operator.run(documented("Upgrade")[0])
     await operator.check_health("the upgrade")
     assert json.loads(await operator.run("trimaran encryption status --json"))["state"] == "complete"
+    await operator.run("trimaran encryption require")
+
+
+async def rotate_keys(operator: Operator) -> None:
+    read, target = documented("The seal key")[0].split(" | base64 --decode > ")
+    (operator.home / target.strip()).write_bytes(base64.b64decode(await operator.run(read)))
+    for kind, block in zip(("storage", "seal"), documented("Rotate the keys"), strict=True):
+        await operator.run(block)
+        operator.values[f"{kind}Key"] = {"existingSecret": f"trimaran-{kind}-key-2"}
+        await operator.check_health(f"rotating the {kind} key")
+    assert (await operator.run("trimaran encryption status")).count("is retired since") == 2
 
 
 async def scale(operator: Operator) -> None:

@@ -29,6 +29,22 @@
   {{- end }}
 {{- end }}
 
+{{- if hasKey .Values.config "oidc" }}
+  {{- fail "remove `config.oidc`: list the issuers under `oidc`" }}
+{{- end }}
+{{- range $issuer, $values := .Values.oidc }}
+  {{- $files := pick $values "ca" "token_file" "jwks_file" "client_secret_file" }}
+  {{- if $values.inCluster }}
+    {{- range $setting, $_ := merge (pick $values "existingSecret" "jwks_url") $files }}
+      {{- fail (printf "remove `oidc.%s.%s`: with `inCluster`, the nodes get the signing keys from the API server" $issuer $setting) }}
+    {{- end }}
+  {{- else if not $values.existingSecret }}
+    {{- range $setting, $file := $files }}
+      {{- fail (printf "set `oidc.%s.existingSecret` to the Secret that has the file of `%s`" $issuer $setting) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- with .Values.backup }}
   {{- if .enabled }}
     {{- if not (and .destination .keySecret) }}

@@ -72,6 +72,11 @@ spec:
             - name: TRIMARAN_ADMIN_KEY_FILE
               value: /etc/trimaran/admin/admin.key
             {{- end }}
+            {{- if .Values.oidc }}
+            # Not in the configuration file, because the backup container reads that and has none of the issuers' files.
+            - name: TRIMARAN_OIDC
+              value: {{ include "trimaran.oidc" . | quote }}
+            {{- end }}
           ports:
             - {name: api, containerPort: 7700}
             - {name: raft, containerPort: 7800}
@@ -117,6 +122,9 @@ spec:
             {{- if $adminKey }}
             - {name: admin-key, mountPath: /etc/trimaran/admin, readOnly: true}
             {{- end }}
+            {{- if .Values.oidc }}
+            {{- include "trimaran.oidcMounts" . | nindent 12 }}
+            {{- end }}
             {{- if and $backup .Values.maintenance }}
             {{- include "trimaran.backupMounts" . | nindent 12 }}
             {{- end }}
@@ -138,6 +146,9 @@ spec:
         {{- end }}
         {{- with .Values.https.existingSecret }}
         - {name: https, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+        {{- end }}
+        {{- if .Values.oidc }}
+        {{- include "trimaran.oidcVolumes" . | nindent 8 }}
         {{- end }}
         {{- with $backup }}
         - {name: backup-key, secret: {secretName: {{ quote .keySecret }}, defaultMode: 288}}
