@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from tests.processes.nodes import Cluster
+from tests.processes.nodes import Cluster, eventually
 
 
 class Key:
@@ -31,10 +31,13 @@ class Key:
         return Key(self._cluster, await self.ok(node, "POST", "/v1/keys", {"roles": roles, "queues": [queues]}))
 
     async def leader(self) -> str:
-        """Return the leader, which all nodes must agree on."""
-        seen = {(await self.ok(node, "GET", "/v1/cluster"))["shards"][0]["leader"] for node in self._cluster.nodes}
-        (leader,) = seen
-        return str(leader)
+        """Wait until all nodes agree on the leader, and return it."""
+
+        async def agreed() -> str | None:
+            seen = {(await self.ok(node, "GET", "/v1/cluster"))["shards"][0]["leader"] for node in self._cluster.nodes}
+            return seen.pop() if len(seen) == 1 else None
+
+        return str(await eventually(agreed, "a leader"))
 
     async def messages(self, node: str, queue: str) -> int:
         """Return the number of messages in a queue, in any state."""

@@ -14,6 +14,9 @@ from pathlib import Path
 from tests import programs
 
 PLACE = Path(__file__).parent / "npm"
+CLIENT = Path(__file__).parents[2] / "clients" / "typescript"
+PROJECTS = (PLACE, CLIENT, Path(__file__).parents[2] / "examples" / "shipping")
+"""The folders with a lockfile."""
 NODE_MIN = 20
 
 
@@ -29,7 +32,7 @@ def need() -> None:
     """End the calling test unless Node.js and the packages in the lockfile are installed."""
     if not has_node():
         programs.report_missing(f"Node.js {NODE_MIN} or newer")
-    if not is_installed():
+    if not all(map(is_installed, PROJECTS)):
         programs.report_missing("a JavaScript package")
 
 
@@ -49,14 +52,21 @@ async def story(log: Path, key: tuple[str, str], *argv: str) -> AsyncIterator[Pr
             await process.wait()
 
 
-def is_installed() -> bool:
-    """Whether the packages in the lockfile are installed."""
+def is_installed(project: Path) -> bool:
+    """Whether the packages in a project's lockfile are installed. npm omits optional ones for other systems."""
     try:
         wanted, found = (
-            json.loads((PLACE / name).read_text())["packages"]
+            json.loads((project / name).read_text())["packages"]
             for name in ("package-lock.json", "node_modules/.package-lock.json")
         )
     except FileNotFoundError:
         return False
-    versions = {name: package["version"] for name, package in wanted.items() if name}
-    return versions == {name: package["version"] for name, package in found.items()}
+    needed = {
+        name: package for name, package in wanted.items() if name and (name in found or not package.get("optional"))
+    }
+    return _versions(needed) == _versions(found)
+
+
+def _versions(packages: dict[str, dict]) -> dict[str, str | None]:
+    """Leave out linked folders, whose versions change without an installation."""
+    return {name: package.get("version") for name, package in packages.items() if name.startswith("node_modules/")}

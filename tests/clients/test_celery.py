@@ -1,7 +1,4 @@
-"""An unmodified Celery worker on kombu's SQS transport while the leader is killed, and kombu without Celery.
-
-The application sends through one follower and its worker receives through the other.
-"""
+"""Celery on kombu's SQS transport, set up as in docs/use/celery.md, while its node fails; and kombu without Celery."""
 
 from __future__ import annotations
 
@@ -15,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
@@ -22,6 +20,7 @@ from celery import Celery
 from kombu import Connection, Consumer, Exchange, Message, Producer, Queue
 
 from tests.clients import tasks
+from tests.clients.balancer import FAILOVER_TIMEOUT_S, Balancer
 from tests.clients.conftest import Key
 from tests.processes.nodes import Cluster, eventually
 
@@ -30,6 +29,17 @@ COUNTED, STUMBLING, LATE = 60, 4, 4
 LATE_S = 3.0
 STOP_S = 15.0
 """How long a worker may take to stop. It waits for its long polls to return."""
+WORKER_PREAMBLE = """
+import os
+
+import botocore.httpsession
+from celery import Celery
+
+import tests.clients.tasks
+
+botocore.httpsession.where = lambda: os.environ["AWS_CA_BUNDLE"]
+"""
+"""Adds the tasks, and stands in for a public CA: kombu's receives trust only botocore's default bundle."""
 
 
 def broker(cluster: Cluster, node: str, key: Key) -> str:
@@ -63,16 +73,34 @@ def worker(
             process.wait()
 
 
-async def test_celery_worker_runs_every_task_when_the_leader_is_killed(
-    cluster: Cluster, admin: Key, tmp_path: Path
+def documented_app(
+    balancer: Balancer, key: Key, prefix: str, directory: Path, monkeypatch: pytest.MonkeyPatch, more: str = ""
+) -> Celery:
+    """Save the page's SQS samples, with shorter times, as the module `shop` for workers. Return the sender's app."""
+    changes = {
+        "ID:SECRET": f"{key.id}:{key.secret}",
+        '"shop-"': repr(prefix),
+        '"wait_time_seconds": 10': '"wait_time_seconds": 1',
+        '"read_timeout": 35': '"read_timeout": 3.5',
+    }
+    settings, correction = balancer.samples("celery.md", "Using the SQS transport", changes)
+    (directory / "shop.py").write_text(WORKER_PREAMBLE + settings + correction + more)
+    for name, value in (balancer.environment(key) | {"PYTHONPATH": str(directory)}).items():
+        monkeypatch.setenv(name, value)
+    variables: dict[str, Any] = {"Celery": Celery}
+    exec(settings + more, variables)
+    return variables["app"]
+
+
+@pytest.mark.needs("haproxy")
+async def test_celery_worker_runs_every_task_when_its_node_is_killed(
+    cluster: Cluster, admin: Key, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader = await admin.leader()
-    producing, consuming = (node for node in cluster.nodes if node != leader)
-    key = await admin.make(producing, "manager", queues=f"{tasks.PREFIX}*")
+    balancer = Balancer(cluster, tmp_path)
+    key = await admin.make("n1", "manager", queues=f"{tasks.PREFIX}*")
     queues = [f"{tasks.PREFIX}{name}" for name in ("celery", "stumbling", "late", "long", "short")]
-    await admin.ok(producing, "PUT", f"/v1/queues/{queues[4]}", {"lease_ms": 1000, "fair": True})
-    app = Celery("sender", broker=broker(cluster, producing, key))
-    app.conf.broker_transport_options = tasks.app.conf.broker_transport_options
+    await admin.ok("n1", "PUT", f"/v1/queues/{queues[4]}", {"lease_ms": 1000, "fair": True})
+    app = documented_app(balancer, key, tasks.PREFIX, tmp_path, monkeypatch, "app.conf.worker_prefetch_multiplier = 1")
 
     def send(name: str, *arguments: object, queue: str, countdown: float | None = None) -> None:
         app.send_task(f"tests.clients.tasks.{name}", arguments, queue=queue, countdown=countdown)
@@ -82,47 +110,69 @@ async def test_celery_worker_runs_every_task_when_the_leader_is_killed(
             send("late", number, time.time() + LATE_S, queue="late", countdown=LATE_S)
         for number in range(STUMBLING):
             send("stumble", number, queue="stumbling")
-        send("linger", 1, "late 0 True", 1, queue="long")
         send("linger", 2, "linger 2 begun", 2, queue="short")
         for number in range(COUNTED):
             send("count", number, queue="celery")
 
+    expected = {
+        *(f"count {number}" for number in range(COUNTED)),
+        *(f"stumble {number} {tries}" for number in range(STUMBLING) for tries in range(3)),
+        *(f"late {number} True" for number in range(LATE)),
+        *("linger 1 done", "linger 2 done"),
+    }
     names = ",".join(queue.removeprefix(tasks.PREFIX) for queue in queues)
-    with worker(broker(cluster, consuming, key), names, tmp_path) as notes:
+    async with balancer:
+        with worker("", names, tmp_path, "shop") as notes:
 
-        def counted() -> Counter[str]:
-            return Counter(notes.read_text().splitlines())
+            def counted() -> Counter[str]:
+                return Counter(notes.read_text().splitlines())
 
-        async def is_under_way() -> bool:
-            return sum(line.startswith("count") for line in counted()) > COUNTED // 10
+            async def has_begun() -> bool:
+                return "linger 1 begun" in counted()
 
-        sending = asyncio.create_task(asyncio.to_thread(produce))
-        await eventually(is_under_way, "the worker runs tasks")
-        cluster.nodes[leader].kill()
-        await sending
-        expected = {
-            *(f"count {number}" for number in range(COUNTED)),
-            *(f"stumble {number} {tries}" for number in range(STUMBLING) for tries in range(3)),
-            *(f"late {number} True" for number in range(LATE)),
-            *("linger 1 done", "linger 2 done"),
-        }
+            async def have_run() -> bool:
+                return expected <= counted().keys()
 
-        async def have_run() -> bool:
-            return expected <= counted().keys()
+            async def are_gone() -> bool:
+                return not any([await admin.messages(healthy, queue) for queue in queues])
 
-        async def are_gone() -> bool:
-            return not any([await admin.messages(producing, queue) for queue in queues])
-
-        await eventually(have_run, "every task has run")
-        await eventually(are_gone, "every task is acked")
-        runs = counted()
+            await asyncio.to_thread(send, "linger", 1, "late 0 True", 1, queue="long")
+            await eventually(has_begun, "the worker runs a task")
+            async with balancer.broken_node("kill", await admin.leader()) as healthy:
+                await asyncio.to_thread(produce)
+                await eventually(have_run, "every task has run")
+                await eventually(are_gone, "every task is acked")
+            runs = counted()
     assert not {line for line in runs if line.startswith("late") and line.endswith("False")}, "none came too early"
     assert runs["linger 1 begun"] == 1, "a task within its visibility timeout is nobody else's"
     assert runs["linger 2 begun"] >= 2, "one that outlasts it is given to another, while it runs"
     once = {line: runs[line] for line in expected if not line.startswith("linger 2")}
     assert set(once.values()) == {1}, "with a leader killed, no task need run twice"
-    cluster.nodes[leader].start()
-    await cluster.ready(leader)
+
+
+@pytest.mark.extended
+@pytest.mark.needs("haproxy")
+async def test_celery_worker_polls_again_when_its_node_is_frozen(
+    cluster: Cluster, admin: Key, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the balancer's timeout ends kombu's receive, with a 504 that the page's correction must handle."""
+    balancer = Balancer(cluster, tmp_path, timeout_s=4)
+    await admin.ok("n1", "PUT", "/v1/queues/frozen-celery", {"lease_ms": 4000})
+    app = documented_app(balancer, admin, "frozen-", tmp_path, monkeypatch)
+    async with balancer:
+        with worker("", "celery", tmp_path, "shop", processes=1) as notes:
+
+            async def run(number: int) -> None:
+                async def has_run() -> bool:
+                    return f"count {number}" in notes.read_text() and not await admin.messages(leader, "frozen-celery")
+
+                await asyncio.to_thread(app.send_task, "tests.clients.tasks.count", (number,))
+                await eventually(has_run, f"task {number} has run and is acked", FAILOVER_TIMEOUT_S)
+
+            leader = await admin.leader()
+            await run(1)
+            async with balancer.broken_node("freeze", leader):
+                await run(2)
 
 
 async def test_kombu_publishes_receives_acks_and_requeues(cluster: Cluster, admin: Key) -> None:

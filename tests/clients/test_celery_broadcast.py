@@ -1,7 +1,4 @@
-"""Two unmodified Celery workers each receive every broadcast exactly once while the leader is killed.
-
-The application sends through one follower, and its workers receive through both.
-"""
+"""Two Celery workers behind HAProxy each receive every broadcast once, while a node that they use is killed."""
 
 from __future__ import annotations
 
@@ -13,64 +10,55 @@ from pathlib import Path
 import pytest
 from kombu import Exchange
 
-from tests.clients import news
+from tests.clients.balancer import Balancer
 from tests.clients.conftest import Key
-from tests.clients.test_celery import broker, worker
+from tests.clients.test_celery import documented_app, worker
 from tests.processes.nodes import Cluster, eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
-SENT = 30
+pytestmark = [pytest.mark.processes, pytest.mark.needs("haproxy"), pytest.mark.asyncio(loop_scope="package")]
+SENT, WORKERS = 30, 2
+BROADCAST = """
+from kombu.common import Broadcast
+
+app.conf.broker_transport_options["supports_fanout"] = True
+app.conf.task_queues = (Broadcast("news"),)
+app.conf.task_routes = {"tests.clients.tasks.count": {"queue": "news", "exchange": "news"}}
+"""
 
 
 @pytest.mark.extended
-async def test_broadcast_reaches_every_worker_once_when_the_leader_is_killed(
-    cluster: Cluster, admin: Key, tmp_path: Path
+async def test_broadcast_reaches_every_worker_once_when_a_node_in_use_is_killed(
+    cluster: Cluster, admin: Key, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    leader = await admin.leader()
-    followers = [node for node in cluster.nodes if node != leader]
-    key = await admin.make(followers[0], "manager", queues=f"{news.PREFIX}*")
-    url = broker(cluster, followers[0], key)
-    going_on = asyncio.Event()
+    balancer = Balancer(cluster, tmp_path)
+    key = await admin.make("n1", "manager", queues="news-*")
+    app = documented_app(balancer, key, "news-", tmp_path, monkeypatch, more=BROADCAST)
+    notes: list[Path] = []
 
-    async def send() -> None:
-        exchange = Exchange(news.EXCHANGE, type="fanout")  # Celery does not declare it automatically
-        with news.app.connection_for_write(url) as connection:
-            for number in range(SENT):
-                if number == SENT // 2:
-                    await going_on.wait()
-                await asyncio.to_thread(news.hear.apply_async, (number,), connection=connection, declare=[exchange])
+    def heard() -> list[Counter[str]]:
+        return [Counter(each.read_text().splitlines()) for each in notes]
+
+    async def broadcast(numbers: range) -> None:
+        async def have_heard() -> bool:
+            return all(len(each) == numbers.stop for each in heard())
+
+        exchange = Exchange("news", type="fanout")  # Celery does not declare it automatically
+        for number in numbers:
+            await asyncio.to_thread(app.send_task, "tests.clients.tasks.count", (number,), declare=[exchange])
+        await eventually(have_heard, "both workers have heard everything")
 
     async def are_listening() -> bool:
-        _, topic = await admin.call(followers[0], "GET", f"/v1/topics/{news.PREFIX}{news.EXCHANGE}/subscriptions")
-        return len(topic.get("subscriptions", ())) == len(followers)
+        _, topic = await admin.call("n1", "GET", "/v1/topics/news-news/subscriptions")
+        return len(topic.get("subscriptions", ())) == WORKERS
 
-    with ExitStack() as stack:
-        notes: list[Path] = []
-        for node in followers:
-            directory = tmp_path / node
-            directory.mkdir()
-            started = worker(broker(cluster, node, key), news.EXCHANGE, directory, "tests.clients.news")
-            notes.append(stack.enter_context(started))
-
-        def heard() -> list[Counter[str]]:
-            return [Counter(each.read_text().splitlines()) for each in notes]
-
-        async def is_under_way() -> bool:
-            if sending.done():
-                sending.result()
-            return all(sum(each.values()) >= SENT // 4 for each in heard())
-
-        async def have_heard() -> bool:
-            return all(len(each) == SENT for each in heard())
-
-        await eventually(are_listening, "both workers are subscribed")
-        sending = asyncio.create_task(send())
-        await eventually(is_under_way, "both workers hear")
-        cluster.nodes[leader].kill()
-        going_on.set()
-        await sending
-        await eventually(have_heard, "both workers have heard everything")
-        everything = Counter(f"hear {number}" for number in range(SENT))
-    assert heard() == [everything, everything], "each once"
-    cluster.nodes[leader].start()
-    await cluster.ready(leader)
+    async with balancer:
+        with ExitStack() as stack:
+            for number in range(WORKERS):
+                directory = tmp_path / f"worker-{number}"
+                directory.mkdir()
+                notes.append(stack.enter_context(worker("", "news", directory, "shop", processes=1)))
+            await eventually(are_listening, "both workers are subscribed")
+            await broadcast(range(SENT // 2))
+            async with balancer.broken_node("kill", await admin.leader()):
+                await broadcast(range(SENT // 2, SENT))
+    assert heard() == [Counter(f"count {number}" for number in range(SENT))] * WORKERS, "each once"

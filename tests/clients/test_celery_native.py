@@ -67,7 +67,7 @@ async def test_celery_documentation_examples_work_when_a_node_is_killed(
 ) -> None:
     leader = await admin.leader()
     other, third = (node for node in cluster.nodes if node != leader)
-    application, sending, cancelling, _ = samples(cluster, admin, [leader, other])
+    application, sending, cancelling, *_ = samples(cluster, admin, [leader, other])
     (tmp_path / "shop.py").write_text(application + MORE)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setenv("TRIMARAN_KEY", f"{admin.id}:{admin.secret}")

@@ -1,44 +1,75 @@
-"""sqs-consumer and @aws-sdk/client-sqs, unchanged, through two followers, while the leader is killed."""
+"""The sample of docs/use/sqs-consumer.md behind HAProxy, while the node with its long poll is killed or frozen."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections import Counter
+import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.clients import npm
+from tests.clients.balancer import FAILOVER_TIMEOUT_S, Balancer, each_fault
 from tests.clients.conftest import Key
-from tests.processes.nodes import Cluster
+from tests.processes.nodes import Cluster, eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
-MESSAGES = 200
-PATIENCE_S = 40
+pytestmark = [pytest.mark.processes, pytest.mark.needs("haproxy"), pytest.mark.asyncio(loop_scope="package")]
+MESSAGES = 96
+SHORTER_TIMES = {
+    "requestTimeout: 35_000": "requestTimeout: 3_500",
+    "waitTimeSeconds: 20": "waitTimeSeconds: 2",
+    "visibilityTimeout: 60": "visibilityTimeout: 6",
+    "heartbeatInterval: 20": "heartbeatInterval: 2",
+}
+MORE_OPTIONS = (
+    'terminateVisibilityTimeout: true, attributeNames: ["ApproximateReceiveCount"], messageAttributeNames: ["All"],'
+)
 
 
-async def test_sqs_consumer_handles_every_message_when_the_leader_is_killed(
-    cluster: Cluster, admin: Key, tmp_path: Path
+def program(balancer: Balancer, queue: str) -> str:
+    """Return the page's sample, with the handler and the producer of story.mjs."""
+    changes = {"/orders": f"/{queue}", "// …": "story.handle(message);", "batchSize:": f"{MORE_OPTIONS} batchSize:"}
+    (sample,) = balancer.samples(
+        "sqs-consumer.md", "sqs-consumer and the AWS SDK for JavaScript", SHORTER_TIMES | changes
+    )
+    return f"""
+        import * as story from "./story.mjs";
+        {sample}
+        await story.produce(sqs, "https://{balancer.host}/000000000000/{queue}", {MESSAGES});
+    """
+
+
+@each_fault
+async def test_sqs_consumer_sample_handles_every_message_when_its_node_fails(
+    cluster: Cluster, admin: Key, fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     npm.need()
-    leader = await admin.leader()
-    producing, consuming = (cluster.nodes[node].url for node in cluster.nodes if node != leader)
-    key = await admin.make("n1", "manager", queues="js-*")
-    log, result = tmp_path / "story.log", list[dict[str, Any]]()
-    argv = ("story.mjs", producing, consuming, "js-jobs", str(MESSAGES))
-    async with asyncio.timeout(PATIENCE_S), npm.story(log, (key.id, key.secret), *argv) as story:
+    balancer, queue, log = Balancer(cluster, tmp_path), f"js-{fault}", tmp_path / "story.log"
+    key = await admin.make("n1", "producer", "consumer", queues=queue)
+    await admin.ok("n1", "PUT", f"/v1/queues/{queue}", {})
+    monkeypatch.setenv("NODE_EXTRA_CA_CERTS", str(balancer.ca))
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    argv = ("--input-type=module", "--eval", program(balancer, queue))
+    async with balancer, npm.story(log, (key.id, key.secret), *argv) as story:
         assert story.stdout is not None
-        async for line in story.stdout:
-            result.append(json.loads(line))
-            if len(result) == MESSAGES // 5:
-                cluster.nodes[leader].kill()
-        assert await story.wait() == 0, log.read_text()
-    assert result.pop() == {"ended": True, "left": ["0", "0"]}
-    assert Counter(message["body"] for message in result) == Counter(map(str, range(MESSAGES))), "each once"
-    assert {message["body"]: message["receives"] for message in result}["5"] == "2"
-    assert all((message["raw"] == [0, 255]) == (int(message["body"]) % 4 == 0) for message in result)
-    cluster.nodes[leader].start()
-    await cluster.ready(leader)
-    assert await admin.messages(leader, "js-jobs") == 0
+        lines = list[Any]()
+        async with balancer.broken_node(fault, await admin.leader()) as healthy, asyncio.timeout(FAILOVER_TIMEOUT_S):
+
+            async def are_gone() -> bool:
+                assert story.returncode is None, log.read_text()
+                return await admin.messages(healthy, queue) == 0
+
+            story.send_signal(signal.SIGUSR2)
+            while (line := await story.stdout.readline()) not in (b'"sent"\n', b""):
+                lines.append(line)
+            assert line, log.read_text()
+            await eventually(are_gone, "every message is deleted")
+        await eventually(are_gone, "the queue is empty after the node's return")
+        story.terminate()
+        lines += (await story.stdout.read()).splitlines()
+    handled = {message["id"]: message for message in map(json.loads, lines)}.values()
+    assert sorted(int(message["body"]) for message in handled) == list(range(MESSAGES)), "a retried send is stored once"
+    assert {message["body"]: int(message["receives"]) for message in handled}["5"] >= 2
+    assert all((message["raw"] == [0, 255]) == (int(message["body"]) % 4 == 0) for message in handled)

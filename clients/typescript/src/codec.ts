@@ -1,0 +1,66 @@
+/** Converts between values and messages, as the Python client does. */
+
+import type { DeliveredOut, MessageIn } from "./wire.js";
+
+const CONTENT_TYPE = "content-type";
+const OBJECT_OR_ARRAY = /^\s*[{[]/;
+
+export type Attributes = Readonly<Record<string, string | number | boolean>>;
+
+export interface MessageOptions {
+  /** Deliver the message after this time. */
+  delayMs?: number;
+  /** Deliver the message at this time. */
+  at?: Date;
+  /** The message's lifetime. */
+  ttlMs?: number;
+  /** 0 to 9. Higher priorities are delivered first. */
+  priority?: number;
+  /** The message group, for ordering and fairness. */
+  group?: string;
+  /** Your own identifier, by which the message can be found. */
+  key?: string;
+  /** Send nothing if a message with the same `key` is waiting or leased. */
+  unique?: boolean;
+  /** Identifies duplicates within the queue's deduplication window. */
+  dedupId?: string;
+  attributes?: Attributes;
+}
+
+/** Encode a string as text, a `Uint8Array` as bytes, and any other value as JSON. */
+export function encodeMessage(body: unknown, options: MessageOptions): MessageIn {
+  const { delayMs, at, ttlMs, priority, group, key, unique, dedupId, attributes } = options;
+  const fields = { delay_ms: delayMs, at: at?.toISOString(), ttl_ms: ttlMs, priority, group, key, unique };
+  const message: MessageIn = { ...fields, dedup_id: dedupId, attributes: attributes && { ...attributes } };
+  const labelled = (type: string) => ({ ...message, attributes: { [CONTENT_TYPE]: type, ...attributes } });
+  if (body instanceof Uint8Array) return { ...message, body_base64: Buffer.from(body).toString("base64") };
+  if (typeof body === "string") return { ...(OBJECT_OR_ARRAY.test(body) ? labelled("text/plain") : message), body };
+  // JSON would turn a Promise, a Map, a Blob or an ArrayBuffer into `{}`.
+  const kind = body instanceof Object && !("toJSON" in body) && Symbol.toStringTag in body && body[Symbol.toStringTag];
+  const json = kind ? undefined : (JSON.stringify(body) as string | undefined);
+  if (json === undefined) {
+    const type = typeof kind === "string" ? kind : typeof body;
+    throw new TypeError(`A body cannot be of type ${type}. Send a string, a Uint8Array or a JSON value.`);
+  }
+  return { ...labelled("application/json"), body: json };
+}
+
+export function textOf({ body, body_base64 }: DeliveredOut): string {
+  return body ?? Buffer.from(body_base64 ?? "", "base64").toString();
+}
+
+/** Typed Python queues, SQS clients and `body_json` do not label their JSON, so objects and arrays are recognized. */
+export function decodeBody(message: DeliveredOut): unknown {
+  const type = message.attributes[CONTENT_TYPE];
+  if (/^application\/(.*\+)?json\b/i.test(String(type))) return JSON.parse(textOf(message));
+  if (message.body === undefined) return Buffer.from(message.body_base64 ?? "", "base64");
+  return type === undefined && OBJECT_OR_ARRAY.test(message.body) ? jsonOrText(message.body) : message.body;
+}
+
+export function jsonOrText(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return text;
+  }
+}

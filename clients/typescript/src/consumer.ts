@@ -1,0 +1,246 @@
+/** Polls a queue for as many messages as it can start, and runs a handler for each. */
+
+import { randomUUID } from "node:crypto";
+import { setMaxListeners } from "node:events";
+import { APIError, DeadLetter, LeaseLost, RetryLater, TrimaranError, Unavailable, checkInteger } from "./errors.js";
+import { type Lease, Leases } from "./leases.js";
+import { type Message, messageOf } from "./message.js";
+import type { Nodes } from "./nodes.js";
+import { type Post, type Request, Settler } from "./settler.js";
+import { inConsumerSpan, outsideSpans } from "./tracing.js";
+import { abortable, jittered, sleep } from "./waiting.js";
+import type { DeliveredOut, QueueOut, ReceiveIn, ReceivedOut, SendsIn } from "./wire.js";
+
+/** With the default attempt timeout, a poll on a frozen node is retried before a lease of 30 seconds has expired. */
+const WAIT_MS = 10_000;
+const LEASE_MS = { least: 1000, usual: 30_000, most: 12 * 3_600_000 };
+const NOTE_BYTES_MAX = 64 * 1024;
+/** The request of an ack may have 128 KiB, and quoting a note can double its size. */
+const QUOTED_NOTE_BYTES_MAX = 127 * 1024;
+export const STOP_TIMEOUT_MS = 25_000;
+const OUTAGE_REPORT_INTERVAL_MS = 30_000;
+/** A stopping consumer tries each node once to return its messages. Their leases expire otherwise. */
+const BRIEFLY = { attemptTimeoutMs: 2000, retryTimeoutMs: 0 };
+
+export type Handler<T, R> = (message: Message<T>) => R | Promise<R>;
+
+export interface ConsumeOptions {
+  /** The number of handlers that run at once. The default is 1. */
+  concurrency?: number;
+  /** How soon another consumer gets the messages if this one dies. The default is the queue's `lease_ms`. */
+  leaseMs?: number;
+  /** The consumer's name in the console and in the messages' histories. */
+  name?: string;
+  /** Called for outages, failed handlers and lost leases. The default writes to `console.error`. */
+  onError?: (error: unknown, messageId?: number) => unknown;
+}
+
+export interface StopOptions {
+  /** How long the running handlers may take. The default is 25,000. */
+  timeoutMs?: number;
+}
+
+export interface Consumer {
+  /** Resolves once the consumer has stopped. Rejects if it cannot go on, as when its key or its queue is deleted. */
+  readonly done: Promise<void>;
+  /** Take no more messages, and wait for the running handlers. It resolves within the timeout, and never rejects. */
+  stop(options?: StopOptions): Promise<void>;
+}
+
+interface Source<T> {
+  nodes: Nodes;
+  name: string;
+  path: string;
+  parse: ((text: string) => T) | undefined;
+}
+
+export class PollingConsumer<T, R> implements Consumer {
+  readonly done: Promise<void>;
+  readonly #concurrency: number;
+  readonly #settler: Settler;
+  /** Ends the polling. */
+  readonly #stopping = new AbortController();
+  /** Ends all requests. */
+  readonly #ended = new AbortController();
+  /** The messages that are being handled or settled. */
+  readonly #tasks = new Map<Lease, Promise<void>>();
+  #running = 0;
+  #wake: (() => void) | undefined;
+  #outageReportedAt = -Infinity;
+
+  constructor(
+    private readonly source: Source<T>,
+    private readonly handler: Handler<T, R>,
+    private readonly options: ConsumeOptions,
+    onEnd: () => void,
+  ) {
+    if (typeof handler !== "function") throw new TypeError("Call consume(handler, options), with the function first.");
+    this.#concurrency = checkInteger("concurrency", options.concurrency ?? 1, 1, 1000);
+    if (options.leaseMs !== undefined) checkInteger("leaseMs", options.leaseMs, LEASE_MS.least, LEASE_MS.most);
+    this.#settler = new Settler(source.name, this.#post);
+    setMaxListeners(0, this.#ended.signal);
+    this.done = outsideSpans(() => this.#run()).finally(onEnd);
+  }
+
+  async stop({ timeoutMs = STOP_TIMEOUT_MS }: StopOptions = {}): Promise<void> {
+    checkInteger("timeoutMs", timeoutMs, 0, 2 ** 31 - 1);
+    const abortHandlers = () => {
+      for (const lease of this.#tasks.keys()) {
+        if (!lease.isSettling) lease.aborter.abort(new TrimaranError("The consumer was stopped."));
+      }
+    };
+    const end = () => {
+      abortHandlers(); // Timers that are late may run in either order.
+      this.#ended.abort();
+    };
+    // Handlers that obey their signal end shortly before the timeout, which leaves time to release their messages.
+    const timers = [setTimeout(abortHandlers, timeoutMs - Math.min(1000, timeoutMs / 5)), setTimeout(end, timeoutMs)];
+    this.#stopping.abort();
+    this.#wake?.();
+    await this.done.catch(() => undefined);
+    timers.forEach(clearTimeout);
+  }
+
+  readonly #post: Post = (request) => {
+    const defaults = { method: "POST", idempotencyKey: null, signal: this.#ended.signal, isUrgent: true };
+    const path = request.path ?? `${this.source.path}${request.route ?? ""}`;
+    return this.source.nodes.call({ ...defaults, ...request, path });
+  };
+
+  async #run(): Promise<void> {
+    let leases: Leases | undefined;
+    try {
+      const { settings } = (await this.#persist<QueueOut>({ method: "GET" })).document;
+      const leaseMs = this.options.leaseMs ?? ((settings.lease_ms ?? 0) || LEASE_MS.usual); // SQS allows a lease of 0
+      this.#settler.hasBackoff = Boolean(settings.backoff);
+      leases = new Leases(leaseMs, this.#post, this.source.nodes.attemptTimeoutMs, (error) => this.#report(error));
+      while (!this.#stopping.signal.aborted) {
+        // A message that is being settled leaves its place to the next, but settling must not fall behind.
+        const free = Math.min(this.#concurrency - this.#running, 2 * this.#concurrency - this.#tasks.size);
+        if (free > 0) await this.#poll(leases, free);
+        else await new Promise<void>((resolve) => (this.#wake = resolve)).then(() => new Promise(setImmediate));
+      }
+    } catch (error) {
+      if (!this.#stopping.signal.aborted) {
+        this.#report(error);
+        throw error;
+      }
+    } finally {
+      await abortable(Promise.all(this.#tasks.values()), this.#ended.signal).catch(() => undefined);
+      const left = this.#tasks.size;
+      if (left) this.#report(new TrimaranError(`Stopped with ${left} unsettled messages, whose leases will expire.`));
+      leases?.clear();
+      this.#ended.abort();
+    }
+  }
+
+  async #poll(leases: Leases, max: number): Promise<void> {
+    const { leaseMs } = leases;
+    const consumer = this.options.name;
+    const body: ReceiveIn = { max, lease_ms: leaseMs, wait_ms: WAIT_MS, one_per_group: true, consumer };
+    const poll = { route: "/receive", body, idempotencyKey: randomUUID(), waitMs: WAIT_MS };
+    let result;
+    try {
+      result = await this.#persist<ReceivedOut>(poll);
+      this.#stopping.signal.throwIfAborted();
+    } catch (error) {
+      if (!this.#stopping.signal.aborted) throw error;
+      // The poll may have leased messages. Repeating it under its key returns their receipts.
+      const repeated = { ...poll, body: { ...body, wait_ms: 0 }, waitMs: 0, ...BRIEFLY };
+      const { messages } = (await this.#post<ReceivedOut>(repeated)).document;
+      const receipts = messages.map((message) => message.receipt);
+      return this.#settler.release(receipts, BRIEFLY);
+    }
+    const { document, isRepeat } = result;
+    // An older node does not say how much of a retried poll's lease is left, so that lease is extended at once.
+    const endsAt = performance.now() + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
+    for (const raw of document.messages) {
+      const lease = leases.add(raw.receipt, endsAt);
+      const finish = () => {
+        leases.held.delete(lease);
+        this.#tasks.delete(lease);
+        this.#wake?.();
+      };
+      this.#running++;
+      const task = this.#process(raw, lease).catch((error: unknown) => this.#report(error, raw.message_id));
+      this.#tasks.set(lease, task.finally(finish));
+    }
+    // A node that is shutting down ends its polls at once.
+    if (!document.messages.length) await sleep(jittered(100), this.#stopping.signal);
+  }
+
+  /** Make a request until it succeeds, is refused for good, or the consumer is stopped. */
+  async #persist<D>(request: Request) {
+    const { signal } = this.#stopping;
+    const onOutage = (error: unknown) => {
+      if (performance.now() - this.#outageReportedAt < OUTAGE_REPORT_INTERVAL_MS) return;
+      this.#outageReportedAt = performance.now();
+      this.#report(error);
+    };
+    for (;;) {
+      try {
+        return await this.#post<D>({ ...request, signal, onOutage, retryTimeoutMs: Infinity });
+      } catch (error) {
+        const isTemporary = error instanceof APIError && (error.status >= 500 || [408, 429].includes(error.status));
+        if (!isTemporary && !(error instanceof Unavailable)) throw error;
+        onOutage(error);
+        await sleep(jittered(2000), signal);
+      }
+    }
+  }
+
+  async #process(raw: DeliveredOut, lease: Lease): Promise<void> {
+    const { receipt, message_id: id } = raw;
+    const { signal } = lease.aborter;
+    const sends: SendsIn[] = [];
+    let isHandled = false as boolean;
+    const handle = async () => {
+      let note;
+      try {
+        const result = await this.handler(messageOf(raw, lease, sends, this.source.parse));
+        // A handler may return early because of the signal, so its return no longer means that the work is done.
+        signal.throwIfAborted();
+        note = this.#noteOf(result, id);
+      } finally {
+        lease.isSettling = true;
+        this.#running--;
+        this.#wake?.();
+      }
+      isHandled = true;
+      // This belongs into the span, because an instrumented `node:http` replaces the headers with the active span's.
+      await (sends.length ? this.#settler.commit(receipt, note, sends) : this.#settler.ack(receipt, note));
+    };
+    try {
+      await inConsumerSpan(this.source.name, raw, handle);
+    } catch (error) {
+      if (isHandled && !(error instanceof APIError)) throw error;
+      if (signal.aborted) this.#report(signal.reason, id);
+      else if (!(error instanceof RetryLater || error instanceof DeadLetter)) this.#report(error, id);
+      if (!signal.aborted) await this.#settler.nack(receipt, error);
+      else if (!(signal.reason instanceof LeaseLost)) await this.#settler.release([receipt], BRIEFLY);
+    }
+  }
+
+  /** The handler's work is done even if its result cannot be stored, so the message is then acked without it. */
+  #noteOf(result: R, id: number): string | undefined {
+    try {
+      const note = JSON.stringify(result) as string | undefined;
+      if (note === undefined) return note;
+      if (Buffer.byteLength(note) <= NOTE_BYTES_MAX && Buffer.byteLength(JSON.stringify(note)) <= QUOTED_NOTE_BYTES_MAX)
+        return note;
+      throw new RangeError(`it is too large for a note of ${NOTE_BYTES_MAX} bytes`);
+    } catch (cause) {
+      this.#report(new TrimaranError("The handler's result is not stored. Return less, or nothing.", { cause }), id);
+      return undefined;
+    }
+  }
+
+  #report(error: unknown, id?: number): void {
+    if (this.#ended.signal.aborted && error === this.#ended.signal.reason) return;
+    const place = `trimaran: ${this.source.name}${id === undefined ? "" : `, message ${id}`}:`;
+    const { onError = () => console.error("%s", place, error) } = this.options;
+    new Promise((resolve) => resolve(onError(error, id))).catch((failure: unknown) => {
+      console.error("%s onError failed:", place, failure, error);
+    });
+  }
+}

@@ -1,0 +1,76 @@
+/** One HTTP exchange. `fetch` cannot take a CA, time out a connection attempt, or close a socket in mid-handshake. */
+
+import http from "node:http";
+import https from "node:https";
+import type { Socket } from "node:net";
+import { TLSSocket } from "node:tls";
+
+const CONNECT_TIMEOUT_MS = 2000;
+/** Idle connections close before a node or a firewall drops them. They never keep the process alive. */
+const IDLE_MS = 10_000;
+
+export interface Exchange {
+  method: string;
+  headers: Record<string, string>;
+  body: string | undefined;
+  signal: AbortSignal;
+  /** Whether the process may exit meanwhile. */
+  isBackground: boolean;
+  /** Called once there is a connection. From then on, a failure leaves the outcome unknown. */
+  onConnected: () => void;
+}
+
+export interface Response {
+  status: number;
+  headers: http.IncomingHttpHeaders;
+  text: string;
+}
+
+/** The node's certificate failed verification, which no retry will change. */
+export class Untrusted extends Error {}
+
+export class Connections {
+  readonly #plain = new http.Agent({ keepAlive: true, timeout: IDLE_MS });
+  readonly #secure: https.Agent;
+
+  constructor(ca: Buffer | undefined) {
+    this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ca });
+  }
+
+  exchange(url: URL, { method, headers, body, signal, isBackground, onConnected }: Exchange): Promise<Response> {
+    const isSecure = url.protocol === "https:";
+    const agent = isSecure ? this.#secure : this.#plain;
+    return new Promise((resolve, reject) => {
+      const request = (isSecure ? https : http).request(url, { method, headers, signal, agent }, (response) => {
+        const chunks: Buffer[] = [];
+        response.on("data", (chunk: Buffer) => chunks.push(chunk)).on("error", reject);
+        response.on("end", () => {
+          resolve({ status: response.statusCode ?? 0, headers: response.headers, text: String(Buffer.concat(chunks)) });
+        });
+      });
+      request.on("socket", (socket) => {
+        if (isBackground) socket.unref();
+        if (request.reusedSocket) onConnected();
+        else watchConnecting(socket, onConnected);
+      });
+      request.on("error", (error) => {
+        const isUntrusted = request.socket instanceof TLSSocket && Boolean(request.socket.authorizationError);
+        reject(isUntrusted ? new Untrusted(`${error.message}: set ca or TRIMARAN_CA to the cluster's ca.crt`) : error);
+      });
+      request.end(body);
+    });
+  }
+
+  closeIdle(): void {
+    for (const agent of [this.#plain, this.#secure]) {
+      for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
+    }
+  }
+}
+
+function watchConnecting(socket: Socket, onConnected: () => void): void {
+  // After a blocked event loop, timers run before I/O. The immediate lets a finished connection be noticed first.
+  const giveUp = () => socket.connecting && socket.destroy(new Error("timed out while connecting"));
+  setTimeout(() => setImmediate(giveUp), CONNECT_TIMEOUT_MS).unref();
+  socket.once(socket instanceof TLSSocket ? "secureConnect" : "connect", onConnected);
+}

@@ -1,0 +1,51 @@
+/** A message, as its handler sees it. */
+
+import { type Attributes, type MessageOptions, decodeBody, encodeMessage, textOf } from "./codec.js";
+import { TrimaranError } from "./errors.js";
+import type { Lease } from "./leases.js";
+import type { Queue } from "./queue.js";
+import type { DeliveredOut, SendsIn } from "./wire.js";
+
+export interface Message<T = unknown> {
+  /** The message's id within its queue. */
+  readonly id: number;
+  readonly body: T;
+  /** The body as it was sent. Integers above 2^53 keep their digits here. */
+  readonly text: string;
+  readonly attributes: Attributes;
+  /** The number of this delivery, starting at 1. */
+  readonly attempt: number;
+  /** The message as the HTTP API returned it, with its group, key, routing key and times. */
+  readonly raw: Readonly<DeliveredOut>;
+  /** Aborts when the lease is lost, or when `stop` runs out of time. The message is then not acked. */
+  readonly signal: AbortSignal;
+  /** Send a message if and only if this one is acked. */
+  sendWithAck<S>(queue: Pick<Queue<S>, "name" | "send">, body: NoInfer<S>, options?: MessageOptions): void;
+}
+
+/** Decode a message. Its `sendWithAck` adds to `sends`. */
+export function messageOf<T>(
+  raw: DeliveredOut,
+  lease: Lease,
+  sends: SendsIn[],
+  parse?: (text: string) => T,
+): Message<T> {
+  return {
+    id: raw.message_id,
+    body: parse ? parse(textOf(raw)) : (decodeBody(raw) as T),
+    get text() {
+      return textOf(raw);
+    },
+    attributes: raw.attributes,
+    attempt: raw.attempt,
+    raw,
+    signal: lease.aborter.signal,
+    sendWithAck({ name }, body, options = {}) {
+      if (lease.isSettling) throw new TrimaranError("sendWithAck must be called before the handler ends.");
+      const message = encodeMessage(body, options);
+      const step = sends.find((each) => each.queue === name);
+      if (step) step.messages.push(message);
+      else sends.push({ queue: name, messages: [message] });
+    },
+  };
+}

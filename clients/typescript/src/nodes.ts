@@ -1,0 +1,216 @@
+/** Retries a request across the nodes with the same bytes and the same idempotency key, so it takes effect once. */
+
+import { createHash, randomUUID } from "node:crypto";
+import { setImmediate } from "node:timers/promises";
+import { type Credentials, type Key, credentialsOf } from "./credentials.js";
+import { APIError, type Outcome, TrimaranError, Unavailable } from "./errors.js";
+import { Connections, type Response, Untrusted } from "./http.js";
+import { Semaphore, abortable, jittered, linked, sleep, withTimeout } from "./waiting.js";
+
+/** Further requests wait, so that a burst of sends does not use up the file descriptors. */
+const REQUESTS_MAX = 64;
+const PAUSE_MS = { first: 100, longest: 2000 };
+
+export interface Settings {
+  urls: string[];
+  key: Key | undefined;
+  ca: Buffer | undefined;
+  attemptTimeoutMs: number;
+  retryTimeoutMs: number;
+}
+
+export interface Call {
+  method: string;
+  path: string;
+  body?: unknown;
+  headers?: Record<string, string>;
+  /** The default for a write is a random key. `null` is for requests that are safe to repeat without one. */
+  idempotencyKey?: string | null;
+  signal?: AbortSignal;
+  /** The duration of a long poll, which is added to each attempt's timeout. */
+  waitMs?: number;
+  attemptTimeoutMs?: number;
+  retryTimeoutMs?: number;
+  /** Whether the request may pass those that wait for a connection. */
+  isUrgent?: boolean;
+  /** Whether this request gets a temporary key. It has no key itself, and does not keep the process alive. */
+  isExchange?: boolean;
+  /** Called whenever all nodes have failed, before the next round of attempts. */
+  onOutage?: (error: TrimaranError) => void;
+}
+
+export interface Result<T> {
+  document: T;
+  /** Whether an earlier attempt, whose response was lost, may have taken effect. */
+  isRepeat: boolean;
+  /** When the successful attempt began, by `performance.now()`. */
+  startedAt: number;
+}
+
+/** The state of one call across its attempts. */
+interface Progress {
+  body: string | undefined;
+  headers: Record<string, string>;
+  outcome: Outcome;
+  untried: Set<string>;
+  failures: Record<string, string>;
+  untrusted: number;
+  renewals: number;
+  /** The latest attempt's 429, with the pause that it asks for. */
+  throttled?: { error: APIError; pauseMs: number };
+}
+
+export class Nodes {
+  readonly #connections: Connections;
+  readonly #calls = new Map<AbortController, Promise<unknown>>();
+  /** In order of preference. A node that fails moves to the end. */
+  readonly #urls: string[];
+  readonly #credentials: Credentials | undefined;
+  readonly #requests = new Semaphore(REQUESTS_MAX);
+  /** The failures since the latest success of any call. */
+  #outage: Record<string, string> = {};
+  readonly attemptTimeoutMs: number;
+  readonly #retryTimeoutMs: number;
+
+  constructor({ urls, key, ca, attemptTimeoutMs, retryTimeoutMs }: Settings) {
+    this.#connections = new Connections(ca);
+    this.#urls = urls;
+    this.#credentials = key === undefined ? undefined : credentialsOf(key, this);
+    this.attemptTimeoutMs = attemptTimeoutMs;
+    this.#retryTimeoutMs = retryTimeoutMs;
+  }
+
+  /** Try each node at least once, and go on until the retry timeout. Rejects with `APIError` or `Unavailable`. */
+  call<T>(call: Call): Promise<Result<T>> {
+    const controller = new AbortController();
+    const result = linked(controller, call.signal, () => this.#retry<T>({ ...call, signal: controller.signal }));
+    if (!call.isExchange) this.#calls.set(controller, result);
+    return result.finally(() => this.#calls.delete(controller));
+  }
+
+  /** Wait for the calls in flight, abort those that are left after `timeoutMs`, and close the connections. */
+  async close(timeoutMs: number): Promise<void> {
+    const reason = new TrimaranError("The client was closed during the call, which may have taken effect.");
+    const abortAll = () => {
+      for (const controller of this.#calls.keys()) controller.abort(reason);
+      timer = setTimeout(abortAll); // The application may react with further calls.
+    };
+    let timer = setTimeout(abortAll, timeoutMs);
+    // A request for a reply is a series of calls. Its next one starts before the immediate.
+    while (this.#calls.size) await Promise.allSettled(this.#calls.values()).then(() => setImmediate());
+    clearTimeout(timer);
+    this.#connections.closeIdle();
+  }
+
+  async #retry<T>(call: Call & { signal: AbortSignal }): Promise<Result<T>> {
+    const progress: Progress = {
+      ...encode(call),
+      outcome: "not_done",
+      untried: new Set(),
+      failures: {},
+      untrusted: 0,
+      renewals: 0,
+    };
+    const deadline = performance.now() + (call.waitMs ?? 0) + (call.retryTimeoutMs ?? this.#retryTimeoutMs);
+    const attempt = () => this.#attempt<T>(call, progress);
+    const attemptUnlessLate = (hasWaited: boolean) => {
+      // In an outage, the requests that have waited for a connection must not each take their turn at timing out.
+      const isLate = hasWaited && performance.now() > deadline && this.#urls.every((url) => url in this.#outage);
+      return isLate ? Promise.reject(new Unavailable(progress.outcome, { ...this.#outage })) : attempt();
+    };
+    for (let pauseMs = PAUSE_MS.first; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS.longest)) {
+      Object.assign(progress, { untried: new Set(this.#urls), untrusted: 0, throttled: undefined });
+      while (progress.untried.size && !progress.throttled) {
+        const result = await (call.isUrgent ? attempt() : this.#requests.run(call.signal, attemptUnlessLate));
+        if (result) return result;
+      }
+      const error = progress.throttled?.error ?? new Unavailable(progress.outcome, progress.failures);
+      const sleepMs = jittered(pauseMs) + (progress.throttled?.pauseMs ?? 0);
+      if (performance.now() + sleepMs > deadline || progress.untrusted === this.#urls.length) throw error;
+      call.onOutage?.(error);
+      await sleep(sleepMs, call.signal);
+    }
+  }
+
+  /** Try the best node that is left in this round. Returns nothing if the failure is worth a retry. */
+  async #attempt<T>(call: Call, progress: Progress): Promise<Result<T> | undefined> {
+    const url = this.#urls.find((each) => progress.untried.has(each)) ?? "";
+    const { method, isExchange: isBackground = false } = call;
+    const { body, outcome } = progress;
+    const timeoutMs = (call.attemptTimeoutMs ?? this.attemptTimeoutMs) + (call.waitMs ?? 0);
+    const startedAt = performance.now();
+    const headers = { ...progress.headers };
+    const onConnected = () => (progress.outcome = "unknown");
+    progress.untried.delete(url);
+    let response: Response;
+    try {
+      response = await withTimeout(timeoutMs, { parent: call.signal, isBackground }, async (signal) => {
+        const key = isBackground ? undefined : this.#credentials?.current();
+        if (key) headers.authorization = typeof key === "string" ? key : await abortable(key, signal);
+        const exchange = { method, headers, body, signal, isBackground, onConnected };
+        return this.#connections.exchange(new URL(url + call.path), exchange);
+      });
+    } catch (error) {
+      if (error instanceof APIError) throw new APIError(error.status, error.problem, outcome); // from the exchange
+      // A caller whose own deadline is shorter than the attempt's must leave a frozen node too.
+      if (call.signal?.aborted && performance.now() - startedAt > (call.waitMs ?? 0)) this.#demote(url);
+      if (call.signal?.aborted || (error instanceof TrimaranError && !(error instanceof Unavailable))) throw error;
+      if (error instanceof Untrusted) progress.untrusted++;
+      this.#fail(url, progress, error instanceof Unavailable ? (error.failures[url] ?? error) : error);
+      return undefined;
+    }
+    const { status } = response;
+    const document = decode(url, response);
+    if (status < 300) {
+      this.#outage = {};
+      return { document: document as T, isRepeat: outcome === "unknown", startedAt };
+    }
+    const problem: APIError["problem"] = document ?? {};
+    if (status < 500 || status === 507 || problem.outcome === "not_done") progress.outcome = outcome;
+    const error = new APIError(status, problem, progress.outcome);
+    const retryAfter = response.headers["retry-after"];
+    if (status === 429 && retryAfter) progress.throttled = { error, pauseMs: 1000 * (Number(retryAfter) || 1) };
+    else if (status >= 502 && status <= 504) this.#fail(url, progress, error);
+    else if (error.type === "key-expired" && this.#credentials?.discard(headers.authorization)) {
+      progress.failures[url] = error.message;
+      if (progress.renewals++ === 0) progress.untried.add(url);
+    } else throw error;
+    return undefined;
+  }
+
+  #fail(url: string, progress: Progress, cause: unknown): void {
+    const first: unknown = cause instanceof AggregateError ? cause.errors[0] : cause; // one for each address of a name
+    progress.failures[url] = this.#outage[url] = first instanceof Error ? first.message : String(first);
+    this.#demote(url);
+  }
+
+  #demote(url: string): void {
+    this.#urls.push(...this.#urls.splice(this.#urls.indexOf(url), 1));
+  }
+}
+
+function encode({ method, body, headers: extra, idempotencyKey }: Call): Pick<Progress, "body" | "headers"> {
+  const headers: Record<string, string> = { "user-agent": "trimaran-typescript", ...extra };
+  if (method !== "GET" && idempotencyKey !== null) {
+    const key = idempotencyKey ?? randomUUID();
+    headers["idempotency-key"] = /^[!-~]{0,255}$/.test(key) ? key : createHash("sha256").update(key).digest("hex");
+  }
+  if (body === undefined) return { body, headers };
+  const text = JSON.stringify(body);
+  const length = String(Buffer.byteLength(text));
+  return { body: text, headers: { ...headers, "content-type": "application/json", "content-length": length } };
+}
+
+/** Decode a response. That of a proxy is converted to the API's error format. */
+function decode(url: string, { status, headers, text }: Response): object | undefined {
+  if (!text && status < 300) return undefined;
+  try {
+    const document: unknown = JSON.parse(text);
+    if (typeof document === "object" && document) return document;
+  } catch {
+    // It is a proxy's page.
+  }
+  const remedy = "Check that the route is one of the JSON API, and that urls or TRIMARAN_URL points to the nodes";
+  if (status < 300) throw new APIError(status, { title: `${url} did not respond with JSON`, remedy }, "unknown");
+  return { detail: headers.location ? `It redirects to ${headers.location}` : JSON.stringify(text.slice(0, 200)) };
+}

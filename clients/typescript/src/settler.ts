@@ -1,0 +1,92 @@
+/** Acks and nacks the messages of one consumer. */
+
+import { setImmediate } from "node:timers/promises";
+import { inspect } from "node:util";
+import { APIError, DeadLetter, LeaseLost, RetryLater } from "./errors.js";
+import { RECEIPTS_MAX } from "./leases.js";
+import type { Call, Result } from "./nodes.js";
+import { traceHeaders } from "./tracing.js";
+import type { NackIn, ResultsOut, SendsIn } from "./wire.js";
+
+const REASON_BYTES_MAX = 1000;
+/** Without a pause, a handler that always fails would get its message hundreds of times a second. */
+const RETRY_DELAY_MS = 1000;
+
+/** By default a POST without an idempotency key, to a `route` below the path of the consumer's queue. */
+export type Request = Partial<Call> & { route?: string };
+export type Post = <T>(request: Request) => Promise<Result<T>>;
+
+export class Settler {
+  /** Whether the queue itself delays a failed message. */
+  hasBackoff = false;
+  #batch: { receipts: string[]; result: Promise<Result<ResultsOut>> } | undefined;
+
+  constructor(
+    private readonly queue: string,
+    private readonly post: Post,
+  ) {}
+
+  /** Ack a message. Plain acks from one turn of the event loop share a request. Rejects with `LeaseLost`. */
+  async ack(receipt: string, note: string | undefined): Promise<void> {
+    let position = 0;
+    let result: Promise<Result<ResultsOut>>;
+    if (note === undefined) {
+      const batch = this.#batch && this.#batch.receipts.length < RECEIPTS_MAX ? this.#batch : this.#startBatch();
+      position = batch.receipts.push(receipt) - 1;
+      result = batch.result;
+    } else {
+      result = this.post({ route: "/ack", body: { receipts: [receipt], notes: { [receipt]: note } } });
+    }
+    const { document, isRepeat } = await result;
+    // An earlier attempt, whose response was lost, also makes the receipt stale.
+    if (document.results[position]?.status !== "acked" && !isRepeat) throw lostBeforeAck();
+  }
+
+  /** Ack a message and send others in one transaction. Rejects with `LeaseLost`. */
+  async commit(receipt: string, note: string | undefined, sends: SendsIn[]): Promise<void> {
+    const acks = [{ queue: this.queue, receipts: [receipt], notes: note === undefined ? {} : { [receipt]: note } }];
+    try {
+      await this.post({
+        path: "/v1/transactions",
+        body: { acks, sends },
+        idempotencyKey: undefined,
+        headers: traceHeaders(),
+      });
+    } catch (error) {
+      throw error instanceof APIError && error.type === "stale-receipt" ? lostBeforeAck() : error;
+    }
+  }
+
+  async nack(receipt: string, error: unknown): Promise<void> {
+    const body: NackIn = { receipts: [receipt], reason: reasonOf(error) };
+    if (error instanceof RetryLater) Object.assign(body, { failed: false, delay_ms: error.delayMs });
+    else if (error instanceof DeadLetter) body.give_up = true;
+    else if (!this.hasBackoff) body.delay_ms = RETRY_DELAY_MS;
+    await this.post({ route: "/nack", body });
+  }
+
+  /** Return messages to the queue without counting an attempt. */
+  async release(receipts: string[], options: Request): Promise<void> {
+    const body: NackIn = { receipts, failed: false, delay_ms: 0, reason: "the consumer was stopped" };
+    if (receipts.length) await this.post({ route: "/nack", body, ...options });
+  }
+
+  #startBatch() {
+    const receipts: string[] = [];
+    const result = setImmediate().then(() => {
+      if (this.#batch?.receipts === receipts) this.#batch = undefined;
+      return this.post<ResultsOut>({ route: "/ack", body: { receipts } });
+    });
+    return (this.#batch = { receipts, result });
+  }
+}
+
+function lostBeforeAck(): LeaseLost {
+  return new LeaseLost("The message's lease was lost before its ack, so it may be processed again.");
+}
+
+/** Older nodes refuse a nack whose reason is too long or is not valid Unicode. The buffer repairs the latter. */
+function reasonOf(error: unknown): string {
+  const text = error instanceof DeadLetter ? error.message : error instanceof Error ? String(error) : inspect(error);
+  return Buffer.from(text).toString("utf8", 0, REASON_BYTES_MAX);
+}

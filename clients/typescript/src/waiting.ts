@@ -1,0 +1,69 @@
+/** Ways to wait that end with the reason of an abort signal. */
+
+import { setTimeout as delay } from "node:timers/promises";
+
+export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  await delay(ms, undefined, { signal }).catch(() => signal?.throwIfAborted());
+}
+
+/** Return a random time between half of `ms` and `ms`, so that clients that failed together do not retry together. */
+export function jittered(ms: number): number {
+  return ms * (0.5 + Math.random() / 2);
+}
+
+/** Wait for work that cannot be aborted itself. */
+export function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(signal.reason as Error);
+    if (signal.aborted) abort();
+    signal.addEventListener("abort", abort);
+    void work.then(resolve, reject).finally(() => signal.removeEventListener("abort", abort));
+  });
+}
+
+/** Run `work`, which is aborted by `controller` or `parent`. It then rejects with their reason. */
+export async function linked<T>(controller: AbortController, parent: AbortSignal | undefined, work: () => Promise<T>) {
+  parent?.throwIfAborted();
+  const abort = () => controller.abort(parent?.reason);
+  parent?.addEventListener("abort", abort);
+  try {
+    return await work();
+  } catch (error) {
+    throw controller.signal.aborted ? controller.signal.reason : error;
+  } finally {
+    parent?.removeEventListener("abort", abort);
+  }
+}
+
+/** Run `work` with a signal that aborts after `ms`, or when `parent` does. */
+export function withTimeout<T>(
+  ms: number,
+  { parent, isBackground }: { parent?: AbortSignal; isBackground?: boolean },
+  work: (signal: AbortSignal) => Promise<T>,
+): Promise<T> {
+  const controller = new AbortController();
+  const timer = setTimeout(() => controller.abort(new DOMException(`timed out after ${ms} ms`, "TimeoutError")), ms);
+  if (isBackground) timer.unref();
+  return linked(controller, parent, () => work(controller.signal)).finally(() => clearTimeout(timer));
+}
+
+/** Limits the number of tasks that run at once. The others start in order. */
+export class Semaphore {
+  readonly #waiting: (() => void)[] = [];
+
+  constructor(private free: number) {}
+
+  async run<T>(signal: AbortSignal, work: (hasWaited: boolean) => Promise<T>): Promise<T> {
+    const turn = this.free-- > 0 ? undefined : new Promise<void>((resolve) => this.#waiting.push(resolve));
+    try {
+      if (turn) await abortable(turn, signal);
+      return await work(turn !== undefined);
+    } finally {
+      // An aborted task passes its turn on when that comes.
+      void Promise.resolve(turn).then(() => {
+        this.free++;
+        this.#waiting.shift()?.();
+      });
+    }
+  }
+}

@@ -1,0 +1,323 @@
+/** The client's API, against the cluster in `TRIMARAN_URL`. `pytest tests/typescript` runs this with an admin's key. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { APIError, Client, type ClientOptions, DeadLetter, type Message, NoReply, RetryLater } from "trimaran";
+
+const MIB = 1024 * 1024;
+let queues = 0;
+
+/** Return a client that is closed after the test, and a new queue. */
+async function open<T = unknown, R = unknown>(context: TestContext, settings: object = {}) {
+  const client = new Client();
+  context.after(() => client.close({ timeoutMs: 1000 }));
+  const name = `typescript-${++queues}`;
+  await client.request("PUT", `/v1/queues/${name}`, settings);
+  const get = <D>(path: string) => client.request<D>("GET", `/v1/queues/${name}${path}`);
+  const bodies = async () =>
+    (await get<{ messages: { body: string }[] }>("/messages")).messages.map(({ body }) => body);
+  return { client, queue: client.queue<T, R>(name), get, bodies };
+}
+
+async function until(condition: () => boolean | Promise<boolean>): Promise<void> {
+  while (!(await condition())) await sleep(20);
+}
+
+/** Serve canned responses, as a proxy or an older node would. Returns the URL and the requests. */
+async function imitate(context: TestContext, respond: (path: string) => [number, unknown] | undefined) {
+  const requests: { path: string; at: number; key: unknown; body: string }[] = [];
+  const server = createServer(async (request, response) => {
+    const path = request.url?.replace(/.*\//, "") ?? "";
+    const body = Buffer.concat(await request.toArray()).toString();
+    requests.push({ path, at: performance.now(), key: request.headers["idempotency-key"], body });
+    const [status, document] = respond(path) ?? [];
+    if (status) response.writeHead(status).end(typeof document === "string" ? document : JSON.stringify(document));
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  context.after(() => server.close().closeAllConnections());
+  return { urls: `http://127.0.0.1:${(server.address() as AddressInfo).port}`, requests };
+}
+
+test("bodies arrive as they were sent", async (context) => {
+  const { queue } = await open(context);
+  const texts = ["", "x", "\0\r\n😀", "null", '{"looks": "like JSON"}', "x".repeat(MIB)];
+  const sent = [...texts, Buffer.of(), Buffer.of(255), Buffer.alloc(MIB, 200), null, 0, false, [], { a: ["\ud800"] }];
+  for (const body of sent) await queue.send(body);
+  const received: unknown[] = [];
+  queue.consume(({ body }) => void received.push(body));
+  await until(() => received.length === sent.length);
+  assert.deepEqual(received, sent);
+});
+
+test("JSON without a label is parsed, and a parser sees every digit", async (context) => {
+  const { client, queue } = await open(context);
+  const messages = [{ body_json: { item: "sloop" } }, { body: "[INFO] not JSON" }, { body: "9007199254740993" }];
+  await client.request("POST", `/v1/queues/${queue.name}/messages`, { messages });
+  const received: Message[] = [];
+  const consumer = queue.consume((message) => void received.push(message));
+  await until(() => received.length === 3);
+  await consumer.stop();
+  assert.deepEqual(
+    received.map(({ body }) => body),
+    [{ item: "sloop" }, "[INFO] not JSON", "9007199254740993"],
+  );
+  assert.equal(received[0]?.text, '{"item":"sloop"}');
+  client.queue(queue.name, { parse: BigInt }).consume(({ body }) => String(body + 1n));
+  assert.equal(await queue.request("9007199254740993"), "9007199254740994");
+});
+
+test("the options of a send reach the message", async (context) => {
+  const { client, queue, get } = await open(context, { dedup_window_ms: 60_000 });
+  const at = new Date(Date.now() + 3_600_000);
+  const options = { at, ttlMs: 5000, priority: 9, group: "g", key: "k", dedupId: "d", attributes: { n: 1 } };
+  const id = await queue.send("first", { ...options, idempotencyKey: "ключ 7" });
+  const stored = await get<Record<string, unknown>>(`/messages/${id}`);
+  const fields = ["state", "priority", "group", "key", "dedup_id", "attributes"].map((name) => stored[name]);
+  assert.deepEqual(fields, ["delayed", 9, "g", "k", "d", { n: 1 }]);
+  assert.equal(Date.parse(String(stored.expires)) - Date.parse(String(stored.due)), 5000);
+  await assert.rejects(queue.send("other", { idempotencyKey: "ключ 7" }), { type: "idempotency-mismatch" });
+  assert.equal(await queue.send("second", { key: "k", unique: true }), id);
+  await client.request("PUT", "/v1/topics/typescript");
+  await client.request("PUT", `/v1/topics/typescript/subscriptions/de`, { queue: queue.name, pattern: "*.de" });
+  await client.topic("typescript").publish("elsewhere", { routingKey: "orders.fr" });
+  assert.equal(await client.topic("typescript").publish("routed", { routingKey: "orders.de", delayMs: 60_000 }), 2);
+  const { body, state } = await get<Record<string, unknown>>(`/messages/${id + 1}`);
+  assert.deepEqual([body, state], ["routed", "delayed"]);
+});
+
+test("a burst of sends and the largest concurrency handle each message once", async (context) => {
+  const { queue, get } = await open<number>(context);
+  const numbers = [...Array(2500).keys()];
+  await Promise.all(numbers.map((number) => queue.send(number)));
+  const received: number[] = [];
+  let [running, most] = [0, 0];
+  const handle = async ({ body }: Message<number>) => {
+    most = Math.max(most, ++running);
+    await until(() => most >= 1000);
+    received.push(body);
+    running--;
+  };
+  queue.consume(handle, { concurrency: 1000, onError: assert.ifError });
+  await until(async () => (await get<{ backlog: number }>("")).backlog === 0);
+  assert.deepEqual([most, received.sort((one, other) => one - other)], [1000, numbers]);
+});
+
+test("sendWithAck sends only with the ack", async (context) => {
+  const { queue: mails, bodies } = await open<string>(context);
+  const { client, queue } = await open<string>(context, { attempts_max: 1 });
+  let late = () => undefined as unknown;
+  const handle = (message: Message<string>) => {
+    message.sendWithAck(mails, `${message.body} 1`);
+    message.sendWithAck(message.body === "missing" ? client.queue("missing") : mails, `${message.body} 2`);
+    late = () => message.sendWithAck(mails, "late");
+    if (message.body === "failing") throw new Error("the bank is closed");
+    return "reply";
+  };
+  queue.consume(handle, { onError: () => undefined });
+  await assert.rejects(queue.request("failing"), { name: "NoReply", reason: "Error: the bank is closed" });
+  await assert.rejects(queue.request("missing"), { name: "NoReply", reason: /missing/ });
+  assert.equal(await queue.request("good"), "reply");
+  assert.deepEqual(await bodies(), ["good 1", "good 2"]);
+  assert.throws(late, /before the handler ends/);
+  // @ts-expect-error A queue's type is checked.
+  void ((message: Message) => message.sendWithAck(mails, 7));
+});
+
+test("a failure counts and waits, a postponement does not count, and a dead letter is final", async (context) => {
+  const { queue } = await open(context, { attempts_max: 9 });
+  const errors = [new RetryLater(0.5), Object.create(null), new DeadLetter("no such customer")];
+  const deliveries: [number, number][] = [];
+  const reported: unknown[] = [];
+  const handle = ({ attempt }: Message) => {
+    throw errors[deliveries.push([attempt, performance.now()]) - 1];
+  };
+  queue.consume(handle, { onError: (error, id) => reported.push(error, id) });
+  await assert.rejects(queue.request("order"), { reason: "no such customer" });
+  assert.deepEqual(
+    deliveries.map(([attempt]) => attempt),
+    [1, 1, 2],
+  );
+  assert.ok(deliveries[2][1] - deliveries[1][1] > 900);
+  assert.deepEqual(reported, [errors[1], 1]);
+});
+
+test("a queue's own backoff is used, even if onError fails", async (context) => {
+  const { queue, get } = await open(context, { backoff: { base_ms: 3_600_000, max_ms: 3_600_000 } });
+  const logged = context.mock.method(console, "error", () => undefined);
+  queue.consume(() => Promise.reject(new Error()), { onError: () => Promise.reject(new Error("no logger")) });
+  await queue.send("order");
+  await until(async () => (await get<{ delayed: number }>("")).delayed === 1);
+  assert.ok(Date.parse((await get<{ due: string }>("/messages/1")).due) > Date.now() + 600_000);
+  assert.match(String(logged.mock.calls[0]?.arguments), /onError failed.*no logger/);
+});
+
+test("a reply has up to 64 KiB, and a result that cannot be stored does not repeat the work", async (context) => {
+  const { queue, bodies } = await open<string>(context);
+  const circular: Record<string, unknown> = {};
+  circular.self = circular;
+  const largest = "x".repeat(64 * 1024 - 2);
+  const quotes = '"'.repeat(32 * 1024 - 1);
+  const results: Record<string, unknown> = { null: null, largest, larger: largest + "x", quotes, circular };
+  const reported: unknown[] = [];
+  queue.consume(({ body }) => results[body], { onError: (error) => reported.push(error) });
+  assert.deepEqual([await queue.request("null"), await queue.request("largest")], [null, largest]);
+  for (const body of ["larger", "quotes", "circular", "nothing"]) {
+    await assert.rejects(queue.request(body), { reason: "it was acked without a result" });
+  }
+  assert.deepEqual([reported.length, await bodies()], [3, []]);
+});
+
+test("an unanswered request times out, and expires", async (context) => {
+  const { queue, bodies } = await open(context);
+  await assert.rejects(queue.request("anyone?", { timeoutMs: 2000 }), NoReply);
+  await until(async () => (await bodies()).length === 0);
+  await assert.rejects(queue.request("anyone?", { signal: AbortSignal.abort(new Error("mine")) }), /mine/);
+});
+
+test("a handler that ignores its signal does not delay stop, and keeps its message", async (context) => {
+  const { queue, get } = await open(context);
+  const reported: unknown[] = [];
+  let signal: AbortSignal | undefined;
+  const handle = (message: Message) => new Promise(() => (signal = message.signal));
+  const consumer = queue.consume(handle, { onError: (error) => reported.push(error) });
+  await queue.send("order");
+  await until(() => signal !== undefined);
+  await consumer.stop({ timeoutMs: 100 });
+  await consumer.done;
+  assert.deepEqual([signal?.aborted, (await get<{ leased: number }>("")).leased], [true, 1]);
+  assert.match(String(reported), /Stopped with 1 unsettled/);
+});
+
+test("errors name their cause and a remedy, and never a secret", async (context) => {
+  const { client, queue } = await open(context);
+  await assert.rejects(client.queue("absent").send("x"), { status: 404, type: "queue-not-found", outcome: "not_done" });
+  await assert.rejects(client.queue("a/../b").send("x"), APIError);
+  await assert.rejects(client.queue("absent").consume(String, { onError: String }).done, { status: 404 });
+  await assert.rejects(queue.send(undefined), /cannot be of type undefined/);
+  for (const body of [new ArrayBuffer(1), new Blob(["x"]), new Map([[1, 2]]), Promise.resolve(1), Uint16Array.of(1)]) {
+    await assert.rejects(queue.send(body), new RegExp(`cannot be of type ${body.constructor.name}`));
+  }
+  await assert.rejects(client.request("GET", "@other.invalid/"), /path from the root/);
+  assert.throws(() => queue.consume(String, { concurrency: 0 }), /concurrency must be an integer from 1/);
+  const wrong: ClientOptions[] = [
+    ...["", "n1:7700", "https://id:SECRET7@n1", "ID:SECRET7"].map((urls) => ({ urls })),
+    ...[{ key: "SECRET7" }, { key: { id: "ID:SECRET7", tokenFile: "token" } }, { ca: "SECRET7" }],
+  ];
+  for (const options of wrong) {
+    assert.throws(
+      () => new Client(options),
+      ({ message }: Error) => /must|Set/.test(message) && !message.includes("SECRET7"),
+    );
+  }
+  const ca = process.env.TRIMARAN_CA;
+  delete process.env.TRIMARAN_CA;
+  const distrusting = new Client({ retryTimeoutMs: 180_000 });
+  process.env.TRIMARAN_CA = ca;
+  await assert.rejects(distrusting.request("GET", "/v1/queues"), {
+    outcome: "not_done",
+    message: /set ca or TRIMARAN_CA/,
+  });
+  const { urls } = await imitate(context, () => [200, "<html>"]);
+  await assert.rejects(new Client({ urls }).queue("q").send("x"), /did not respond with JSON/);
+});
+
+test("clients that fail together do not retry together, and repeat the same request", async (context) => {
+  const { urls, requests } = await imitate(context, () => [503, { outcome: "not_done" }]);
+  const attemptsWith = async (random: number) => {
+    context.mock.method(Math, "random", () => random);
+    await assert.rejects(new Client({ urls, retryTimeoutMs: 90 }).queue("q").send("x"), { outcome: "not_done" });
+    return requests.splice(0);
+  };
+  // The first pause is from 50 to 100 ms, so only a short one fits into the retry timeout.
+  assert.equal((await attemptsWith(0.99)).length, 1);
+  let attempts: typeof requests = [];
+  await until(async () => (attempts = await attemptsWith(0)).length === 2);
+  assert.deepEqual({ ...attempts[0], at: 0 }, { ...attempts[1], at: 0 });
+});
+
+test("sends that wait for a connection in an outage fail together", async (context) => {
+  const { urls, requests } = await imitate(context, () => undefined);
+  const queue = new Client({ urls, attemptTimeoutMs: 200, retryTimeoutMs: 0 }).queue("q");
+  const failures = await Promise.all([...Array(1000).keys()].map((body) => queue.send(body).catch((error) => error)));
+  assert.ok(requests.length <= 64);
+  assert.ok(failures.filter(({ outcome }) => outcome === "not_done").length >= 1000 - 64);
+});
+
+for (const [node, remaining] of [
+  ["a current", { lease_remaining_ms: 30_000 }],
+  ["an older", {}],
+] as const) {
+  test(`the lease of a retried poll on ${node} node is extended at once`, async (context) => {
+    const messages = [{ message_id: 1, receipt: "r", attempt: 1, body: "", attributes: {} }];
+    const polls: [number, unknown][] = [
+      [502, ""],
+      [200, { messages, ...remaining }],
+    ];
+    const { urls, requests } = await imitate(context, (path) => {
+      if (path === "q") return [200, { settings: { lease_ms: 3_600_000 } }];
+      return path === "receive" ? polls.shift() : [200, { results: [{ status: "stale" }] }];
+    });
+    let lost: unknown;
+    const handle = async ({ signal }: Message) => (lost = await once(signal, "abort").then(() => signal.reason));
+    const consumer = new Client({ urls }).queue("q").consume(handle, { onError: () => undefined });
+    await until(() => lost !== undefined);
+    await consumer.stop({ timeoutMs: 0 });
+    assert.match(String(lost), /LeaseLost.*cancelled/);
+    assert.deepEqual(
+      requests.slice(0, 4).map(({ path }) => path),
+      ["q", "receive", "receive", "extend"],
+    );
+    assert.equal(requests[1].key, requests[2].key);
+  });
+}
+
+test("stop collects its poll under the same key, and releases the messages", async (context) => {
+  const { urls, requests } = await imitate(context, (path) => {
+    if (path !== "receive") return [200, { settings: {} }];
+    return requests.length > 2 ? [200, { messages: [{ receipt: "r" }] }] : undefined;
+  });
+  const consumer = new Client({ urls }).queue("q").consume(() => assert.fail());
+  await until(() => requests.length === 2);
+  await consumer.stop();
+  const [, poll, repeated, release] = requests;
+  assert.equal(repeated.key, poll.key);
+  assert.deepEqual(JSON.parse(repeated.body), { ...JSON.parse(poll.body), wait_ms: 0 });
+  assert.match(release.body, /"receipts":\["r"\],"failed":false/);
+});
+
+test("a caller with a short deadline leaves a frozen node", async (context) => {
+  const { queue } = await open(context);
+  queue.consume(() => "reply");
+  const frozen = await imitate(context, () => undefined);
+  const behindFrozen = () => new Client({ urls: `${frozen.urls},${process.env.TRIMARAN_URL}` }).queue(queue.name);
+  assert.equal(await behindFrozen().request("x", { timeoutMs: 14_000 }), "reply");
+  const impatient = behindFrozen();
+  await assert.rejects(impatient.send("x", { signal: AbortSignal.timeout(200) }), { name: "TimeoutError" });
+  await impatient.send("x", { signal: AbortSignal.timeout(14_000) });
+});
+
+test("a send that waits for a connection can be aborted, and close waits for sends or ends them", async (context) => {
+  const { urls } = await imitate(context, () => undefined);
+  const client = new Client({ urls });
+  let failures = 0;
+  const pending = [...Array(100).keys()].map((body) =>
+    client
+      .queue("q")
+      .send(body)
+      .finally(() => failures++),
+  );
+  const closed = Promise.all(pending.map((send) => assert.rejects(send, /closed during the call/)));
+  await assert.rejects(client.queue("q").send("x", { signal: AbortSignal.timeout(1) }), { name: "TimeoutError" });
+  assert.equal(failures, 0);
+  await client.close({ timeoutMs: 0 });
+  await closed;
+  const healthy = await open(context);
+  const sent: number[] = [];
+  for (let body = 0; body < 100; body++) void healthy.queue.send(body).then((id) => sent.push(id));
+  await healthy.client.close();
+  assert.equal(sent.length, 100);
+});

@@ -1,0 +1,33 @@
+/** Handles one message of the queue `relay-in`, sends two to `relay-out`, and prints the spans. */
+
+import { subscribe } from "node:diagnostics_channel";
+import type { ClientRequest } from "node:http";
+import { trace } from "@opentelemetry/api";
+import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
+import { Client } from "trimaran";
+
+const exporter = new InMemorySpanExporter();
+new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();
+
+// An instrumentation of `node:http` takes each request's trace from the active span.
+const active: Record<string, string | null> = {};
+subscribe("http.client.request.start", (event) => {
+  const route = (event as { request: ClientRequest }).request.path.replace(/.*\//, "");
+  active[route] ??= trace.getActiveSpan()?.spanContext().spanId ?? null;
+});
+
+const client = new Client();
+const out = client.queue<{ oars: number }>("relay-out");
+await trace.getTracer("relay").startActiveSpan("startup", () => {
+  const consumer = client.queue<{ oars: number }>("relay-in").consume(async (message) => {
+    void consumer.stop();
+    await out.send({ oars: message.body.oars + 1 });
+    message.sendWithAck(out, { oars: message.body.oars + 2 });
+    return { ok: true };
+  });
+  return consumer.done;
+});
+const spans = exporter
+  .getFinishedSpans()
+  .map((span) => [span.name, span.parentSpanContext?.spanId, span.spanContext().spanId]);
+console.log(JSON.stringify({ spans, active }));

@@ -1,0 +1,54 @@
+"""Installs the TypeScript client as a user does: from the tarball of `npm pack`, outside the checkout."""
+
+from __future__ import annotations
+
+import atexit
+import json
+import re
+import shutil
+import subprocess
+import tempfile
+from functools import cache
+from pathlib import Path
+
+from tests.client.pages import read_page
+from tests.clients import npm
+
+TOOLS = npm.CLIENT / "node_modules"
+COMPILE = (TOOLS / ".bin/tsc", "--strict", "--module", "nodenext", "--target", "es2022", "--types", "node")
+
+
+def run(folder: Path, *command: str | Path) -> str:
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False, timeout=600)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def lint() -> str:
+    npm.need()
+    return run(npm.CLIENT, "npm", "run", "lint")
+
+
+@cache
+def application() -> Path:
+    """Return a project with only the client installed, and the compiled tests and samples of the manual.
+
+    Its folder `traced` is a second project, which also has OpenTelemetry.
+    """
+    npm.need()
+    root = Path(tempfile.mkdtemp(prefix="trimaran-typescript-"))
+    atexit.register(shutil.rmtree, root, ignore_errors=True)
+    # Packing a copy lets several test processes do it at once.
+    source = shutil.copytree(npm.CLIENT, root / "source", ignore=shutil.ignore_patterns("node_modules", "dist"))
+    (source / "node_modules").symlink_to(TOOLS)
+    tarball = source / run(source, "npm", "pack", "--silent").strip()
+    project = shutil.copytree(source / "test", root / "application")
+    (project / "package.json").write_text(json.dumps({"type": "module"}))
+    run(project, "npm", "install", "--offline", "--no-audit", "--no-fund", tarball)
+    traced = project / "traced" / "node_modules"
+    shutil.copytree(project / "node_modules/trimaran", traced / "trimaran")
+    (traced / "@opentelemetry").symlink_to(TOOLS / "@opentelemetry")
+    samples = re.findall(r"```ts\n(.*?)```", read_page("typescript.md"), re.DOTALL)
+    (project / "manual.ts").write_text("\n".join(samples))
+    run(project, *COMPILE, "--typeRoots", TOOLS / "@types", *project.glob("*.ts"), *project.glob("traced/*.ts"))
+    return project

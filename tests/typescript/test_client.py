@@ -1,0 +1,124 @@
+"""The packed TypeScript client against three real nodes with HTTPS and keys. `tests/scenarios` has the faults."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+
+from tests.identity.issuer import AUDIENCE, SUBJECT, FakeIssuer, running_issuer
+from tests.processes.deployed import Deployed, deployed
+from tests.processes.nodes import WAIT_TIMEOUT_S
+from tests.scenarios.driver import command_of, running
+from tests.typescript.package import application
+
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
+KEY_LIFETIME_MS = 3000
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def issuer() -> AsyncIterator[FakeIssuer]:
+    async with running_issuer() as started:
+        yield started
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory, issuer: FakeIssuer) -> AsyncIterator[Deployed]:
+    application()
+    oidc = f'\n[oidc.k8s]\nissuer = "{issuer.url}"\naudience = "{AUDIENCE}"\nlifetime_max_ms = {KEY_LIFETIME_MS}\n'
+    async with deployed(tmp_path_factory.mktemp("cluster"), oidc) as started:
+        yield started
+
+
+async def node(cluster: Deployed, *arguments: str, meanwhile=None, timeout_s: float = WAIT_TIMEOUT_S) -> str:
+    """Run a program with the admin's key until it exits by itself, and return its output."""
+    variables = os.environ | cluster.environment() | {"TRIMARAN_KEY": cluster.admin_key}
+    process = await asyncio.create_subprocess_exec(
+        "node", *arguments, cwd=application(), env=variables, stdout=asyncio.subprocess.PIPE
+    )
+    try:
+        async with asyncio.timeout(timeout_s):
+            early = await meanwhile(process) if meanwhile else b""
+            output = (early + (await process.communicate())[0]).decode()
+    finally:
+        if process.returncode is None:
+            process.kill()
+            await process.wait()
+    assert process.returncode == 0, output
+    return output
+
+
+async def test_api(cluster: Deployed) -> None:
+    output = await node(cluster, "--test-reporter=tap", "client.test.js", timeout_s=3 * WAIT_TIMEOUT_S)
+    assert int(re.search(r"^# pass (\d+)", output, re.MULTILINE)[1]) > 10
+
+
+async def test_samples_of_the_manual_run_and_end_on_sigterm(cluster: Deployed) -> None:
+    async def terminate(process: asyncio.subprocess.Process) -> bytes:
+        lines = await process.stdout.readline() + await process.stdout.readline()
+        process.terminate()
+        return lines
+
+    output = await node(cluster, "manual.js", meanwhile=terminate)
+    assert sorted(output.splitlines()) == ["sloop at attempt 1", "{ cents: 500 }"]
+    assert [each["body"] for each in await cluster.admin.queue("mails").peek()] == ['{"to":"c7"}']
+
+
+async def test_package_installs_nothing_else_and_can_be_required(cluster: Deployed) -> None:
+    assert [each.name for each in (application() / "node_modules").glob("[!.]*")] == ["trimaran"]
+    assert await node(cluster, "--input-type=commonjs", "-p", "typeof require('trimaran').Client") == "function\n"
+
+
+async def test_typed_python_queue_shares_bodies_replies_and_the_trace(cluster: Deployed) -> None:
+    @dataclass
+    class Boat:
+        oars: int
+
+    trace, span = "1a" * 16, "2b" * 8
+    source = await cluster.admin.queue("relay-in", Boat).create()
+    target = await cluster.admin.queue("relay-out").create()
+    sent = await source.send(Boat(2), attributes={"traceparent": f"00-{trace}-{span}-01", "tracestate": "shop=7"})
+    printed = json.loads(await node(cluster, "traced/relay.js"))
+    ((name, parent, own),) = printed["spans"]
+    assert printed["active"] == {"relay-in": None, "receive": None, "messages": own, "transactions": own}
+    assert (name, parent) == ("process relay-in", span)
+    assert (await source.wait_for(sent))["note"] == '{"ok":true}'
+    carried = {"content-type": "application/json", "traceparent": f"00-{trace}-{own}-01", "tracestate": "shop=7"}
+    received = [(each.body, each.attributes) for each in await target.receive_batch(10)]
+    assert received == [({"oars": 3}, carried), ({"oars": 4}, carried)]
+
+
+async def test_temporary_key_is_renewed_and_outlasts_a_broken_token_file(cluster, issuer, tmp_path: Path) -> None:
+    trusts = [{"issuer": "k8s", "claim": "sub", "value": SUBJECT}]
+    key = await cluster.admin.request("POST", "/v1/keys", {"roles": ["producer", "consumer"], "trusts": trusts})
+    queue = await cluster.admin.queue("temporary").create()
+    token = tmp_path / "token"
+    token.write_text(issuer.token() + "\r\n")
+    variables = cluster.environment() | {"TRIMARAN_KEY": "", "TRIMARAN_KEY_ID": key["id"]}
+    async with running(command_of("typescript"), variables | {"TRIMARAN_TOKEN_FILE": str(token)}, 60_000) as driver:
+        driver.do("consume", queue="temporary", concurrency=2, lease_ms=KEY_LIFETIME_MS)
+        await driver.send("temporary", "hold")
+        await driver.expect("started")
+        with pytest.raises(TimeoutError):
+            await queue.wait_for(1, timeout=2 * KEY_LIFETIME_MS / 1000)
+        driver.do("finish", body="hold")
+        assert (await queue.wait_for(1))["fate"]["event"] == "acked"
+        assert not driver.seen("reported")
+
+        token.write_text("another secret")
+        assert "did not give a JSON Web Token" in (await driver.expect("reported"))["text"]
+        token.write_text(issuer.token())
+        assert (await driver.send("temporary", "again"))["outcome"] == "done"
+        await driver.expect("started", body="again")
+
+        token.write_text(issuer.token("system:serviceaccount:shop:other"))
+        assert (await driver.expect("ended"))["status"] == 403
+        await driver.exits()
+        assert "another secret" not in str(driver.events)

@@ -1,0 +1,26 @@
+"""The TypeScript client's linters, its generated types and its version."""
+
+import json
+
+import pytest
+
+from tests.clients import npm
+from tests.typescript import wire
+from tests.typescript.package import lint
+from trimaran import __version__
+
+
+@pytest.mark.extended
+def test_client_passes_prettier_tsc_and_eslint() -> None:
+    assert "All matched files use Prettier code style" in lint()
+
+
+@pytest.mark.extended
+def test_wire_types_are_current() -> None:
+    npm.need()
+    assert wire.FILE.read_text() == wire.render(), "run `make typescript-types`"
+
+
+def test_package_has_the_version_and_the_licence_of_the_project() -> None:
+    assert json.loads((npm.CLIENT / "package.json").read_text())["version"] == __version__
+    assert (npm.CLIENT / "LICENSE").read_text() == (npm.CLIENT.parents[1] / "LICENSE").read_text()
