@@ -32,6 +32,7 @@ import uvloop
 
 from benchmarks.versus.stream import BINARY, HANDSHAKE, masked
 from trimaran.api.app import HttpServer
+from trimaran.api.gateway.receipts import receipt
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
 from trimaran.api.stream import streams
@@ -64,11 +65,13 @@ OUTCOMES: dict[type[Operation], Outcome] = {
     Receive: Received(TOKEN, NOW_MS, [Delivery(MESSAGE_ID, 1, 1, NOW_MS)]),
     Ack: Settled([]),
 }
-REQUESTS = {
-    "send": ("messages", {"body": "x" * BODY}),
-    "receive": ("receive", {"max": 1}),
-    "ack": ("ack", {"receipts": [f"1{TOKEN:016x}{MESSAGE_ID:x}"]}),
+REQUESTS: dict[str, Callable[[int], tuple[str, object, str]]] = {
+    "send": lambda _: ("messages", {"body": "x" * BODY}, ""),
+    "send with a key": lambda number: ("messages", {"body": "x" * BODY}, f"Idempotency-Key: {number:036}\r\n"),
+    "receive": lambda _: ("receive", {"max": 1}, ""),
+    "ack": lambda number: ("ack", {"receipts": [receipt(MESSAGE_ID + number, TOKEN)]}, ""),
 }
+"""The path, the parameters and the further headers of each case, given the number of the connection."""
 CREDITS = {"credit of 1": 1, "credit of 32": 32}
 ENTRIES = {"one to an entry": (1, 1), "32 single ones to an entry": (1, 32), "batches of 256": (256, 1)}
 """The messages per operation and the operations per entry of each case."""
@@ -81,6 +84,7 @@ class _Cluster:
     """A fake cluster client that responds immediately."""
 
     block = memoryview(encode_block([(b"x" * BODY, b"")]))
+    has_old_idempotency_keys = False
 
     def __init__(self) -> None:
         self.shard_0 = self
@@ -88,8 +92,14 @@ class _Cluster:
     def access_index(self) -> int:
         return 0
 
+    def level_for(self, name: str) -> int:
+        return LEVEL_MAX
+
+    def date_ms_for(self, name: str) -> int:
+        return NOW_MS
+
     async def submit(self, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
-        return Reply(OUTCOMES[type(operation)], self.block)
+        return Reply(OUTCOMES[type(operation.inner)], self.block)
 
 
 class _BackloggedCluster(_Cluster):
@@ -161,18 +171,25 @@ async def run_stream(credit: int, rounds: int) -> None:
     accept = cast(GuardedServer, server._runner.server)
     responded = asyncio.Semaphore(0)
     connections = [accept() for _ in range(CONNECTIONS // credit)]
-    receipts = {"receipts": [f"1{TOKEN:016x}{MESSAGE_ID + at:x}" for at in range(credit)]}
+    receipts = [receipt(MESSAGE_ID + at, TOKEN) for at in range(CONNECTIONS)]
+    acks = [["ack", 0, "orders", {"receipts": receipts[at : at + credit]}] for at in range(0, CONNECTIONS, credit)]
     subscribe = masked(BINARY, msgspec.msgpack.encode([["subscribe", 1, "orders", {"credit": credit}]]))
-    settle = masked(BINARY, msgspec.msgpack.encode([["ack", 0, "orders", receipts], ["credit", 0, 1, credit]]))
+    settle = [masked(BINARY, msgspec.msgpack.encode([ack, ["credit", 0, 1, credit]])) for ack in acks]
     for connection in connections:
         connection.connection_made(_StreamSocket(responded))
         connection.data_received(HANDSHAKE)
         await responded.acquire()
-    for frames in [subscribe, *[settle] * rounds]:
-        for connection in connections:
+    for messages in [[subscribe] * len(connections), *[settle] * rounds]:
+        for connection, frames in zip(connections, messages, strict=True):
             connection.data_received(frames)
         for _ in range(CONNECTIONS):
             await responded.acquire()
+
+
+def _request(path: str, params: object, headers: str) -> bytes:
+    body = msgspec.json.encode(params)
+    head = f"POST /v1/queues/orders/{path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: */*\r\nContent-Type: application/json"
+    return f"{head}\r\n{headers}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 
 async def run_gateway(kind: str, rounds: int) -> None:
@@ -181,16 +198,13 @@ async def run_gateway(kind: str, rounds: int) -> None:
     server = HttpServer(cast(ShardRouter, _Cluster()), HttpSettings())
     await server._runner.setup()
     accept = cast(GuardedServer, server._runner.server)
-    path, params = REQUESTS[kind]
-    body = msgspec.json.encode(params)
-    head = f"POST /v1/queues/orders/{path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: */*\r\nContent-Type: application/json"
-    request = f"{head}\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
+    requests = [_request(*REQUESTS[kind](number)) for number in range(CONNECTIONS)]
     responded = asyncio.Semaphore(0)
     connections = [accept() for _ in range(CONNECTIONS)]
     for connection in connections:
         connection.connection_made(_Socket(responded))
     for _ in range(rounds):
-        for connection in connections:
+        for connection, request in zip(connections, requests, strict=True):
             connection.data_received(request)
         for _ in connections:
             await responded.acquire()

@@ -1,4 +1,7 @@
-"""A backlog of due timers in one queue does not postpone a delayed message in another. Add `-s` to see the figures."""
+"""A backlog of due timers ends about as fast as it was sent, and does not postpone a delayed message in another queue.
+
+Add `-s` to see the figures.
+"""
 
 import time
 from datetime import UTC, datetime
@@ -10,6 +13,8 @@ TIMERS = 200_000
 BATCH = 1000
 LATE_S_MAX = 1.0
 PROBE_DELAY_MS = 200
+RATIO_MAX = 3
+"""The time for the timers, relative to the time for sending their messages."""
 
 
 def timestamp(seconds: float) -> str:
@@ -40,7 +45,9 @@ async def test_delay_ends_on_time_while_200_000_timers_are_due_in_another_queue(
         began_s = time.time()
         await send_timers(cluster, "calibration", TIMERS // 10, began_s + 86_400)
         due_s = time.time() + 20 * (time.time() - began_s)  # twice the time that sending all of them should take
+        began_s = time.time()
         await send_timers(cluster, "busy", TIMERS, due_s)
+        sending_s = time.time() - began_s
         assert time.time() < due_s, "sending took too long: run this on a quiet machine"
 
         idle = []
@@ -49,8 +56,11 @@ async def test_delay_ends_on_time_while_200_000_timers_are_due_in_another_queue(
             idle.append(await lateness_s(cluster))
         while (await cluster.counts("n1", "busy"))["delayed"]:
             loaded.append(await lateness_s(cluster))
+        timers_s = time.time() - due_s
         print(
-            f"\n{TIMERS:,} timers took {time.time() - due_s:.1f} s. Worst lateness in the other queue: "
+            f"\n{TIMERS:,} timers took {timers_s:.1f} s, {timers_s / sending_s:.1f} times as long as sending them. "
+            "Worst lateness in the other queue: "
             f"{max(loaded) * 1000:.0f} ms of {len(loaded)} probes, and {max(idle) * 1000:.0f} ms before."
         )
         assert max(loaded) < LATE_S_MAX
+        assert timers_s < RATIO_MAX * sending_s

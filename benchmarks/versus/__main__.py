@@ -2,8 +2,12 @@
 
     make bench-versus
     make bench-versus VERSUS="--scale 0.1 --rounds 1 --only trimaran,redis"
-    make bench-versus VERSUS="--targets --rounds 2"
+    make bench-versus VERSUS="--bare --rows SQS '1 connection' --rounds 2"
     make bench-versus VERSUS="--page docs/internals/performance.md"
+    make bench-versus VERSUS="--sync-ms 2 --page docs/internals/performance.md"
+
+Each system runs as it would be deployed: with TLS for clients and between servers, with credentials, and with
+encryption at rest and deduplication ids if it has them. All of that is verified before it is measured.
 
 The other systems are unpacked from their packages into this virtual environment, and skipped if they are unavailable.
 RabbitMQ 4 comes from conda-forge if `micromamba` is installed; otherwise Debian's older release is used.
@@ -14,23 +18,25 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import platform
+import os
 import signal
 import sys
 import tempfile
 import time
-from datetime import UTC, datetime
 from pathlib import Path
+from statistics import median
 
 import msgspec
 import uvloop
 
+from benchmarks.slow_syncs import Unsupported, delay_syncs, milliseconds
+from benchmarks.versus.checks import NotAsDeployed, check_deployment
 from benchmarks.versus.idle import measure_idle
-from benchmarks.versus.loads import LOADS, Figures, Load, Runner
+from benchmarks.versus.loads import LOADS, Figures, Load, Runner, select
 from benchmarks.versus.nats import Nats
 from benchmarks.versus.rabbitmq import RabbitMQ
 from benchmarks.versus.redis import Redis
-from benchmarks.versus.report import Found, around, drawing, machine, tables, write_into
+from benchmarks.versus.report import Found, Setup, around, drawing, tables, write_into
 from benchmarks.versus.servers import Missing
 from benchmarks.versus.system import System
 from benchmarks.versus.targets import verdicts
@@ -48,15 +54,31 @@ def print_progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-async def measure(name: str, loads: list[Load], scale: float, home: Path | None) -> tuple[str, dict[str, Figures]]:
+def time_syncs(home: Path | None) -> float:
+    """Return the median milliseconds of a sync after a small write."""
+    took_s = []
+    with tempfile.TemporaryFile(dir=home) as file:
+        for _ in range(100):
+            os.pwrite(file.fileno(), bytes(1024), 0)
+            began_s = time.perf_counter()
+            os.fdatasync(file.fileno())
+            took_s.append(time.perf_counter() - began_s)
+    return median(took_s) * 1e3
+
+
+async def measure(
+    name: str, loads: list[Load], scale: float, home: Path | None, setup: Setup
+) -> tuple[str, dict[str, Figures]]:
     """Start a system, run the loads on it, and stop it. Return its name and the results by load."""
     found = {}
     measured = dict[Load, Figures]()
     with tempfile.TemporaryDirectory(prefix="versus-", dir=home, ignore_cleanup_errors=True) as folder:
         began_s = time.monotonic()
-        system = SYSTEMS[name](Path(folder))
+        system = SYSTEMS[name](Path(folder), is_deployed=setup.is_deployed)
         try:
             title = await system.start()
+            if setup.is_deployed:
+                await check_deployment(system)
             print_progress(f"==> {title}, started in {time.monotonic() - began_s:.0f} s")
             runner = Runner(system, scale)
             await runner.warm_up()
@@ -74,19 +96,21 @@ async def measure(name: str, loads: list[Load], scale: float, home: Path | None)
 
 
 async def measure_with_retries(
-    name: str, loads: list[Load], scale: float, home: Path | None
+    name: str, loads: list[Load], scale: float, home: Path | None, setup: Setup
 ) -> tuple[str, dict[str, Figures]]:
     """Like `measure`, but start again if the system fails under load. Raises `Missing`."""
     for _ in range(ATTEMPTS):
         try:
-            return await measure(name, loads, scale, home)
+            return await measure(name, loads, scale, home, setup)
+        except NotAsDeployed as error:
+            raise Missing(f"it does not run as deployed: {error}") from error
         except OSError as error:  # connection refused, reset, or timed out
             print_progress(f"==> {name} failed: {error!r}")
     raise Missing(f"it failed {ATTEMPTS} times in a row")
 
 
 async def run(
-    names: list[str], loads: list[Load], rounds: int, minutes: float, scale: float, home: Path | None
+    names: list[str], loads: list[Load], rounds: int, minutes: float, scale: float, home: Path | None, setup: Setup
 ) -> Found:
     """Measure the systems in alternating rounds. Stop when a round as long as the first would exceed the time limit."""
     this = asyncio.current_task()
@@ -100,7 +124,7 @@ async def run(
             break
         for name in list(names):
             try:
-                title, figures = await measure_with_retries(name, loads, scale, home)
+                title, figures = await measure_with_retries(name, loads, scale, home, setup)
             except Missing as error:  # results are paired by position, so those of later rounds would not match
                 print_progress(f"==> skipping {name}: {error}")
                 names.remove(name)
@@ -114,7 +138,8 @@ async def run(
     return found
 
 
-def main() -> None:
+def parse_options() -> argparse.Namespace:
+    """Parse the command line. `loads` are the rows to measure."""
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.versus", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -125,25 +150,50 @@ def main() -> None:
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the duration and size of each load")
     parser.add_argument("--only", default=",".join(SYSTEMS), help="comma-separated systems to measure")
     parser.add_argument(
-        "--targets", action="store_true", help="run only the loads of single messages that have targets"
+        "--rows", nargs="+", metavar="TEXT", help="run only the rows whose names contain such a text; implies --no-idle"
     )
-    parser.add_argument("--no-idle", action="store_true", help="skip the idle subscriptions, which take 90 seconds")
+    parser.add_argument("--bare", action="store_true", help="use no TLS, credentials, encryption or deduplication ids")
+    parser.add_argument(
+        "--sync-ms",
+        type=milliseconds,
+        default=0.0,
+        help="add this time to every sync, as on a cloud volume; implies fewer rows and --no-idle",
+    )
+    parser.add_argument("--no-idle", action="store_true", help="skip the idle subscriptions, which take 2 minutes")
     parser.add_argument("--page", type=Path, help="write the tables into this page, and the chart next to it")
     parser.add_argument("--json", type=Path, help="write all results to this file")
     parser.add_argument("--data", type=Path, help="a folder on the disk to measure; 10 GiB should be free")
     options = parser.parse_args()
-    names = options.only.split(",")
-    if not set(names) <= set(SYSTEMS):
+    if not set(options.only.split(",")) <= set(SYSTEMS):
         parser.error(f"--only accepts: {', '.join(SYSTEMS)}")
+    if options.page and options.bare:
+        parser.error("the page describes deployed systems: leave out --bare or --page")
+    usual = [load for load in LOADS if load.is_key or not options.sync_ms]
+    try:
+        options.loads = select(options.rows) if options.rows else usual
+    except ValueError as error:
+        parser.error(str(error))
+    return options
+
+
+def main() -> None:
+    options = parse_options()
+    names = options.only.split(",")
+    loads = options.loads
+    if options.sync_ms:
+        try:
+            delay_syncs(options.sync_ms)
+        except Unsupported as error:
+            raise SystemExit(str(error)) from None
+    setup = Setup(not options.bare, options.sync_ms, time_syncs(options.data))
     if options.page:
-        around(options.page)  # fail on a page without markers before measuring
-    loads = [load for load in LOADS if load.is_target or not options.targets]
+        around(options.page, setup.marker)  # fail on a page without markers before measuring
     idle = ""
     try:
-        found = uvloop.run(run(names, loads, options.rounds, options.minutes, options.scale, options.data))
-        if "trimaran" in names and not options.no_idle:
+        found = uvloop.run(run(names, loads, options.rounds, options.minutes, options.scale, options.data, setup))
+        if "trimaran" in names and not (options.no_idle or options.rows or options.sync_ms):
             try:
-                idle = "\n" + uvloop.run(measure_idle(options.scale, options.data))
+                idle = "\n" + uvloop.run(measure_idle(options.scale, options.data, is_deployed=setup.is_deployed))
             except (Missing, OSError) as error:
                 print_progress(f"==> no results for idle subscriptions: {error!r}")
     except (KeyboardInterrupt, asyncio.CancelledError):
@@ -152,16 +202,12 @@ def main() -> None:
         raise SystemExit("nothing could be measured")
     if options.json:
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(found)))
-    rounds = max(len(figures) for results in found.values() for figures in results.values())
-    text = (
-        f"Measured {datetime.now(UTC):%Y-%m-%d} on {machine()}, which the three servers of each system shared with the "
-        f"client. Python {platform.python_version()}. Alternating rounds: {rounds}.\n\n{tables(found, loads)}{idle}"
-    )
+    text = f"{setup.caption(found)}\n\n{tables(found, loads, with_costs=not options.sync_ms)}{idle}"
     print(text)
-    for line in verdicts(found, loads):
+    for line in verdicts(found, loads, setup):
         print_progress(line)
     if options.page:
-        write_into(options.page, text, drawing(found, loads))
+        write_into(options.page, setup.marker, text, None if options.sync_ms else drawing(found, loads))
     others = [each.other_cores for results in found.values() for figures in results.values() for each in figures]
     if max(others) > IDLE_CORES_MAX:
         print_progress(f"Other programs used up to {max(others):.1f} cores: do not publish these figures.")

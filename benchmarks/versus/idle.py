@@ -22,7 +22,7 @@ SETTLE_S = 3.0
 CASES = {"pooled": False, "each with its own consumer name": True}
 
 
-async def measure_idle(scale: float, home: Path | None) -> str:
+async def measure_idle(scale: float, home: Path | None, *, is_deployed: bool) -> str:
     """Return a table with the CPU and the additional memory of the whole cluster."""
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
@@ -33,7 +33,7 @@ async def measure_idle(scale: float, home: Path | None) -> str:
     ]
     for case, are_named in CASES.items():
         with tempfile.TemporaryDirectory(prefix="versus-", dir=home, ignore_cleanup_errors=True) as folder:
-            system = Trimaran(Path(folder))
+            system = Trimaran(Path(folder), is_deployed=is_deployed)
             try:
                 await system.start()
                 percent, grown_bytes = await _measure(system, count, SECONDS * min(scale, 1), are_named=are_named)

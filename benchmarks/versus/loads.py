@@ -6,9 +6,9 @@ import asyncio
 import os
 import time
 from array import array
-from collections.abc import Coroutine
+from base64 import b64encode
+from collections.abc import Coroutine, Iterable
 from functools import partial
-from struct import pack, unpack_from
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -17,8 +17,9 @@ from benchmarks.versus.servers import KERNEL, TICKS_PER_S, Usage, usage
 from benchmarks.versus.system import Connection, System, Via
 from trimaran.cli.loadgen.load import quantiles
 
-STAMP = "<d"
-TAIL = os.urandom(1024 - 8)
+STAMP_BYTES = 20
+TAIL = b64encode(os.urandom(1024))[: 1024 - STAMP_BYTES]
+"""A body is the time of its send and this tail. It is text, as SQS requires."""
 MESSAGES_MAX = 500_000
 SECONDS = 3.0
 WARM_SHARE = 0.2
@@ -46,34 +47,49 @@ class Load(NamedTuple):
     has_new_queue: bool = False
     filled_with: int = 0
     via: Via = "http"
-    is_target: bool = False
-    """Whether `--targets` includes this load."""
+    is_key: bool = False
+    """Whether the short table for slow syncs includes this load."""
 
     @property
     def for_peers(self) -> Load:
         """The load without the fields that do not affect the other systems."""
-        return self._replace(name="", via="http", is_target=False)
+        return self._replace(name="", via="http", is_key=False)
 
 
+_SINGLE_SENDS = Load("single sends, 64 connections", "send", 64)
 _SINGLE_RECEIVES = Load("single receive and ack, 64 connections", "receive", 64, has_new_queue=True, filled_with=40_000)
-_PACED = Load("1,000 a second, from send to receive", "pace", 64, has_new_queue=True, is_target=True)
+_PACED = Load("1,000 a second, from send to receive", "pace", 64, has_new_queue=True, is_key=True)
 LOADS = (
-    Load("single sends, 1 connection", "send", 1, has_new_queue=True, is_target=True),
-    Load("pipelined single sends, 1 stream", "send", 1, 64, has_new_queue=True, via="stream", is_target=True),
-    Load("single sends, 64 connections", "send", 64, is_target=True),
-    Load("single sends, 512 connections", "send", 512, is_target=True),
-    Load("sends in batches of 256", "send", 8, 256, has_new_queue=True),
+    Load("single sends, 1 connection", "send", 1, has_new_queue=True, is_key=True),
+    Load("pipelined single sends, 1 stream", "send", 1, 64, has_new_queue=True, via="stream"),
+    _SINGLE_SENDS._replace(is_key=True),
+    Load("single sends, 512 connections", "send", 512),
+    Load("sends in batches of 256", "send", 8, 256, has_new_queue=True, is_key=True),
     Load("receive and ack in batches of 256", "receive", 8, 256),
     _SINGLE_RECEIVES,
-    _SINGLE_RECEIVES._replace(
-        name="single receives that carry acks, 64 connections", via="carried acks", is_target=True
-    ),
-    _SINGLE_RECEIVES._replace(name="single receive and ack, 64 streams", via="stream", is_target=True),
+    _SINGLE_RECEIVES._replace(name="single receives that carry acks, 64 connections", via="carried acks"),
+    _SINGLE_RECEIVES._replace(name="single receive and ack, 64 streams", via="stream", is_key=True),
     _PACED,
     _PACED._replace(name="1,000 a second, from send to receive, streams", via="stream"),
+    _SINGLE_SENDS._replace(name="SQS sends, 64 connections", via="sqs"),
+    Load("SQS sends in batches of 10, 64 connections", "send", 64, 10, has_new_queue=True, via="sqs"),
+    _SINGLE_RECEIVES._replace(name="SQS receive and delete, 64 connections", via="sqs"),
 )
 FILLERS = 8
 WARM_MESSAGES = 10_000
+
+
+def select(words: Iterable[str]) -> list[Load]:
+    """Return the loads whose names contain any of the words. Raises `ValueError` if a word matches none."""
+    chosen = set[int]()
+    for word in words:
+        matches = {number for number, load in enumerate(LOADS) if word.lower() in load.name.lower()}
+        if not matches:
+            raise ValueError(f"no row contains {word!r}. The rows are:\n" + "\n".join(load.name for load in LOADS))
+        chosen |= matches
+    # A load that receives without a backlog of its own consumes that of the load before it.
+    chosen |= {number - 1 for number in chosen if LOADS[number].work == "receive" and not LOADS[number].filled_with}
+    return [LOADS[number] for number in sorted(chosen)]
 
 
 class Figures(msgspec.Struct, frozen=True):
@@ -122,6 +138,8 @@ class Runner:
         self._system = system
         self._scale = scale
         self._waiting = 0
+        self.is_measuring = asyncio.Event()
+        """Set while a load runs after its warm-up."""
 
     async def warm_up(self) -> None:
         """Trigger one-time work on every server. For example, a gateway starts a process on its first large request."""
@@ -158,10 +176,12 @@ class Runner:
             seconds = SECONDS * self._scale
             await asyncio.wait(tasks, timeout=WARM_SHARE * seconds, return_when=asyncio.FIRST_COMPLETED)
             meter = Meter(self._system, tally)
+            self.is_measuring.set()
             await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             while not meter.saw_any and not any(task.done() for task in tasks):  # on a busy machine, at a small scale
                 await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             figures = meter.read()
+            self.is_measuring.clear()
             tally.is_over = True
             ended, _ = await asyncio.wait(tasks, timeout=DRAIN_S if tally.messages < max_messages else 0)
             for task in ended:
@@ -236,10 +256,14 @@ def _workers(
             ]
 
 
+def _body(began_s: float) -> bytes:
+    return b"%0*.7f%b" % (STAMP_BYTES, began_s, TAIL)
+
+
 async def _send(connection: Connection, batch: int, tally: Tally) -> None:
     while tally.is_running:
         began_s = time.perf_counter()
-        await connection.send([pack(STAMP, began_s) + TAIL] * batch)
+        await connection.send([_body(began_s)] * batch)
         tally.add(batch, began_s, time.perf_counter())
 
 
@@ -258,7 +282,7 @@ async def _pace(connection: Connection, turn_s: float, load: Load, tally: Tally)
         if wait_s > 0:
             await asyncio.sleep(wait_s)
         began_s = time.perf_counter() if wait_s > 0 else turn_s
-        await connection.send([pack(STAMP, began_s) + TAIL])
+        await connection.send([_body(began_s)])
         turn_s += load.connections / PACE_PER_S
 
 
@@ -268,4 +292,4 @@ async def _arrive(connection: Connection, tally: Tally) -> None:
         arrived_s = time.perf_counter()
         await connection.ack()
         for body in bodies:
-            tally.add(1, unpack_from(STAMP, body)[0], arrived_s)
+            tally.add(1, float(body[:STAMP_BYTES]), arrived_s)

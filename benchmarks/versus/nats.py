@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import secrets
 
 from benchmarks.local import free_ports
 from benchmarks.versus import packages
 from benchmarks.versus.servers import READY_S, Servers, output
-from benchmarks.versus.system import Via, Wire
+from benchmarks.versus.system import LOOPBACK, Via, Wire
 
 STREAM = {"name": "q", "subjects": ["q"], "retention": "workqueue", "storage": "file", "num_replicas": 3}
 CONSUMER = {"durable_name": "c", "ack_policy": "explicit", "max_ack_pending": 100_000, "ack_wait": 60 * 10**9}
@@ -20,9 +21,29 @@ RETRY_S = 0.2
 CONFIGURATION = """
 server_name: {name}
 listen: "127.0.0.1:{port}"
-jetstream {{ store_dir: "{store}", sync_interval: always }}
-cluster {{ name: versus, listen: "127.0.0.1:{cluster_port}", routes: [{routes}] }}
+{for_clients}
+jetstream {{
+  store_dir: "{store}", sync_interval: always
+  {for_storage}
+}}
+cluster {{
+  name: versus, listen: "127.0.0.1:{cluster_port}", routes: [{routes}]
+  {for_servers}
+}}
 """
+FOR_CLIENTS = """
+tls {{ cert_file: "{files.cert}", key_file: "{files.key}", handshake_first: true }}
+authorization {{
+  users: [{{
+    user: "{client.user}", password: "{client.password}"
+    permissions: {{ publish: ["q", "$JS.>"], subscribe: "_INBOX.>" }}
+  }}]
+}}
+"""
+FOR_SERVERS = 'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", ca_file: "{files.ca}" }}'
+"""Routes with TLS always verify each other's certificates."""
+FOR_STORAGE = 'cipher: aes, key: "{key}"'
+ID_HEADER = b"NATS/1.0\r\nNats-Msg-Id: %b\r\n\r\n"
 
 
 class Connection(Wire):
@@ -40,9 +61,11 @@ class Connection(Wire):
     async def greet(self) -> None:
         """Send CONNECT, and subscribe to responses (`a`) and messages (`m`)."""
         self._inbox = b"_INBOX.%d" % self.transport.get_extra_info("sockname")[1]
+        options = {"verbose": False, "pedantic": False, "headers": True, "no_responders": True, "protocol": 1}
+        credentials = {"user": self.client.user, "pass": self.client.password} if self.client.user else {}
         self.transport.write(
-            b'CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"protocol":1}\r\n'
-            b"SUB %b.a 1\r\nSUB %b.m 2\r\nPING\r\n" % (self._inbox, self._inbox)
+            b"CONNECT %b\r\nSUB %b.a 1\r\nSUB %b.m 2\r\nPING\r\n"
+            % (json.dumps(options | credentials).encode(), self._inbox, self._inbox)
         )
         await self.until(lambda: self._is_greeted)
 
@@ -69,7 +92,15 @@ class Connection(Wire):
     async def send(self, bodies: list[bytes]) -> None:
         """Publish each body, and wait for all confirmations."""
         self._responses.clear()
-        self.transport.write(b"".join([b"PUB q %b.a %d\r\n%b\r\n" % (self._inbox, len(body), body) for body in bodies]))
+        if new_id := self.client.new_id:
+            commands = [
+                b"HPUB q %b.a %d %d\r\n%b%b\r\n" % (self._inbox, len(header), len(header) + len(body), header, body)
+                for body in bodies
+                for header in [ID_HEADER % new_id()]
+            ]
+        else:
+            commands = [b"PUB q %b.a %d\r\n%b\r\n" % (self._inbox, len(body), body) for body in bodies]
+        self.transport.write(b"".join(commands))
         await self.until(lambda: len(self._responses) >= len(bodies))
         for response in self._responses:
             if b'"seq"' not in response:
@@ -100,17 +131,15 @@ class Connection(Wire):
             if line.startswith((b"MSG ", b"HMSG ")):
                 # MSG subject subscription [reply] size. HMSG has the header size before the total size.
                 words = line.split(b" ")
-                first = end + 2
+                first = end + 2 + (int(words[-2]) if words[0] == b"HMSG" else 0)
                 at = end + 4 + int(words[-1])
                 if len(received) < at:
                     at = end - len(line)
                     break
-                if words[0] == b"HMSG":  # only errors have headers
-                    self._responses.append(b"")
-                elif words[2] == b"1":
-                    self._responses.append(received[first : at - 2])
-                else:
+                if words[3].startswith(b"$JS.ACK."):
                     self._messages.append((words[3], received[first : at - 2]))
+                else:  # an error has only a header, so its body is empty
+                    self._responses.append(received[first : at - 2])
                 continue
             if line == b"PING":
                 self.transport.write(b"PONG\r\n")
@@ -129,16 +158,30 @@ class Connection(Wire):
 class Nats(Servers):
     """The three NATS servers."""
 
+    can_deduplicate = can_encrypt = True
+
     async def start(self) -> str:
         """Start the servers. They may not have elected a leader yet when this returns."""
         program = packages.python() / "bin" / "nats-server"
         ports = free_ports(6)
         self.ports = ports[:3]
+        self.listeners = [(LOOPBACK, port) for port in ports]
+        sections = {"for_clients": FOR_CLIENTS, "for_servers": FOR_SERVERS, "for_storage": FOR_STORAGE}
+        if self.is_deployed:
+            values = {"files": self.create_credentials(), "client": self.client, "key": secrets.token_hex()}
+            sections = {name: text.format(**values) for name, text in sections.items()}
+        else:
+            sections = dict.fromkeys(sections, "")
         routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in ports[3:])
         for number, port in enumerate(self.ports):
             name = f"s{number}"
             configuration = CONFIGURATION.format(
-                name=name, port=port, store=self.folder / name, cluster_port=ports[3 + number], routes=routes
+                name=name,
+                port=port,
+                store=self.folder / name,
+                cluster_port=ports[3 + number],
+                routes=routes,
+                **sections,
             )
             (self.folder / f"{name}.conf").write_text(configuration)
             self.launch(name, program, "--config", self.folder / f"{name}.conf")
@@ -157,6 +200,6 @@ class Nats(Servers):
 
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the servers in round-robin order."""
-        connection = await Connection.open(self.ports[number % 3])
+        connection = await Connection.open(self.ports[number % 3], self.client)
         await connection.greet()
         return connection

@@ -2,34 +2,32 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import sys
 import tempfile
 from collections import defaultdict
+from contextlib import closing
 from pathlib import Path
 from statistics import median
 
-import msgspec
 import uvloop
 
 from benchmarks.scale.measurements import cpu_s
-from benchmarks.versus.loads import LOADS, SECONDS, WARM_SHARE, Load, Runner
+from benchmarks.versus.loads import LOADS, SECONDS, Load, Runner, select
 from benchmarks.versus.trimaran import Trimaran
-from trimaran.cli.loadgen.connection import Connection
 
 ROUNDS = 3
 ROLES = ("Leader", "Both followers", "All gateways")
 BACKLOG = Load("backlog", "send", 8, 256, has_new_queue=True)
 
 
-async def _leader(system: Trimaran) -> str:
-    http = await Connection.open(system.urls[0])
-    leader = msgspec.json.decode((await http.request("GET", "/v1/cluster")).content)["shards"][0]["leader"]
-    http.close()
-    return str(leader)
+async def leader_of(system: Trimaran) -> str:
+    with closing(await system.connect_as_admin()) as connection:
+        return str((await connection.request("GET", "/v1/cluster"))["shards"][0]["leader"])
 
 
-def _pids_by_role(system: Trimaran, leader: str) -> dict[str, list[int]]:
+def pids_by_role(system: Trimaran, leader: str) -> dict[str, list[int]]:
     pids = defaultdict(list)
     for number, node in enumerate(system.sessions, 1):
         for child in Path(f"/proc/{node}/task/{node}/children").read_text().split():
@@ -45,9 +43,10 @@ async def _measure(system: Trimaran, runner: Runner, load: Load) -> list[float]:
     """Return the µs per message of each role and of the client, and then the number of busy cores."""
     if load.filled_with:
         await runner.run(BACKLOG)
-    pids = _pids_by_role(system, await _leader(system))
+    pids = pids_by_role(system, await leader_of(system))
     running = asyncio.create_task(runner.run(load._replace(filled_with=0, has_new_queue=not load.filled_with)))
-    await asyncio.sleep(WARM_SHARE * SECONDS)
+    measuring = asyncio.create_task(runner.is_measuring.wait())  # hundreds of TLS handshakes take seconds
+    await asyncio.wait([running, measuring], return_when=asyncio.FIRST_COMPLETED)
     before_s = {role: cpu_s(pids[role]) for role in ROLES}
     await asyncio.sleep(SECONDS)
     used_s = [cpu_s(pids[role]) - before_s[role] for role in ROLES]
@@ -56,12 +55,12 @@ async def _measure(system: Trimaran, runner: Runner, load: Load) -> list[float]:
     return [*costs_us, sum(costs_us) * figures.per_s / 1e6]
 
 
-async def main() -> None:
+async def print_table(loads: list[Load], *, is_deployed: bool) -> None:
     """Print a Markdown table with the medians of each load."""
     sys.stdout.write(f"| µs per message | {' | '.join(ROLES)} | Client | Busy cores |\n|---|{'--:|' * 5}\n")
-    for load in (each for each in LOADS if each.batch == 1 and (each.work == "send" or each.via == "stream")):
+    for load in loads:
         with tempfile.TemporaryDirectory() as folder:
-            system = Trimaran(Path(folder))
+            system = Trimaran(Path(folder), is_deployed=is_deployed)
             try:
                 await system.start()
                 runner = Runner(system, 1)
@@ -73,5 +72,20 @@ async def main() -> None:
         sys.stdout.write(f"| {load.name} | {' | '.join(f'{each:,.0f}' for each in costs_us)} | {cores:.1f} |\n")
 
 
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.versus.processes", description=__doc__)
+    parser.add_argument("--bare", action="store_true", help="use no HTTPS, access key, encryption or idempotency keys")
+    parser.add_argument("--rows", nargs="+", metavar="TEXT", help="run only the rows whose names contain such a text")
+    options = parser.parse_args()
+    usual = [load for load in LOADS if load.work == "send" or load.via in ("stream", "sqs")]
+    try:
+        loads = [load for load in (select(options.rows) if options.rows else usual) if load.batch == 1]
+    except ValueError as error:
+        parser.error(str(error))
+    if not loads:
+        parser.error("--rows selects only batches, but this benchmark measures single messages")
+    uvloop.run(print_table(loads, is_deployed=not options.bare))
+
+
 if __name__ == "__main__":
-    uvloop.run(main())
+    main()

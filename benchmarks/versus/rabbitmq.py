@@ -8,8 +8,8 @@ from struct import pack, unpack_from
 
 from benchmarks.local import free_ports
 from benchmarks.versus import packages
-from benchmarks.versus.servers import READY_S, Missing, Servers, output
-from benchmarks.versus.system import Via, Wire
+from benchmarks.versus.servers import READY_S, Certificate, Missing, Servers, output
+from benchmarks.versus.system import LOOPBACK, Via, Wire
 
 NODES = ("r0@localhost", "r1@localhost", "r2@localhost")
 ON_LOOPBACK = "-kernel inet_dist_use_interface {127,0,0,1}"
@@ -19,6 +19,24 @@ cluster_formation.peer_discovery_backend = classic_config
 cluster_formation.classic_config.nodes.1 = {first}
 cluster_formation.classic_config.nodes.2 = {own}
 """
+BARE_LISTENER = "listeners.tcp.default = 127.0.0.1:{port}"
+DEPLOYED_LISTENER = """
+listeners.tcp = none
+listeners.ssl.default = 127.0.0.1:{port}
+ssl_options.cacertfile = {files.ca}
+ssl_options.certfile = {files.cert}
+ssl_options.keyfile = {files.key}
+ssl_options.verify = verify_none
+ssl_options.fail_if_no_peer_cert = false
+default_user = {client.user}
+default_pass = {client.password}
+default_user_tags.administrator = false
+"""
+TLS_OPTIONS = """
+{{cacertfile, "{0.ca}"}}, {{certfile, "{0.cert}"}}, {{keyfile, "{0.key}"}},
+{{verify, verify_peer}}, {{versions, ['tlsv1.3']}}
+"""
+TLS_BETWEEN_NODES = "[{{server, [{0}, {{fail_if_no_peer_cert, true}}]}}, {{client, [{0}]}}].\n"
 
 METHOD = 1
 HEADER = 2
@@ -94,9 +112,8 @@ class Connection(Wire):
     async def greet(self) -> None:
         """Log in, open a channel, and enable publisher confirms."""
         await self._request(b"AMQP\0\0\x09\1", START)
-        await self._request(
-            call(START_OK, long(b"") + short(b"PLAIN") + long(b"\0guest\0guest") + short(b"en_US"), 0), TUNE
-        )
+        login = f"\0{self.client.user or 'guest'}\0{self.client.password or 'guest'}".encode()
+        await self._request(call(START_OK, long(b"") + short(b"PLAIN") + long(login) + short(b"en_US"), 0), TUNE)
         self.transport.write(call(TUNE_OK, pack(">HIH", 1, 2**17, 0), 0))
         await self._request(call(OPEN, short(b"/") + short(b"") + b"\0", 0), OPEN_OK)
         await self._request(call(CHANNEL_OPEN, short(b"")), CHANNEL_OPEN_OK)
@@ -189,7 +206,14 @@ class RabbitMQ(Servers):
     async def start(self) -> str:
         """Start the nodes and wait until they form a cluster."""
         programs, scripts, version = _unpack()
-        *self.ports, daemon_port = free_ports(4)
+        *ports, daemon_port = free_ports(7)
+        self.ports = ports[:3]
+        self.listeners = [(LOOPBACK, port) for port in ports]
+        files = self.create_credentials() if self.is_deployed else None
+        erlang_flags = ON_LOOPBACK
+        if files:
+            (self.folder / "tls.conf").write_text(TLS_BETWEEN_NODES.format(TLS_OPTIONS.format(files)))
+            erlang_flags += f" -proto_dist inet_tls -ssl_dist_optfile {self.folder / 'tls.conf'}"
         cookie = self.folder / ".erlang.cookie"
         cookie.write_text(COOKIE)
         cookie.chmod(0o400)
@@ -202,14 +226,14 @@ class RabbitMQ(Servers):
             "ERL_EPMD_PORT": str(daemon_port),
             "RABBITMQ_CONF_ENV_FILE": os.devnull,
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": ON_LOOPBACK,
-            "RABBITMQ_CTL_ERL_ARGS": ON_LOOPBACK,
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": erlang_flags,
+            "RABBITMQ_CTL_ERL_ARGS": erlang_flags,
             "RUNNING_UNDER_SYSTEMD": "1",  # makes the script exec the node
         }
         self.launch("epmd", programs / "epmd", environment=environment)
         await self.wait_for_port(daemon_port)
         for number, port in enumerate(self.ports):
-            settings = self._settings(number, free_ports(1)[0])
+            settings = self._settings(number, ports[3 + number], files)
             self.launch(f"r{number}", scripts / "rabbitmq-server", environment=environment | settings)
             if number == 0:  # the other nodes would only poll for it
                 await self.wait_for_port(port)
@@ -219,14 +243,14 @@ class RabbitMQ(Servers):
         await output(*control, "await_online_nodes", "3", "--timeout", str(int(READY_S)), environment=environment)
         return f"RabbitMQ {version}"
 
-    def _settings(self, number: int, port_for_nodes: int) -> dict[str, str]:
+    def _settings(self, number: int, port_for_nodes: int, files: Certificate | None) -> dict[str, str]:
         """Write a node's configuration file, and return its environment variables."""
         own = self.folder / f"r{number}"
         (own / "log").mkdir(parents=True)
         joins = JOINS_FIRST.format(first=NODES[0], own=NODES[number]) if number else ""
-        (own / "rabbitmq.conf").write_text(
-            f"listeners.tcp.default = 127.0.0.1:{self.ports[number]}\nlog.file.level = warning\n{joins}"
-        )
+        template = DEPLOYED_LISTENER if files else BARE_LISTENER
+        listener = template.format(port=self.ports[number], files=files, client=self.client)
+        (own / "rabbitmq.conf").write_text(f"{listener}\nlog.file.level = warning\n{joins}")
         return {
             "RABBITMQ_NODENAME": NODES[number],
             "RABBITMQ_DIST_PORT": str(port_for_nodes),
@@ -244,7 +268,7 @@ class RabbitMQ(Servers):
 
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the nodes in round-robin order."""
-        connection = await Connection.open(self.ports[number % 3])
+        connection = await Connection.open(self.ports[number % 3], self.client)
         await connection.greet()
         return connection
 

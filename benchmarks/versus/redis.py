@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import importlib
 import sys
+from pathlib import Path
 from typing import Any
 
 from benchmarks.local import free_ports
 from benchmarks.versus import packages
 from benchmarks.versus.servers import Servers
-from benchmarks.versus.system import Via, Wire
+from benchmarks.versus.system import LOOPBACK, Via, Wire
 
 OPTIONS = ("--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appendfsync", "always")
 
@@ -62,7 +63,8 @@ class Connection(Wire):
         while (response := self._reader.gets()) is not False:
             if isinstance(response, Exception):
                 self.fail(str(response))
-            self._responses.append(response)
+            else:
+                self._responses.append(response)
         self.arrived()
 
 
@@ -76,15 +78,23 @@ class Redis(Servers):
             sys.path.append(libraries)
         self.ports = free_ports(3)
         primary = self.ports[0]
+        self.listeners = [(LOOPBACK, port) for port in self.ports]
+        files = self.create_credentials() if self.is_deployed else None
         for port in self.ports:
-            await self.start_server(port, *(() if port == primary else ("--replicaof", f"127.0.0.1 {primary}")))
+            options: list[str | Path] = [] if port == primary else ["--replicaof", f"127.0.0.1 {primary}"]
+            if files:
+                options += ("--port", "0", "--tls-port", str(port), "--tls-replication", "yes")
+                options += ("--tls-ca-cert-file", files.ca, "--tls-cert-file", files.cert, "--tls-key-file", files.key)
+                options += ("--tls-auth-clients", "optional")
+                options += ("--requirepass", self.client.password, "--masterauth", self.client.password)
+            await self.start_server(port, *options)
         connection = await self.connect(0)
         await connection.call(command(b"SET", b"ready", b"1"), command(b"WAIT", b"2", b"0"))
         [about] = await connection.call(command(b"INFO", b"server"))
         connection.close()
         return f"Redis {dict(line.split(':', 1) for line in about.decode().split() if ':' in line)['redis_version']}"
 
-    async def start_server(self, port: int, *options: str) -> None:
+    async def start_server(self, port: int, *options: str | Path) -> None:
         """Start one server, with further options, and wait until it listens."""
         root = packages.debian("redis-server")
         (self.folder / str(port)).mkdir()
@@ -109,4 +119,7 @@ class Redis(Servers):
 
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the primary, the only server that accepts writes."""
-        return await Connection.open(self.ports[0])
+        connection = await Connection.open(self.ports[0], self.client)
+        if self.client.password:
+            await connection.call(command(b"AUTH", self.client.password.encode()))
+        return connection

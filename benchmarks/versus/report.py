@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import os
+import platform
 from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 from xml.sax.saxutils import escape
 
 from benchmarks.versus.loads import Figures, Load
 
 BEGIN = "<!-- measured by make bench-versus: begin -->\n"
+BEGIN_SLOW = "<!-- measured by make bench-versus with slow syncs: begin -->\n"
 END = "<!-- end -->\n"
 Found = dict[str, dict[str, list[Figures]]]
 """The results by system and load, one per round."""
@@ -29,21 +33,46 @@ NAME = 76
 VALUE = 96
 
 
-def around(page: Path) -> tuple[str, str]:
+class Setup(NamedTuple):
+    """The conditions of a run."""
+
+    is_deployed: bool = True
+    added_sync_ms: float = 0.0
+    sync_ms: float = 0.0
+    """The measured time of a sync, including the added delay."""
+
+    @property
+    def marker(self) -> str:
+        """The line of a page after which the results go."""
+        return BEGIN_SLOW if self.added_sync_ms else BEGIN
+
+    def caption(self, found: Found) -> str:
+        """Return the sentences that precede the tables."""
+        rounds = max(len(figures) for results in found.values() for figures in results.values())
+        added = f", including an added delay of {self.added_sync_ms:g} ms" if self.added_sync_ms else ""
+        return (
+            f"Measured {datetime.now(UTC):%Y-%m-%d} on {machine()}, which the three servers of each system shared with "
+            f"the client. The systems ran {'as deployed' if self.is_deployed else 'bare'}. A sync took "
+            f"{self.sync_ms:.2f} ms{added}. Python {platform.python_version()}. Alternating rounds: {rounds}."
+        )
+
+
+def around(page: Path, marker: str) -> tuple[str, str]:
     """Return the text before and after a page's generated section. Exit if the page has none."""
-    before, _, rest = page.read_text().partition(BEGIN)
+    before, _, rest = page.read_text().partition(marker)
     _, end, after = rest.partition(END)
     if not end:
-        raise SystemExit(f"{page} has no place for figures: two lines, {BEGIN.strip()} and {END.strip()}")
+        raise SystemExit(f"{page} has no place for figures: two lines, {marker.strip()} and {END.strip()}")
     return before, after
 
 
-def write_into(page: Path, text: str, drawing: str) -> None:
-    """Replace the generated section of a page, and the SVG chart of the same name next to it."""
-    before, after = around(page)
-    picture = f"![Bar chart of the throughput and latency below]({page.stem}.svg)"
-    page.write_text(f"{before}{BEGIN}\n{picture}\n\n{text}\n{END}{after}")
-    page.with_suffix(".svg").write_text(drawing)
+def write_into(page: Path, marker: str, text: str, drawing: str | None) -> None:
+    """Replace a generated section of a page. A drawing replaces the SVG chart of the same name next to it."""
+    before, after = around(page, marker)
+    if drawing is not None:
+        text = f"![Bar chart of the throughput and latency below]({page.stem}.svg)\n\n{text}"
+        page.with_suffix(".svg").write_text(drawing)
+    page.write_text(f"{before}{marker}\n{text}\n{END}{after}")
 
 
 def brief(value: float) -> str:
@@ -52,7 +81,7 @@ def brief(value: float) -> str:
     return f"{round(value, -digits):,.0f}" if value >= 100 else f"{value:.3g}"
 
 
-def tables(found: Found, loads: Iterable[Load]) -> str:
+def tables(found: Found, loads: Iterable[Load], *, with_costs: bool = True) -> str:
     """Return the tables of throughput, Trimaran's relative speed, and cost per message."""
     ours, *peers = found
     loads = list(loads)
@@ -70,16 +99,13 @@ def tables(found: Found, loads: Iterable[Load]) -> str:
             _table(title, loads, compared, lambda load, theirs: _ratio(load, found[ours][load.name], theirs)),
             "Median ratio of paired rounds. Above 1, Trimaran is faster, also in the rows of latency.",
         ]
-    parts += [
-        # With one message in flight, the servers' idle work would dominate the cost.
-        _table(
-            ("CPU time and disk writes per message", *found),
-            [load for load in loads if load.connections * load.batch > 1],
-            found,
-            _cost,
-        ),
-        "Totals for all three servers, with messages of 1 KiB.",
-    ]
+    # With one message in flight, the servers' idle work would dominate the cost.
+    busy = [load for load in loads if load.connections * load.batch > 1]
+    if with_costs and busy:
+        parts += [
+            _table(("CPU time and disk writes per message", *found), busy, found, _cost),
+            "Totals for all three servers, with messages of 1 KiB.",
+        ]
     return "\n\n".join(parts) + "\n"
 
 

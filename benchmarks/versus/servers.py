@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
+import secrets
 import signal
+import ssl
 import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from benchmarks.versus.system import BARE, LOOPBACK, Client, Via, random_id
 from trimaran.cluster.runtime.process import die_with_parent
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
 READY_S = 150.0
 POLL_S = 0.05
@@ -23,11 +27,25 @@ class Missing(Exception):
     """A system cannot run on this machine. The message gives the reason."""
 
 
+class Certificate(NamedTuple):
+    """The files with which a server proves its identity, and verifies that of the others."""
+
+    ca: Path
+    cert: Path
+    key: Path
+
+
 class Servers:
     """The processes of one system. Each is a session leader, and its children belong to its session."""
 
-    def __init__(self, folder: Path) -> None:
+    protocols: tuple[Via, ...] = ("http",)
+    can_deduplicate = can_encrypt = False
+
+    def __init__(self, folder: Path, *, is_deployed: bool = False) -> None:
         self.folder = folder
+        self.is_deployed = is_deployed
+        self.client = BARE
+        self.listeners: list[tuple[str, int]] = []
         self.ports: list[int] = []  # for clients
         self._started: list[subprocess.Popen[bytes]] = []
 
@@ -35,6 +53,13 @@ class Servers:
     def sessions(self) -> list[int]:
         """The session IDs of the processes."""
         return [process.pid for process in self._started]
+
+    def create_credentials(self) -> Certificate:
+        """Give the clients a password, and return a certificate for the servers, of the same kind as Trimaran's."""
+        ca = create_ca(self.folder / "tls")
+        [own] = issue(ca.parent, ["server"], [LOOPBACK, "localhost"])
+        self.client = Client(ssl.create_default_context(cafile=ca), "versus", secrets.token_hex(), random_id)
+        return Certificate(own / CA_CERT, own / NODE_CERT, own / NODE_KEY)
 
     def launch(self, name: str, *argv: str | Path, environment: Mapping[str, str] | None = None) -> None:
         """Start one process. It writes to `name`.log, and dies with this process."""
@@ -53,7 +78,7 @@ class Servers:
                 )
             )
 
-    async def wait_for_port(self, port: int) -> None:
+    async def wait_for_port(self, port: int, host: str = LOOPBACK) -> None:
         """Wait until the port accepts connections. Raises `Missing` if a server exits, or `TimeoutError`."""
         async with asyncio.timeout(READY_S):
             while True:
@@ -61,7 +86,7 @@ class Servers:
                     if process.poll() is not None:
                         raise Missing(f"{process.args!r} has exited: {self._log_tail()}")
                 try:
-                    _, writer = await asyncio.open_connection("127.0.0.1", port)
+                    _, writer = await asyncio.open_connection(host, port)
                 except OSError:
                     await asyncio.sleep(POLL_S)
                 else:

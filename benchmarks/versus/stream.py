@@ -42,7 +42,7 @@ class Connection(Wire):
 
     async def greet(self) -> None:
         """Upgrade the connection."""
-        self.transport.write(HANDSHAKE)
+        self.transport.write(HANDSHAKE.removesuffix(b"\r\n") + self.authorization + b"\r\n")
         await self.until(lambda: self._is_upgraded)
 
     async def subscribe(self, queue: str, **body: object) -> None:
@@ -52,7 +52,11 @@ class Connection(Wire):
 
     async def send(self, bodies: list[bytes]) -> None:
         """Send each body as a request of its own, and wait for all responses."""
-        await self._request([["send", number, "q", {"body": body}] for number, body in enumerate(bodies, 2)])
+        frames = [["send", number, "q", {"body": body}] for number, body in enumerate(bodies, 2)]
+        if new_id := self.client.new_id:
+            for frame in frames:
+                frame.append({"idempotency_key": new_id().decode()})
+        await self._request(frames)
 
     async def receive(self, max_messages: int) -> list[bytes]:
         """Wait for pushed messages, with the same prefetch as for RabbitMQ."""

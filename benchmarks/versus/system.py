@@ -3,13 +3,40 @@
 from __future__ import annotations
 
 import asyncio
+import random
+import ssl
+from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
-from typing import Literal, Protocol, TypeVar, cast
+from typing import Literal, NamedTuple, Protocol, Self, cast
 
 ANSWER_S = 30.0
-Via = Literal["http", "carried acks", "stream"]
+Via = Literal["http", "carried acks", "stream", "sqs"]
 """The protocol that Trimaran is measured with. Each other system has only one."""
+LOOPBACK = "127.0.0.1"
+
+
+def random_id() -> bytes:
+    """Return 32 hexadecimal digits, like the idempotency keys of the Python client."""
+    return b"%032x" % random.getrandbits(128)
+
+
+class Client(NamedTuple):
+    """The settings of a system's clients. The defaults are those for a bare system."""
+
+    tls: ssl.SSLContext | None = None
+    user: str = ""
+    password: str = ""
+    new_id: Callable[[], bytes] | None = None
+    """Returns the deduplication id of a send."""
+
+    @property
+    def scheme(self) -> str:
+        """The scheme of HTTP URLs."""
+        return "https" if self.tls else "http"
+
+
+BARE = Client()
 
 
 class Connection(Protocol):
@@ -31,7 +58,15 @@ class Connection(Protocol):
 class System(Protocol):
     """Three servers on this machine, with one queue. Their data is stored in `folder`."""
 
-    def __init__(self, folder: Path) -> None: ...
+    folder: Path
+    client: Client
+    listeners: list[tuple[str, int]]
+    """The addresses at which the servers accept clients and each other."""
+    protocols: tuple[Via, ...]
+    can_deduplicate: bool
+    can_encrypt: bool
+
+    def __init__(self, folder: Path, *, is_deployed: bool) -> None: ...
 
     @property
     def sessions(self) -> list[int]:
@@ -50,24 +85,28 @@ class System(Protocol):
         """Stop the servers."""
 
 
-W = TypeVar("W", bound="Wire")
-
-
 class Wire(asyncio.Protocol):
-    """A connection that implements another system's protocol directly, without a client library.
+    """A connection that implements a system's protocol directly, without a client library.
 
     The libraries use several times as much CPU as the servers, and would dominate the results.
     """
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport
+        self.client = BARE
+        self.host = b""  # the value of HTTP's Host header
+        self.authorization = b""  # the header line for HTTP Basic, if the client has credentials
         self._waiting: asyncio.Future[None] | None = None
         self._failure: Exception | None = None
 
     @classmethod
-    async def open(cls: Callable[[], W], port: int) -> W:
+    async def open(cls, port: int, client: Client = BARE, host: str = LOOPBACK) -> Self:
         """Connect to a server on this machine."""
-        _, wire = await asyncio.get_running_loop().create_connection(cls, "127.0.0.1", port)
+        _, wire = await asyncio.get_running_loop().create_connection(cls, host, port, ssl=client.tls)
+        wire.client = client
+        wire.host = f"{host}:{port}".encode()
+        if client.user:
+            wire.authorization = b"Authorization: Basic %b\r\n" % b64encode(f"{client.user}:{client.password}".encode())
         return wire
 
     async def until(self, is_done: Callable[[], bool]) -> None:
@@ -85,7 +124,7 @@ class Wire(asyncio.Protocol):
 
     def fail(self, reason: str) -> None:
         """Fail the current wait and all later ones."""
-        self._failure = ConnectionError(reason)
+        self._failure = self._failure or ConnectionError(reason)
         self.arrived()
 
     def close(self) -> None:

@@ -1,115 +1,172 @@
-"""Three Trimaran nodes, over plain HTTP or streams."""
+"""Three Trimaran nodes, over the native HTTP API, streams or SQS."""
 
 from __future__ import annotations
 
 import asyncio
+import socket
+import ssl
+from contextlib import closing
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from benchmarks.versus import stream
-from benchmarks.versus.servers import Missing
-from benchmarks.versus.system import Via
+from benchmarks.versus import sqs, stream
+from benchmarks.versus.http import Http
+from benchmarks.versus.servers import POLL_S, READY_S, Missing, Servers, output
+from benchmarks.versus.system import Client, Via, random_id
 from trimaran import __version__
-from trimaran.cli.loadgen import connection
-from trimaran.cli.local_cluster import LocalNode, local_cluster, taken_port, wait_until_ready
+from trimaran.api.access.sealing import SEAL_KEY, make
+from trimaran.cluster.runtime.process import python
+from trimaran.node.certificates import CA_CERT
 
+HOSTS = {"n1": "127.0.0.1", "n2": "127.0.0.2", "n3": "127.0.0.3"}
+"""Each node has an address of its own, because `trimaran init` gives all nodes the same ports."""
 HTTP_PORT = 18_800
+RAFT_PORT = 18_900
+COMMAND = python("trimaran.cli.main")
 KIND = "application/msgpack"
 WAIT_MS = 10_000
 
 
-class Connection:
-    """A connection to one node."""
+@cache
+def _head(method: str, path: str, host: bytes, authorization: bytes) -> bytes:
+    lines = f"{method} {path} HTTP/1.1\r\nHost: {host.decode()}\r\nContent-Type: {KIND}\r\nAccept: {KIND}\r\n"
+    return lines.encode() + authorization
 
-    def __init__(self, http: connection.Connection, *, carries_acks: bool) -> None:
-        self._http = http
-        self._carries_acks = carries_acks
+
+class Connection(Http):
+    """A connection to one node's native API."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.carries_acks = False
         self._receipts: list[str] = []
 
     async def send(self, bodies: list[bytes]) -> None:
-        """Send all bodies in one request."""
-        await self._post("messages", {"messages": [{"body": body} for body in bodies]})
+        """Send all bodies in one request, which has one idempotency key."""
+        key = b"Idempotency-Key: %b\r\n" % self.client.new_id() if self.client.new_id else b""
+        await self.request("POST", "/v1/queues/q/messages", {"messages": [{"body": body} for body in bodies]}, key)
 
     async def receive(self, max_messages: int) -> list[bytes]:
         """Long-poll until messages arrive."""
         messages: list[dict[str, Any]] = []
         while not messages:
-            acks = {"ack": self._receipts} if self._receipts else {}
-            messages = (await self._post("receive", {"max": max_messages, "wait_ms": WAIT_MS, **acks}))["messages"]
+            params = {"max": max_messages, "wait_ms": WAIT_MS, **({"ack": self._receipts} if self._receipts else {})}
+            messages = (await self.request("POST", "/v1/queues/q/receive", params))["messages"]
             self._receipts = []
         self._receipts = [message["receipt"] for message in messages]
         return [message["body"] for message in messages]
 
     async def ack(self) -> None:
         """Ack all receipts in one request, unless the next receive carries them."""
-        if not self._carries_acks:
-            await self._post("ack", {"receipts": self._receipts})
+        if not self.carries_acks:
+            await self.request("POST", "/v1/queues/q/ack", {"receipts": self._receipts})
             self._receipts = []
 
-    def close(self) -> None:
-        """Close the connection."""
-        self._http.close()
+    async def request(self, method: str, path: str, params: object = None, headers: bytes = b"") -> Any:
+        """Return the decoded response. Raises `ConnectionError` if the request is refused."""
+        head = _head(method, path, self.host, self.authorization) + headers
+        return msgspec.msgpack.decode(await self.call(head, b"" if params is None else msgspec.msgpack.encode(params)))
 
-    async def _post(self, what: str, content: object) -> Any:
-        response = await self._http.request("POST", f"/v1/queues/q/{what}", msgspec.msgpack.encode(content), KIND)
-        if response.status >= 300:
-            raise ConnectionError(f"{what}: {response.status} {response.content[:200]!r}")
-        return msgspec.msgpack.decode(response.content)
+    async def status(self, method: str, path: str) -> int:
+        """Return the status of a request without a body."""
+        return (await self.exchange(_head(method, path, self.host, self.authorization), b""))[0]
 
 
-class Trimaran:
+class Trimaran(Servers):
     """The three Trimaran nodes."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._nodes: list[LocalNode] = []
+    protocols: tuple[Via, ...] = ("http", "stream", "sqs")
+    can_deduplicate = can_encrypt = True
+    more_settings = ""
+    """Tables that are appended to the settings of deployed nodes."""
 
-    @property
-    def sessions(self) -> list[int]:
-        """The session IDs of the node processes."""
-        return [node.process.pid for node in self._nodes if node.process is not None]
+    def __init__(self, folder: Path, *, is_deployed: bool = False, port_offset: int = 0) -> None:
+        super().__init__(folder, is_deployed=is_deployed)
+        self._http_port = HTTP_PORT + port_offset
+        self._raft_port = RAFT_PORT + port_offset
+        self._admin = self.client
 
     @property
     def urls(self) -> list[str]:
         """The URLs of the nodes."""
-        return [node.url for node in self._nodes]
+        return [f"{self.client.scheme}://{host}:{self._http_port}" for host in HOSTS.values()]
 
     async def start(self) -> str:
-        """Start the nodes, as `trimaran local` does."""
-        port = taken_port(3, HTTP_PORT)
-        if port is not None:
-            raise Missing(f"port {port} is in use")
-        self._nodes = local_cluster(3, self._folder, HTTP_PORT)
-        for node in self._nodes:
-            await node.start()
-        if not await wait_until_ready(self._nodes, asyncio.Event()):
-            raise Missing("the nodes did not become ready")
+        """Start the nodes, and wait until they are ready."""
+        self.listeners = [(host, port) for host in HOSTS.values() for port in (self._http_port, self._raft_port)]
+        for host, port in self.listeners:
+            with socket.socket() as probe:
+                if probe.connect_ex((host, port)) == 0:
+                    raise Missing(f"port {port} is in use")
+        await (self._launch_deployed() if self.is_deployed else self._launch_bare())
+        await self._wait_for_status("/readyz", 200)
+        if self.is_deployed:
+            self._admin = await self._create_key({"roles": ["admin"]})
+            self.client = await self._create_key({"roles": ["producer", "consumer"], "queues": ["q*"]})
+            await self._wait_for_status("/v1/queues", 200)
         return f"Trimaran {__version__}"
+
+    async def _launch_bare(self) -> None:
+        make(self.folder / SEAL_KEY)
+        peers = ",".join(f"{name}={host}:{self._raft_port}" for name, host in HOSTS.items())
+        for name, host in HOSTS.items():
+            own = ("--node", name, "--data", self.folder / name, "--http", f"{host}:{self._http_port}")
+            self.launch(name, *COMMAND, "serve", *own, "--peers", peers, "--seal-key", self.folder / SEAL_KEY)
+
+    async def _launch_deployed(self) -> None:
+        files = self.folder / "files"
+        await output(
+            *(*COMMAND, "init", *(f"{name}={host}" for name, host in HOSTS.items()), "--dir", str(files)),
+            *("--http-port", str(self._http_port), "--raft-port", str(self._raft_port), "--config-dir", "/FILES"),
+        )
+        self._admin = self.client = Client(ssl.create_default_context(cafile=files / CA_CERT), new_id=random_id)
+        for name in HOSTS:
+            settings = files / name / "trimaran.toml"
+            settings.write_text(settings.read_text().replace("/FILES", str(files / name)) + self.more_settings)
+            self.launch(name, *COMMAND, "serve", "--config", settings, "--data", self.folder / name)
+
+    async def _wait_for_status(self, path: str, status: int) -> None:
+        async with asyncio.timeout(READY_S):
+            for host in HOSTS.values():
+                await self.wait_for_port(self._http_port, host)
+                with closing(await Connection.open(self._http_port, self.client, host)) as connection:
+                    while await connection.status("GET", path) != status:  # noqa: ASYNC110
+                        await asyncio.sleep(POLL_S)
+
+    async def _create_key(self, params: object) -> Client:
+        with closing(await self.connect_as_admin()) as connection:
+            key = await connection.request("POST", "/v1/keys", params)
+        return self.client._replace(user=key["id"], password=key["secret"])
 
     async def recreate_queue(self, name: str = "q") -> None:
         """Delete and recreate the queue."""
-        http = await connection.Connection.open(self._nodes[0].url)
-        await http.request("DELETE", f"/v1/queues/{name}")
-        response = await http.request("PUT", f"/v1/queues/{name}", b"{}")
-        http.close()
-        if response.status >= 300:
-            raise ConnectionError(f"cannot create the queue: {response}")
+        with closing(await self.connect_as_admin()) as connection:
+            await connection.status("DELETE", f"/v1/queues/{name}")
+            await connection.request("PUT", f"/v1/queues/{name}", {})
 
-    async def connect(self, number: int, via: Via = "http") -> Connection | stream.Connection:
+    async def connect_as_admin(self) -> Connection:
+        """Connect to the first node. No load uses this key."""
+        return await Connection.open(self._http_port, self._admin, HOSTS["n1"])
+
+    async def connect(self, number: int, via: Via = "http") -> Connection | stream.Connection | sqs.Connection:
         """Connect to the nodes in round-robin order."""
         if via == "stream":
             return await self.connect_stream(number)
-        http = await connection.Connection.open(self._nodes[number % 3].url)
-        return Connection(http, carries_acks=via == "carried acks")
+        if via == "sqs":
+            return await sqs.Connection.open(self._http_port, self.client, _host(number))
+        connection = await Connection.open(self._http_port, self.client, _host(number))
+        connection.carries_acks = via == "carried acks"
+        return connection
 
     async def connect_stream(self, number: int) -> stream.Connection:
         """Open a stream to the nodes in round-robin order."""
-        opened = await stream.Connection.open(int(self._nodes[number % 3].url.rpartition(":")[2]))
+        opened = await stream.Connection.open(self._http_port, self.client, _host(number))
         await opened.greet()
         return opened
 
-    async def stop(self) -> None:
-        """Kill the nodes."""
-        await asyncio.gather(*(node.kill() for node in self._nodes))
+
+def _host(number: int) -> str:
+    return HOSTS[f"n{number % 3 + 1}"]
