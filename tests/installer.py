@@ -118,8 +118,8 @@ def install_from_conda(prefix: Path, *packages: str) -> None:
     run("micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
 
 
-def install_javascript() -> None:
-    run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error", cwd=npm.PLACE)
+def install_javascript(project: Path) -> None:
+    run("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error", cwd=project)
 
 
 def download_suite(package: str) -> None:
@@ -173,10 +173,10 @@ def plan(names: Collection[str]) -> list[Step]:
     for package in sorted(package for package in wanted if not (programs.folder(package) / "bin").exists()):
         action = partial(install_from_conda, programs.folder(package), package)
         steps.append(Step(f"{package}: from conda-forge, into {home}", action, requires("micromamba")))
-    if "javascript" in names and not npm.is_installed():
-        description = f"the AWS SDK for JavaScript, Express and axe: from npm, into {os.path.relpath(npm.PLACE)}"
+    for project in (each for each in npm.PROJECTS if "javascript" in names and not npm.is_installed(each)):
+        description = f"JavaScript packages: from npm, into {os.path.relpath(project)}"
         obstacle = requires("npm") if npm.has_node() else f"this needs Node.js {npm.NODE_MIN} or newer"
-        steps.append(Step(description, install_javascript, obstacle))
+        steps.append(Step(description, partial(install_javascript, project), obstacle))
     for package, files in suites.FILES.items():
         if package in names and not all(suites.place(package, file).exists() for file in files):
             description = f"the tests of {package}: from PyPI, into {os.path.relpath(suites.HOME)}"

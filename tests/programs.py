@@ -34,6 +34,7 @@ CONDA = {
     "kube-apiserver": "kubernetes-server=1.34.3",
     "kube-controller-manager": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
+    "rabbitmq-server": "rabbitmq-server=4.2.5",
 }
 """Programs from conda-forge, which micromamba installs into `HOME`."""
 CONDA_PROCESSOR = "x86_64"
@@ -52,6 +53,7 @@ SYSTEM = CHAOS | {
     "chromium": "chromium fonts-dejavu-core",
     "curl": "curl",
     "git": "git",
+    "jq": "jq",
     "systemd-analyze": "systemd",
 }
 """Programs from Debian packages that are installed system-wide, because scripts or the programs expect them there."""

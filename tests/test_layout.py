@@ -268,7 +268,7 @@ def test_tests_wait_on_conditions_and_never_sleep() -> None:
 
 
 REFERENCE = re.compile(rf"`(?:trimaran[./])?((?:{'|'.join(PACKAGES)})[./][\w./]+)`")
-NOT_MODULES = {"storage.key"}
+NOT_MODULES = {"storage.key", "storage.key.retired"}
 
 
 def exists(reference: str) -> bool:

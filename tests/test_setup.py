@@ -51,10 +51,14 @@ def test_pytest_never_installs():
     files = [path for folder in ("tests", "benchmarks/checks") for path in (ROOT / folder).rglob("*.py")]
     found = {str(path.relative_to(ROOT)) for path in files if installs(path.read_text())}
     # These install into temporary environments, without a package index.
-    offline = {"tests/deploy/installing.py", "tests/deploy/test_locked_installs.py"}
+    offline = {
+        "tests/deploy/installing.py": "--no-index",
+        "tests/deploy/test_locked_installs.py": "--no-index",
+        "tests/typescript/package.py": "--offline",
+    }
     allowed = {"tests/installer.py", "tests/containers/bootstrap.py", "tests/test_setup.py", *offline}
     assert found == allowed, "add the program to tests/programs.py, and call `programs.need` in the test"
-    assert all('"--no-index"' in (ROOT / name).read_text() for name in offline)
+    assert all(f'"{flag}"' in (ROOT / name).read_text() for name, flag in offline.items())
 
 
 @pytest.fixture

@@ -1,17 +1,24 @@
 """The parts of `make bench-versus` that run without the other systems."""
 
+import ssl
+import sys
+from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from xml.etree import ElementTree
 
+import botocore.session
 import pytest
 
 from benchmarks.versus import __main__ as versus
-from benchmarks.versus import nats, rabbitmq, stream
-from benchmarks.versus.loads import LOADS, Figures
-from benchmarks.versus.report import BEGIN, END, Found, drawing, tables, write_into
-from benchmarks.versus.targets import RATIOS_MIN, verdicts
+from benchmarks.versus import checks, nats, rabbitmq, sqs, stream, trimaran
+from benchmarks.versus.loads import LOADS, Figures, Runner, select
+from benchmarks.versus.report import BEGIN, BEGIN_SLOW, END, Found, Setup, around, drawing, tables, write_into
+from benchmarks.versus.system import Client
+from benchmarks.versus.targets import BARE_RATIOS_MIN, verdicts
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
+from tests.processes.nodes import free_ports
 
 
 def figures(per_s: float) -> Figures:
@@ -32,7 +39,7 @@ def test_report_replaces_the_results_and_keeps_the_page_text(tmp_path: Path, fou
     page = tmp_path / "performance.md"
     page.write_text(f"before\n{BEGIN}old\n{END}after\n")
     for _ in range(2):
-        write_into(page, tables(found, LOADS), drawing(found, LOADS))
+        write_into(page, BEGIN, tables(found, LOADS), drawing(found, LOADS))
     text = page.read_text()
     assert text.startswith("before\n")
     assert text.endswith("after\n")
@@ -40,6 +47,44 @@ def test_report_replaces_the_results_and_keeps_the_page_text(tmp_path: Path, fou
     assert text.count("| single sends, 64 connections | 4,000 (3,000–9,000) | 2,000 (2,000–2,000) |") == 1
     assert "| single sends, 64 connections | 3.00 × |" in text, "the median of rounds side by side"
     assert ElementTree.parse(tmp_path / "performance.svg").getroot().tag.endswith("svg")
+
+
+def test_report_for_slow_syncs_leaves_the_other_results_and_the_chart(tmp_path: Path, found: Found) -> None:
+    page = tmp_path / "performance.md"
+    page.write_text(f"{BEGIN}fast\n{END}between\n{BEGIN_SLOW}old\n{END}after\n")
+    write_into(page, Setup(added_sync_ms=2).marker, "slow\n", None)
+    assert page.read_text() == f"{BEGIN}fast\n{END}between\n{BEGIN_SLOW}\nslow\n\n{END}after\n"
+    assert list(tmp_path.iterdir()) == [page]
+
+
+@pytest.mark.parametrize("marker", [BEGIN, BEGIN_SLOW])
+def test_report_has_its_places_in_the_manual(marker: str) -> None:
+    assert all(around(Path(__file__).parents[1] / "docs/internals/performance.md", marker))
+
+
+def test_rows_are_selected_with_the_load_that_fills_their_queue() -> None:
+    assert [load.name for load in select(["sqs receive", "ack in batches"])] == [
+        "sends in batches of 256",
+        "receive and ack in batches of 256",
+        "SQS receive and delete, 64 connections",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("--rows kafka", "no row contains 'kafka'"),
+        ("--bare --page page.md", "leave out --bare or --page"),
+        ("--sync-ms -1", "not a number of milliseconds"),
+    ],
+)
+def test_options_that_cannot_work_are_refused(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], arguments: str, expected: str
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["versus", *arguments.split()])
+    with pytest.raises(SystemExit):
+        versus.parse_options()
+    assert expected in capsys.readouterr().err
 
 
 def test_report_of_a_single_system_has_no_comparison(found: Found) -> None:
@@ -50,16 +95,33 @@ def test_report_of_a_single_system_has_no_comparison(found: Found) -> None:
 def test_targets_compare_with_the_faster_of_rabbitmq_and_nats(found: Found) -> None:
     found["NATS 2.15"] = {load.name: [figures(6000.0)] * 2 for load in LOADS}
     found["Redis 7.0"] = {load.name: [figures(90_000.0)] * 2 for load in LOADS}
-    lines = verdicts(found, [load for load in LOADS if load.is_target])
-    assert len(lines) == len(RATIOS_MIN)
+    lines = verdicts(found, LOADS, Setup(is_deployed=False))
+    assert len(lines) == len(BARE_RATIOS_MIN)
     assert "single sends, 1 connection: 1.00 (target: at least 0.8, met)" in lines
     assert "single sends, 512 connections: 1.00 (target: at least 1.2, missed)" in lines
+
+
+def test_targets_as_deployed_cover_every_row(found: Found) -> None:
+    lines = verdicts(found, LOADS, Setup())
+    assert len(lines) == len(LOADS)
+    assert [line.partition(":")[0] for line in lines if "at least 1.0" not in line] == [
+        "single sends, 1 connection",
+        "1,000 a second, from send to receive",
+    ]
+
+
+@pytest.mark.parametrize(("sync_ms", "expected"), [(0.25, "2.0 syncs (target: at most 4, met)"), (0.1, "4, missed)")])
+def test_targets_with_slow_syncs_count_the_syncs_of_a_message(found: Found, sync_ms: float, expected: str) -> None:
+    one_connection, latency, syncs, *_ = verdicts(found, LOADS, Setup(added_sync_ms=0.05, sync_ms=sync_ms))
+    assert one_connection == "single sends, 1 connection: 3.00 (target: at least 1.0, met)"
+    assert latency == "1,000 a second, from send to receive: 3.00 (target: at least 1.0, met)"
+    assert syncs.endswith(expected)
 
 
 @pytest.mark.parametrize("absent", ["Trimaran 1.0", "RabbitMQ 3.10.8"])
 def test_targets_are_skipped_without_a_comparison(found: Found, absent: str) -> None:
     del found[absent]
-    assert verdicts(found, LOADS) == []
+    assert verdicts(found, LOADS, Setup()) == []
 
 
 @pytest.mark.parametrize(("failures", "expected"), [(2, [1, 2, 3]), (3, [1])])
@@ -77,7 +139,7 @@ async def test_rounds_stay_paired_if_a_system_fails(
         return name, {"load": rounds[-1]}
 
     monkeypatch.setattr(versus, "measure", measure)
-    found = await versus.run(["ours", "peer"], [], 3, 60, 1, None)
+    found = await versus.run(["ours", "peer"], [], 3, 60, 1, None, Setup())
     assert found == {"ours": {"load": [1, 2, 3]}, "peer": {"load": expected}}
 
 
@@ -85,11 +147,14 @@ def test_protocol_parsers_handle_fragmented_responses() -> None:
     of_nats, of_rabbitmq = nats.Connection(), rabbitmq.Connection()
     deliver = rabbitmq.short(b"tag") + (7).to_bytes(8, "big") + b"\0" + rabbitmq.short(b"") + rabbitmq.short(b"q")
     pushed = rabbitmq.call(rabbitmq.DELIVER, deliver) + rabbitmq.frame(rabbitmq.BODY, 1, b"a\r\nbody")
-    for byte in b"MSG _INBOX.1.m 2 $JS.ACK.q.1 7\r\na\r\nbody\r\n" * 2:
+    plain = b"MSG _INBOX.1.m 2 $JS.ACK.q.1 7\r\na\r\nbody\r\n"
+    with_header = b"HMSG _INBOX.1.m 2 $JS.ACK.q.1 12 19\r\nNATS/1.0\r\n\r\na\r\nbody\r\n"
+    for byte in plain + b"HMSG _INBOX.1.a 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n" + with_header:
         of_nats.data_received(bytes([byte]))
     for byte in pushed * 2:
         of_rabbitmq.data_received(bytes([byte]))
     assert of_nats._messages == [(b"$JS.ACK.q.1", b"a\r\nbody")] * 2
+    assert of_nats._responses == [b""]
     assert of_rabbitmq._messages == [b"a\r\nbody"] * 2
 
 
@@ -104,3 +169,71 @@ async def test_stream_connection_sends_receives_and_renews_its_credit() -> None:
             assert await connection.receive(1) == [body]
             await connection.ack()
         connection.close()
+
+
+def test_sqs_requests_have_the_headers_and_the_signature_of_boto3(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = datetime(2030, 1, 2, 3, 4, 5, tzinfo=UTC)
+    monkeypatch.setattr("botocore.auth.get_current_datetime", lambda: now)
+    monkeypatch.setattr(sqs.time, "gmtime", now.timetuple)
+    requests = []
+
+    def keep(request: object, **_: object) -> None:
+        requests.append(request)
+        raise InterruptedError  # nothing is sent
+
+    keys = {"aws_access_key_id": "ID", "aws_secret_access_key": "secret"}
+    sdk = botocore.session.get_session().create_client("sqs", "us-east-1", endpoint_url="https://127.0.0.1:1", **keys)
+    sdk.meta.events.register("before-send", keep)
+    with pytest.raises(InterruptedError):
+        sdk.send_message(QueueUrl="q", MessageBody="x")
+    [theirs] = requests
+    connection = sqs.Connection()
+    connection.client, connection.host = Client(user="ID", password="secret"), b"127.0.0.1:1"
+    ours = dict(line.split(": ", 1) for line in connection.head(b"SendMessage", theirs.body).decode().splitlines()[1:])
+    assert ours["Authorization"] == theirs.headers["Authorization"].decode()
+    assert {*ours, "Content-Length"} == {*theirs.headers, "Host", "Accept-Encoding"}
+
+
+def nodes(folder: Path, monkeypatch: pytest.MonkeyPatch, *, is_deployed: bool) -> trimaran.Trimaran:
+    http_port, raft_port = sorted(free_ports(2))
+    monkeypatch.setattr(trimaran, "HTTP_PORT", http_port)
+    monkeypatch.setattr(trimaran, "RAFT_PORT", raft_port)
+    return trimaran.Trimaran(folder, is_deployed=is_deployed)
+
+
+@pytest.mark.processes
+async def test_deployed_nodes_pass_the_checks_and_serve_the_sqs_loads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    system = nodes(tmp_path, monkeypatch, is_deployed=True)
+    try:
+        await system.start()
+        await checks.check_deployment(system)
+        with closing(await system.connect(0)) as connection:
+            assert await connection.status("GET", "/v1/keys") == 403, "the loads do not use an admin key"
+        runner = Runner(system, 0.02)
+        for load in select(["SQS"]):
+            assert (await runner.run(load._replace(connections=3))).p50_ms > 0
+    finally:
+        await system.stop()
+
+
+@pytest.mark.processes
+async def test_bare_nodes_fail_each_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    system = nodes(tmp_path, monkeypatch, is_deployed=False)
+    try:
+        await system.start()
+        with pytest.raises(checks.NotAsDeployed, match="readable message"):
+            await checks.check_encryption(system)
+        for via in system.protocols:
+            with pytest.raises(checks.NotAsDeployed, match="without credentials"):
+                await checks.check_credentials(system, via)
+            with pytest.raises(checks.NotAsDeployed, match="does not deduplicate"):
+                await checks.check_deduplication(system, via)
+        with pytest.raises(checks.NotAsDeployed, match="do not use TLS"):
+            await checks.check_tls(system)
+        system.client = Client(ssl.create_default_context())
+        with pytest.raises(checks.NotAsDeployed, match="handshake"):
+            await checks.check_tls(system)
+    finally:
+        await system.stop()

@@ -1,11 +1,16 @@
 """The key files that a restore needs."""
 
+from contextlib import closing
+
 import pytest
 
+from tests.golden.symbols import open_store
 from trimaran.api.access import sealing
 from trimaran.cli.main import run
 from trimaran.cluster.backup.objects import KEY_PREFIX, read_key
 from trimaran.storage.operations.access_keys import CreateAccessKey
+from trimaran.storage.queries import access_keys
+from trimaran.storage.records import KeyGrant, Trust
 
 KEY_ID = "TK" + "A" * 18
 
@@ -32,3 +37,14 @@ def test_restore_warns_unless_the_seal_key_opens_the_access_keys(single, tmp_pat
     assert "wrong/seal.key is not the one that encrypted" in warnings("wrong")
     assert "absent/seal.key is missing" in warnings("absent")
     assert "seal key" not in warnings("right") + warnings("fork", "--without-keys")
+
+
+def test_restore_keeps_grants_and_trusts(single, tmp_path):
+    grants, trusts = [KeyGrant(("producer",), ("mails*",))], [Trust("k8s", "sub", "billing")]
+    single.do(CreateAccessKey(KEY_ID, b"sealed", ["admin"], ["*"]))
+    single.do(CreateAccessKey("Z" * 20, b"sealed", ["consumer"], ["orders"], "", grants, trusts))
+    single.writer(key=None).snapshot()
+    assert run(["backup", "restore", str(single.root), "--plain", f"--data={tmp_path / 'restored'}"]) == 0
+    with closing(open_store(tmp_path / "restored")) as store:
+        _, restored = access_keys.answer(store).keys
+    assert (restored.more_grants, restored.trusts) == (grants, trusts)

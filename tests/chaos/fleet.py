@@ -15,7 +15,7 @@ from typing import Any
 from tests.chaos.disks import Disk
 from tests.chaos.inside.virtual_machine import VirtualMachine
 from tests.chaos.network import HTTP_PORT, RAFT_PORT, Network
-from tests.chaos.timer_history import Era
+from tests.chaos.timer_history import HostClock
 from tests.chaos.tools import run
 from tests.cluster.network.certs import Authority
 from tests.processes.nodes import POLL_S, Cluster, Node, eventually
@@ -81,7 +81,8 @@ class Fleet(Cluster):
         self.machines: dict[str, VirtualMachine] = {}
         self.offset_s = 0
         """How far the wall clocks of most nodes are from this machine's."""
-        self.eras = [Era(time.time() - time.monotonic())]
+        self.host_clock = HostClock(time.time(), time.monotonic())
+        self.eras = self.host_clock.eras
         self.trouble: list[str] = []
         """Node behaviour that no injected fault explains."""
         self._wanted: set[str] = set()

@@ -100,8 +100,9 @@ class ReturningConsumers:
         frames, requested_s, receipts = asyncio.Queue[Any](), time.monotonic(), [receipt]
         number = await stream.send(frames, "subscribe", queue, options | {"credit": 0})
         status, response = await stream.call("extend", queue, {"receipts": receipts, "lease_ms": OPTIONS["lease_ms"]})
-        if status == 200 and response["results"][0]["status"] == "extended":
-            node = next(name for name, node in self._fleet.nodes.items() if node.url == stream.url)
+        # A node that is being replaced can still respond after it has left the fleet.
+        node = next((name for name, node in self._fleet.nodes.items() if node.url == stream.url), None)
+        if node is not None and status == 200 and response["results"][0]["status"] == "extended":
             status, response = await self._fleet.call(node, "POST", f"/v1/queues/{queue}/receive", {"wait_ms": 300})
             taken = [message["receipt"] for message in response["messages"]] if status == 200 else []
             receipts += taken

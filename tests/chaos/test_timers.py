@@ -11,6 +11,7 @@ from tests.chaos.timer_history import (
     LIFETIME,
     OCCURRENCE,
     Era,
+    HostClock,
     Timer,
     check_occurrences,
     check_timers,
@@ -68,3 +69,14 @@ def test_schedule_check_allows_one_jump_for_each_step(
 ) -> None:
     found = check_occurrences(occurrences_s, eras)
     assert [violation in each for each in found] == ([True] if violation else [])
+
+
+def test_step_of_the_host_clock_explains_only_the_timers_after_it():
+    host = HostClock(5100, 100)
+    host.read(5110.1, 110)
+    host.read(5137, 111)
+    host.read(5138, 112)
+    assert host.eras == [Era(5000), Era(5026, begun_s=110)]
+    assert not check_timers([Timer(AT, 100, 5130, arrived_s=111)], host.eras)
+    assert check_timers([Timer(AT, 100, 5130, arrived_s=109)], host.eras)
+    assert check_timers([Timer(AT, 100, 5140, arrived_s=111)], host.eras)

@@ -17,6 +17,7 @@ INTERVAL_S = 1
 """The interval of the schedule."""
 TOLERANCE_S = 1.1
 """The calendar ignores differences of up to a second from the wall clocks."""
+HOST_STEP_S_MIN = 0.5
 
 
 @dataclass(slots=True)
@@ -27,6 +28,22 @@ class Era:
     """Calendar time minus true time."""
     begun_s: float = -inf
     ended_s: float = inf
+
+
+class HostClock:
+    """The wall clock of the machine that runs the test. It steps too, as when that machine was paused."""
+
+    def __init__(self, wall_s: float, now_s: float) -> None:
+        self._ahead_s, self._read_s = wall_s - now_s, now_s
+        self.eras = [Era(self._ahead_s)]
+
+    def read(self, wall_s: float, now_s: float) -> None:
+        """Begin an era if the clock has stepped since the last reading."""
+        step_s = wall_s - now_s - self._ahead_s
+        if abs(step_s) > HOST_STEP_S_MIN:
+            self._ahead_s += step_s
+            self.eras.append(Era(self.eras[-1].ahead_s + step_s, self._read_s))
+        self._read_s = now_s
 
 
 @dataclass(slots=True)

@@ -116,6 +116,7 @@ class Timers:
 
     async def _set(self, kind: str, seconds: int) -> None:
         now_s = time.monotonic()
+        self._fleet.host_clock.read(time.time(), now_s)
         timer = Timer(kind, now_s, now_s + seconds + (self._fleet.eras[-1].ahead_s if kind == AT else 0))
         queue, options = {
             DELAY: (ENDED, {"delay_ms": 1000 * seconds}),

@@ -161,6 +161,9 @@ def test_compose_upgrade_encryption_backup_and_restore(terminal):
     terminal.type(header("encrypted.yaml"))
     assert "/data/" not in terminal.type(readable)
 
+    for name in ("storage.key", "seal.key"):
+        assert "All others are retired" in terminal.type(block(PAGE, "Rotate the keys").replace("storage.key", name))
+
     forgotten = "docker compose stop n3; docker compose -f deploy/compose/compose.yaml run --rm n3 serve"
     assert "add encrypted.yaml" in terminal.refused(forgotten)
 

@@ -55,7 +55,7 @@ async def test_prune_keeps_a_queue_that_is_still_named(operator):
     [
         (("POST", "queues/old/messages", {"body": ""}), "messages have arrived"),
         (("PATCH", "queues/kept", {"fair": True}), "settings were changed"),
-        (("PUT", "queues/new", {}), "was created"),
+        (("PUT", "queues/new", {"lease_ms": 5000}), "was created"),
     ],
 )
 async def test_apply_refuses_a_plan_that_became_outdated_during_confirmation(operator, monkeypatch, meanwhile, error):
@@ -67,6 +67,20 @@ async def test_apply_refuses_a_plan_that_became_outdated_during_confirmation(ope
     )
     assert error in await operator.apply('[queues.new]\n[queues.kept]\nlease = "1m"', "--prune", code=1)
     assert "[queues.old]" in await operator.export()
+
+
+async def test_apply_accepts_changes_that_another_run_of_the_same_file_has_just_made(operator, monkeypatch):
+    await operator.apply("[queues.kept]")
+    execute = command.execute
+
+    def twice(*arguments):
+        execute(*arguments)
+        execute(*arguments)
+
+    monkeypatch.setattr(command, "execute", twice)
+    text = '[queues.plain]\n[queues.new]\ndead_letter_queue = "plain"\nattempts_max = 3\n[queues.kept]\nlease = "1m"'
+    await operator.apply(text)
+    await operator.diff(text)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.api.keys import basic, make_key
+from tests.api.keys import basic, make_granted_key, make_key
 from tests.aws.callers import Caller
 from trimaran.api.push.webhooks import new_secret
 from trimaran.storage.operations.queues import PutQueue
@@ -174,3 +174,15 @@ async def test_diff_and_export_work_with_a_read_only_key_and_reveal_no_credentia
     assert "127.0.0.1" not in exported + await operator.run("push", "list")
     assert "No changes." in await operator.diff(exported, "--prune")
     assert operator.node.client.store.last_index == index
+
+
+async def test_subscriber_applies_its_subscription_and_compares_no_schedule_that_it_cannot_read(operator, monkeypatch):
+    shop = '[queues.shop]\n[topics.shop]\n[schedules.shop]\nqueue = "shop"\nevery = "1h"\nmessage.body = ""\n'
+    await operator.apply(f'scope = ["shop"]\n{shop}')
+    make_key(operator.node, "A" * 20, "secret", "admin")
+    make_granted_key(operator.node, "B" * 20, "secret", "manager:billing", "subscriber:shop")
+    monkeypatch.setenv("TRIMARAN_KEY", f"{'B' * 20}:secret")
+    billing = 'scope = ["billing"]\n[queues.billing]\n'
+    await operator.apply(f'{billing}[topics.shop.subscriptions.billing]\nqueue = "billing"')
+    assert "1 to delete" in await operator.diff(billing, "--prune", code=5)
+    assert (await operator.diff(f'scope = ["shop"]\n{shop}', "--json"))["not_compared"] == ["schedules.shop"]

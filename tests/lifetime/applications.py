@@ -89,14 +89,14 @@ class Deduplicating(Application):
 
 
 class Concurrent(Application):
-    """Sends on many connections at once and without idempotency keys, so that a gateway combines the requests."""
+    """Sends on many connections at once, with and without idempotency keys, so that a gateway combines the requests."""
 
     async def step(self) -> None:
         (queue,), rng = self.queues, self.rng
         bodies = ("" if self.client.sends_empty_bodies else "x", b"\0", rng.randbytes(4 * KIB))
         contents = [Content(rng.choice(bodies), {TAG: rng.randbytes(8).hex()}) for _ in range(12)]
         messages = list(map(queue.message, contents))
-        results = await self.client.send_concurrently(f"{queue.path}/messages", contents)
+        results = await self.client.send_concurrently(f"{queue.path}/messages", contents, is_keyed=rng.random() < 0.5)
         for message, result in zip(messages, results, strict=True):
             message.is_uncertain = result == "unknown"
             queue.model.arriving += [] if result == "not_done" else [message]

@@ -75,11 +75,12 @@ class Client:
         *,
         allowed: Container[int] = (),
         headers: dict[str, str] | None = None,
+        key: str = "",
     ) -> Any:
         """Return the response, or the status if it is one of the `allowed` errors. `document` may be raw bytes."""
         if protocol == "stream" and len(json.dumps(document)) > STREAM_BYTES_MAX:
             protocol = "json"
-        key, unexplained_since_s = uuid.uuid4().hex, time.monotonic()
+        key, unexplained_since_s = key or uuid.uuid4().hex, time.monotonic()
         while True:
             machine, status, response = random.choice(self.site.members or [None]), 0, None
             if machine is not None and protocol == "stream":
@@ -100,12 +101,15 @@ class Client:
                 raise Violation(f"{method} {path} keeps failing on {machine.name}, but doctor is silent: {response}")
             await asyncio.sleep(POLL_S)
 
-    async def send_concurrently(self, path: str, contents: list[Content]) -> list[int | str]:
-        """Send each content once to one node, without an idempotency key. Return its id, `unknown` or `not_done`."""
+    async def send_concurrently(self, path: str, contents: list[Content], *, is_keyed: bool) -> list[int | str]:
+        """Send each content to one node, and return its id, `unknown` or `not_done`.
+
+        With idempotency keys, each request is then repeated on any node until it succeeds, and must keep its id.
+        """
         machine, protocol = random.choice(self.site.members or [None]), random.choice(list(CODECS))
 
-        async def attempt(content: Content) -> int | str:
-            status, response = await self._by_http(machine, "POST", path, encode(content, protocol), protocol, {})
+        async def attempt(content: Content, headers: dict[str, str]) -> int | str:
+            status, response = await self._by_http(machine, "POST", path, encode(content, protocol), protocol, headers)
             if status == 201:
                 self.requests[protocol] += 1
                 return response["messages"][0]["message_id"]
@@ -114,7 +118,17 @@ class Client:
             # At earlier levels, a delayed copy of a refused operation could still take effect.
             return response.get("outcome", "not_done") if status and self.site.has_level_9 else "unknown"
 
-        return await asyncio.gather(*map(attempt, contents)) if machine else ["not_done"] * len(contents)
+        async def send(content: Content) -> int | str:
+            if not is_keyed:
+                return await attempt(content, {})
+            key = uuid.uuid4().hex
+            first = await attempt(content, {"Idempotency-Key": key})
+            (sent,) = (await self.request("POST", path, encode(content, protocol), protocol, key=key))["messages"]
+            if isinstance(first, int) and first != sent["message_id"]:
+                raise Violation(f"POST {path}: doubled: message {first} was sent again as {sent['message_id']}")
+            return sent["message_id"]
+
+        return await asyncio.gather(*map(send, contents)) if machine else ["not_done"] * len(contents)
 
     async def _by_http(
         self, machine: Machine, method: str, path: str, document: Any, protocol: str, headers: dict[str, str]

@@ -8,11 +8,12 @@ from tests.chaos.fault import wait_for
 from tests.lifetime.applications import Application
 from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S
 from tests.lifetime.violation import Violation
+from trimaran.storage.levels import END_LEASES_LEVEL
 
 CONSUMERS = 4
 GRACE_S = 0.2
 PRESENT_S = 1.4
-"""How long a subscription surely counts. A leader of 0.3.0 ends leases once their gateway is silent for 1.5 s."""
+"""How long a subscription surely counts. A leader may end leases once their gateway is silent for 1.5 s."""
 
 
 class Competing(Application):
@@ -36,6 +37,8 @@ class Returning(Application):
     async def come_back(self, away: Callable[[], Awaitable[None]], back: Callable[[], Awaitable[None]]) -> None:
         """Take messages, do `away` without a stream, extend, and do `back`. A rival must get no extended message."""
         (queue,), consumer = self.queues, {"consumer": f"{self.rng.getrandbits(64):x}"}
+        # At level 9, the leader may end a lease that was extended after it had examined it.
+        is_guaranteed = self.client.site.level >= END_LEASES_LEVEL
         await queue.send([{}, {}])
         request = {"lease_ms": UNCONFIRMED_LEASE_S * 1000, "credit": 2, "return_after_ms": int(GRACE_S * 1000)}
         async with self.client.subscribe_and_die(queue.name, consumer | request) as delivered:
@@ -50,6 +53,6 @@ class Returning(Application):
             await back()
             taken = await queue.receive(may_subscribe=False, count=30)
             was_present = await has_lasted() and time.monotonic() < began_s + PRESENT_S
-        if was_present and (both := {*extended} & {*taken}):
+        if is_guaranteed and was_present and (both := {*extended} & {*taken}):
             raise Violation(f"queue {queue.name}: early: the extended messages {sorted(both)} went to another consumer")
         await queue.ack(sorted({*extended, *taken}))

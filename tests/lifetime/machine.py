@@ -67,6 +67,14 @@ def _write_script(path: Path, script: str) -> None:
     path.chmod(0o755)
 
 
+def _toml_lines(table: dict, prefix: str = "") -> Iterator[str]:
+    yield from (f"{name} = {json.dumps(value)}\n" for name, value in table.items() if isinstance(value, str | int))
+    for name, section in table.items():
+        if isinstance(section, dict):
+            yield f"[{prefix}{name}]\n"
+            yield from _toml_lines(section, f"{prefix}{name}.")
+
+
 class Computer:
     """A home directory and an installed release. The operator's workstation needs no more."""
 
@@ -117,7 +125,7 @@ class Computer:
     @property
     def environment(self) -> dict[str, str]:
         path = f"{self.home / 'bin'}:{TOOLS}:{os.environ['PATH']}"
-        return {"HOME": str(self.home), "PATH": path, "COLUMNS": "200", "SSL_CERT_FILE": os.devnull}
+        return {"HOME": str(self.home), "PATH": path, "COLUMNS": "200", "SSL_CERT_FILE": os.devnull, "no_proxy": "*"}
 
     async def shell(self, script: str, variables: dict[str, str], typed: str) -> tuple[int, str]:
         """Run a script with a terminal as its input, on which the operator answers every question with `typed`."""
@@ -208,15 +216,7 @@ class Machine(Computer):
     def configure(self, **settings: object) -> None:
         """Edit the node's settings file. None removes a setting or a section."""
         path = self.etc / "trimaran.toml"
-        document = tomllib.loads(path.read_text()) | settings
-        sections = {name: value for name, value in document.items() if isinstance(value, dict)}
-
-        def lines(table: dict) -> list[str]:
-            scalars = {name: value for name, value in table.items() if isinstance(value, str | int)}
-            return [f"{name} = {json.dumps(value)}\n" for name, value in scalars.items()]
-
-        text = lines(document) + [line for name in sections for line in (f"[{name}]\n", *lines(sections[name]))]
-        path.write_text("".join(text))
+        path.write_text("".join(_toml_lines(tomllib.loads(path.read_text()) | settings)))
 
     def start(self) -> None:
         assert self.node is None, f"{self.name} is running"

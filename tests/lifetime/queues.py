@@ -81,7 +81,8 @@ class Queue:
             self.model.identify(sorted(delivered, key=lambda each: each.id))
         for each in delivered:
             self.model.delivered(each, began_s + lease_s, self.now_s())
-        return [each.id for each in delivered]
+        # A subscription that outlasts its lease gets a message again. The model then has the newer receipt.
+        return list(dict.fromkeys(each.id for each in delivered))
 
     async def _settle(self, action: str, ids: list[int], **fields: Any) -> list[int]:
         """Ack, nack or extend, and return the ids whose receipts were valid."""

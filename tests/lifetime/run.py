@@ -150,6 +150,7 @@ class Run:
         life, site, plan = self._life, self._life.site, self._plan
         first = RELEASES.get(plan.first_release)
         site.is_encrypted = plan.is_encrypted and first is None
+        await site.issuer.start()
         await deploy(
             site,
             first and checkout(first.name),

@@ -82,7 +82,8 @@ class Scheduling(Application):
         followed_s = clocks.wall_s() - CLOCK_TOLERANCE_S
 
         def is_due(message: Message) -> bool:
-            counted_s = followed_s - clocks.error_s - clocks.uncounted_s(message.sent_s)
+            # Below level 10 the calendar lags by earlier downtimes too, which lengthens the delay that stands for `at`.
+            counted_s = followed_s - clocks.error_s - clocks.uncounted_s(since_s=0)
             return message.at_s < (min(followed_s, counted_s) if message.may_be_undated else followed_s)
 
         async def overdue() -> object:

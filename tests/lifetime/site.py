@@ -14,6 +14,7 @@ import aiohttp
 
 from tests.chaos.network import HUB, Network
 from tests.lifetime.clocks import Clocks
+from tests.lifetime.issuer import Issuer
 from tests.lifetime.machine import JUST_BOOTED_S, Computer, Machine, prepare_sandbox
 from tests.lifetime.manual import substitute
 from tests.lifetime.violation import Violation, until_none
@@ -54,6 +55,7 @@ class Site:
         self.machines: list[Machine] = []
         self.key = ""
         self.ca = self.workstation.home / "client-ca.crt"
+        self.issuer = Issuer()
         self.clocks = Clocks()
         self.set_wall_clocks()
         self.level = 0
@@ -212,6 +214,7 @@ class Site:
     async def close(self) -> None:
         for session in self._sessions:
             await session.close()
+        await self.issuer.close()
 
     # --- commands -----------------------------------------------------------------------------------------------------
 
@@ -239,7 +242,9 @@ class Site:
         output = ""
         for number, part in enumerate(re.split(r"^systemctl (.*) trimaran\n?", script, flags=re.MULTILINE)):
             if number % 2:
-                await {"stop": self.stop, "start": self.start, "enable --now": self.start}[part](computer)
+                steps = {"stop": [self.stop], "start": [self.start], "enable --now": [self.start]}
+                for step in (steps | {"restart": [self.stop, self.start]})[part]:
+                    await step(computer)
             elif re.search(r"^[^#\s]", part, re.MULTILINE):
                 code, printed = await computer.shell(part, variables, typed)
                 with (self.logs / "commands.txt").open("a") as transcript:

@@ -15,6 +15,7 @@ NOT_PERFORMED = {
     ("deploy.md", "Backups"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("deploy.md", "Keep the storage key in a credential"): "needs systemd; tests/containers/check_systemd.py runs it",
     ("backup.md", "Restore with a systemd credential"): "needs systemd; tests/containers/check_systemd.py runs it",
+    ("console.md", "Set up single sign-on"): "needs a browser; tests/console/test_single_sign_on_browser.py has one",
     ("console.md", "Working on failed messages"): "needs a browser; tests/console/test_daily_work.py follows it",
     ("recovery.md", "A log that has lost entries"): "needs a single node; tests/processes/test_lost_log_end.py has one",
     ("scaling.md", "Try it"): "starts a cluster of its own; tests/shards runs `trimaran local --shards`",

@@ -15,6 +15,7 @@ from tests.lifetime.push import push_applications
 from tests.lifetime.queues import Queue
 from tests.lifetime.scheduling import Scheduling
 from tests.lifetime.violation import TIMEOUT_S, Violation, until_none
+from tests.lifetime.workloads import workload_applications
 
 STEP_INTERVAL_S = 3.0
 """The average pause between an application's steps, unless the run waits for them. It leaves the CPUs to the nodes."""
@@ -24,6 +25,7 @@ class Traffic:
     def __init__(self, client: Client, seed: str) -> None:
         self.client = client
         self.applications = all_applications(self.client, seed) + push_applications(self.client, seed)
+        self.applications += workload_applications(self.client, seed)
         for kind, name in ((Competing, "shared"), (Returning, "encodings"), (Scheduling, "calendar-at")):
             queue = Queue(client, random.Random(f"{seed}/{name}"), name, YEAR_DAYS)
             self.applications.append(kind(client, queue.rng, queue))

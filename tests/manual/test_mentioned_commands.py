@@ -10,8 +10,8 @@ from tests.manual.test_command_lines import PAGES
 from trimaran.cli.main import NAMES, _app
 
 GLOBAL_FLAGS = {"--help", "--version", "--ca"}
-FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads"}
-"""The flags of curl, systemctl, gunicorn and uWSGI that the manual mentions without their command."""
+FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads", "--default-non-nullable"}
+"""The flags of other programs, such as curl, systemctl and uWSGI, that the manual mentions without their command."""
 TEST_TOOLS_PAGE = ROOT / "docs/internals/fault-injection.md"
 _FENCED = re.compile(r"^( *)```.*?^\1```", re.MULTILINE | re.DOTALL)
 _FLAG = re.compile(r"(?<![\w-])--[a-z][\w-]*")

@@ -46,6 +46,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 @pytest.mark.processes
 @pytest.mark.needs("curl")
+@pytest.mark.extended
 async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -> None:
     await deploy(site)
     await renew_certificate(site)
@@ -109,6 +110,10 @@ def manage_access_keys(site: Site) -> None:
     assert "billing" in listed
     assert site.placeholders[KEY_ID] not in site.run("trimaran keys list")
     assert '"orders"' in site.run(page.take("Authenticate"))
+    assert "subscriber for shop-events" in site.run(page.take("Subscribe to another team"))
+    created = site.run(page.take("Trust"))
+    assert "It has no secret" in created
+    site.run(f"trimaran keys revoke {re.search('TRI[A-Z2-7]{17}', created)[0]}")  # no node has its issuer
     assert "rotated" in site.run(page.take("Rotate the SNS"))
     assert site.run(page.take("Configure the first key") + "stat -c %a admin.key").strip() == "600"
     assert not page.unused

@@ -4,6 +4,7 @@ import asyncio
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from opentelemetry import trace
 from sqlalchemy import create_engine, event, make_url
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
@@ -55,6 +56,22 @@ async def test_outbox_sends_only_what_commits(shop, client):
     assert await Relay(shop.url, client.url).drain() == 2
     assert await bodies(client) == ["first", "second"]
     assert (shop.count(), shop.sql("SELECT destination FROM trimaran_outbox_claim")) == (0, [])
+
+
+@only_sqlite
+async def test_outbox_message_carries_the_span_of_its_insert(shop, client):
+    def span(number):
+        return trace.use_span(trace.NonRecordingSpan(trace.SpanContext(number, 7, False)))
+
+    with Session(shop.engine) as session, session.begin():
+        Outbox(session).send("orders", "x")
+        with span(1):
+            for count in (rows.ATTRIBUTES_MAX - 1, rows.ATTRIBUTES_MAX):
+                Outbox(session).send("orders", "x", attributes={f"a{number}": 1 for number in range(count)})
+    with span(2):
+        assert await Relay(shop.url, client.url).drain() == 3
+    parents = [message["attributes"].get("traceparent") for message in await client.queue("orders").peek()]
+    assert parents == [None, f"00-{1:032x}-{7:016x}-00", None]
 
 
 async def test_outbox_messages_arrive_like_those_of_the_client(shop, client):

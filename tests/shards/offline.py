@@ -113,7 +113,7 @@ class OfflineRouter(ShardRouter):
         healthy = wire.Report(name, leader, 2, 7, 7, name == leader, True, None, members=members, level=8, level_max=8)
         link = links._links[name]
         link.connection = link.connection or _Connection(self, shard, name)
-        link.report, link.heard_s = replace(healthy, **fields), inf
+        link.report, link.heard_s = replace(healthy, **{"store_state": "intact"} | fields), inf
         links._on_report(name, link.report)
         links._after_report(name, link.report)
 

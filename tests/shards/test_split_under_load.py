@@ -23,7 +23,7 @@ from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, eventually
 from tests.processes.test_cluster import progress
 from tests.shards.cluster import ShardedCluster
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 
 NODES = ("n1", "n2", "n3")
 PROFILE = LoadProfile(

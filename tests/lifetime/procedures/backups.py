@@ -95,7 +95,7 @@ async def _restore(life: Life, backup: Backup, at: str = "") -> None:
     async with life.traffic.paused():
         site.destroy(*site.members)
         site.pass_days(life.days_of_downtime(), is_confirmed=True)  # the new machines have just booted, though
-        await site.run("rm -rf old-certs; mv trimaran-certs old-certs; cp old-certs/seal.key .")
+        await site.run("rm -rf old-certs; mv trimaran-certs old-certs; cat old-certs/seal.key* > seal.key")
         await prepare_cluster(site, INIT_WITH_SEAL_KEY)
         first, *others = site.members
         common = {"/etc/trimaran/backup.key": KEY["backup.key"], BUCKET: backup.destination}
@@ -161,7 +161,8 @@ async def fork_onto_laptop(life: Life) -> None:
         await take_backup(life)
     backup = life.backups[-1]
     raft = " --raft 127.0.0.1:7800" if backup.has_shards else ""
-    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}", KEY | {BUCKET: backup.destination})
+    flags = {} if site.release is WORKING_TREE else {" --unencrypted": ""}
+    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}", KEY | flags | {BUCKET: backup.destination})
     fork = site.workstation.start_service("fork", SERVE_FORK + raft)
 
     async def difference() -> object:

@@ -8,7 +8,7 @@ from tests.lifetime.machine import MIB, Machine
 from tests.lifetime.manual import commands
 from tests.lifetime.site import Site, level_of
 from tests.releases.checkout import Checkout
-from trimaran.storage.levels import ENCRYPTION_LEVEL, PUSH_LEVEL
+from trimaran.storage.levels import ENCRYPTION_LEVEL, GRANTS_LEVEL, PUSH_LEVEL
 
 PAGE = "deploy.md"
 CREATE_FILES = commands(PAGE, "2. Create and copy the nodes' files")
@@ -40,9 +40,10 @@ def _settings(site: Site) -> dict[str, int | None]:
     return dict.fromkeys(SETTINGS) if site.is_large else SETTINGS
 
 
-def _allow_push(machine: Machine) -> None:
-    """Let the node call the workstation. Earlier releases reject the settings."""
+def _allow_calls(site: Site, machine: Machine) -> None:
+    """Let the node call the workstation's push endpoints and issuer. Earlier releases reject the settings."""
     level = level_of(machine.release)
+    machine.configure(oidc=site.issuer.settings if level >= GRANTS_LEVEL else None)
     machine.configure(
         push_allow=f"{HUB}/32" if level >= PUSH_LEVEL else None, push_response_bytes=256 if level > PUSH_LEVEL else None
     )
@@ -51,7 +52,7 @@ def _allow_push(machine: Machine) -> None:
 def adapt_settings(site: Site, machine: Machine) -> None:
     """Add the run's settings to the file that `trimaran init` wrote."""
     machine.configure(**_settings(site))
-    _allow_push(machine)
+    _allow_calls(site, machine)
     if not site.has_https:
         machine.configure(https=None, plain_http=True)
     if not site.has_ca:
@@ -62,7 +63,7 @@ def install(site: Site, machine: Machine, earlier: Checkout | None = None) -> No
     """Install the release under test, or an earlier one."""
     machine.install(earlier or site.release, is_under_test=earlier is None)
     machine.configure(**_settings(site) | ({"room_reserve_bytes": EARLIER_RESERVE_BYTES} if earlier else {}))
-    _allow_push(machine)
+    _allow_calls(site, machine)
 
 
 async def copy_files(site: Site, machine: Machine) -> None:

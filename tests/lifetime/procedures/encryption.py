@@ -1,34 +1,45 @@
-"""Adopting storage encryption, rotating its key, and starting without it."""
+"""Adopting storage encryption, rotating the storage key and the seal key, and starting without the right key."""
 
-import tomllib
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from tests.lifetime.checks import doctor_reports
-from tests.lifetime.machine import CONFIG, DATA
-from tests.lifetime.manual import PAGES, commands, follows
+from tests.lifetime.machine import CONFIG, DATA, Machine
+from tests.lifetime.manual import commands, follows
+from tests.lifetime.procedures.backups import take_backup
 from tests.lifetime.procedures.life import Life, procedure
-from tests.lifetime.procedures.members import may_stop, restart_nodes
+from tests.lifetime.procedures.members import may_stop
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
-from tests.manual.pages import code_blocks
 from tests.releases.checkout import WORKING_TREE
 
-PAGE, FILE = "encryption.md", "trimaran-certs/storage.key"
-NEW_KEY = commands(PAGE, "Encrypt a running cluster", "new-key")
-STATUS = commands(PAGE, "Encrypt a running cluster", "status")
-REMOVE_OLD_KEYS = commands(PAGE, "Rotate the key")
-follows(PAGE, "Encrypt a running cluster", steps=4)
-follows(PAGE, "Rotate the key", steps=3)
+PAGE, ADOPT, ROTATE, SEAL = "encryption.md", "Encrypt a running cluster", "Rotate the key", "Rotate the seal key"
+STATUS = commands(PAGE, "Check the keys")
+NEW_KEY, COPY, RESTART = (
+    {heading: commands(PAGE, heading, text) for heading in headings}
+    for text, headings in (
+        ("new-key", (ADOPT, ROTATE, SEAL)),
+        ("scp", (ADOPT, ROTATE, SEAL)),
+        ("systemctl", (ADOPT, ROTATE)),
+    )
+)
+REQUIRE = commands(PAGE, ADOPT, "require")
+REMOVE_OLD_KEYS = {heading: commands(PAGE, heading, "remove-old-keys") for heading in (ROTATE, SEAL)}
+follows(PAGE, ADOPT, steps=3)
+follows(PAGE, ROTATE, steps=3)
+follows(PAGE, SEAL, steps=4)
+
+NO_WAIT = {" --wait 1m": ""}
+POLL_S = 0.1
 
 
-async def _distribute(site: Site) -> None:
-    for machine in site.members:
-        await site.run(f"scp {FILE} root@{machine.address}:/etc/trimaran/")
-
-
-async def _convert_nodes(life: Life) -> None:
-    """Restart every node, and delete the damaged stores that `status` names."""
-    site = life.site
-    await restart_nodes(life)
+async def _convert_nodes(site: Site, heading: str) -> None:
+    """Give each node the file and restart it, and delete the damaged stores that `status` names."""
+    for machine in site.shuffled():
+        await site.run(COPY[heading], {"10.0.0.1": machine.address, "n1": machine.name})
+        await site.run(RESTART[heading], on=machine)
     await site.ready(*site.members, query="?for=rollout")
 
     async def remaining_steps() -> str:
@@ -43,25 +54,69 @@ async def _convert_nodes(life: Life) -> None:
 
 async def adopt_encryption(life: Life) -> None:
     site = life.site
-    (setting,) = (block.text for block in code_blocks((PAGES / PAGE).read_text()) if block.language == "toml")
-    await site.run(NEW_KEY)
-    await _distribute(site)
-    for machine in site.members:
-        machine.configure(**tomllib.loads(setting))
-    await _convert_nodes(life)
+    await site.run(NEW_KEY[ADOPT])
+    await _convert_nodes(site, ADOPT)
+    if site.release is WORKING_TREE:
+        await site.run(REQUIRE)
     site.is_encrypted = True
 
 
 @procedure(weight=4, applies=lambda life: life.site.is_encrypted)
 async def rotate_storage_key(life: Life) -> None:
+    site, last = life.site, life.site.members[-1]
+    await site.run(NEW_KEY[ROTATE])
+    for machine in site.members:
+        await site.run(f"scp trimaran-certs/storage.key root@{machine.address}:/etc/trimaran/")
+    await doctor_reports(site, site.members[0], f"{last.name} stores messages under the old key")
+    await site.run(REMOVE_OLD_KEYS[ROTATE], NO_WAIT, codes=(1,))
+    await _convert_nodes(site, ROTATE)
+    await site.run(REMOVE_OLD_KEYS[ROTATE], None if site.release is WORKING_TREE else NO_WAIT)
+
+
+@asynccontextmanager
+async def _no_request_fails(site: Site) -> AsyncIterator[None]:
+    """Keep sealing a new secret on one node, and opening the stored ones on all, without any retry."""
+
+    async def call(machine: Machine, method: str, path: str, document: object = None) -> dict:
+        status, response = await site.call(machine, method, path, document)
+        if not 200 <= status < 300:
+            raise Violation(f"{method} {path} failed on {machine.name} in a rotation of the seal key: {response}")
+        return response
+
+    async def probe() -> None:
+        while not is_over.is_set():
+            for machine in site.members:
+                created = await call(machine, "POST", "/v1/keys", {"roles": ["viewer"]})
+                await call(machine, "DELETE", f"/v1/keys/{created['id']}")
+                await call(machine, "GET", "/readyz")
+            await asyncio.sleep(POLL_S)
+
+    is_over = asyncio.Event()
+    probing = asyncio.create_task(probe())
+    try:
+        yield
+    finally:
+        is_over.set()
+        await probing
+
+
+@procedure(weight=2, applies=lambda life: life.site.release is WORKING_TREE)
+async def rotate_seal_key(life: Life) -> None:
+    """The applications keep their keys and push secrets, and the old key stays in the nodes' files."""
     site = life.site
-    await site.run(NEW_KEY)
-    await _distribute(site)
-    await doctor_reports(site, site.members[0], f"{site.members[-1].name} stores messages under the old key")
-    await site.run(REMOVE_OLD_KEYS, codes=(1,))
-    await _convert_nodes(life)
-    await site.run(REMOVE_OLD_KEYS)
-    await _distribute(site)
+    await site.ready(*site.members, query="?for=rollout")
+    async with _no_request_fails(site):
+        (key_id,) = re.findall(r"key is (\w+)", await site.run(NEW_KEY[SEAL]))
+        *first, last = site.shuffled()
+        for machine in first:
+            await site.run(COPY[SEAL], {"10.0.0.1": machine.address})
+        await site.run(REMOVE_OLD_KEYS[SEAL], NO_WAIT, codes=(1,))
+        if f"seal key {key_id} is current" in await site.run(STATUS):
+            raise Violation(f"the new seal key is current, although {last.name} lacks it")
+        await site.run(COPY[SEAL], {"10.0.0.1": last.address})
+        await site.run(REMOVE_OLD_KEYS[SEAL])
+        await life.traffic.progress()
+    await take_backup(life)
 
 
 @procedure(applies=lambda life: life.site.is_encrypted)

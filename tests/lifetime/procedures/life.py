@@ -30,7 +30,7 @@ class Life:
     watcher: LogWatcher
     has_shards: bool = False
     backups: list[Backup] = field(default_factory=list)
-    """The single backups that the current seal key can restore, oldest first."""
+    """The single backups that the current or a retired seal key can restore, oldest first."""
 
     def __post_init__(self) -> None:
         self.rng = self.site.rng

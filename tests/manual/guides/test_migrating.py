@@ -1,0 +1,267 @@
+"""The bridges of docs/use/migrating.md, from a real RabbitMQ and from a second cluster's SQS API."""
+
+import json
+import signal
+from datetime import UTC, datetime
+from decimal import Decimal
+from uuid import uuid4
+
+import boto3
+import pika
+import pytest
+from pika import BasicProperties
+
+from tests.manual.guides.rabbitmq import running_rabbitmq
+from tests.manual.guides.runner import create_queue, wait_until
+from trimaran.testing import InMemoryCluster
+
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.filterwarnings("ignore:BlockingConnection")]
+PAGE = "migrating.md"
+MIB = 1024 * 1024
+KILLED_AT_FIFTH_CALL = """
+import itertools, os, pkgutil, runpy, signal, sys
+
+_, owner, name, *sys.argv = sys.argv
+owner = pkgutil.resolve_name(owner)
+method, calls = getattr(owner, name), itertools.count(1)
+
+def call(*arguments, **options):
+    if name != "_make_api_call" or arguments[1] == "DeleteMessage":
+        if next(calls) == 5:
+            os.kill(os.getpid(), signal.SIGKILL)
+    return method(*arguments, **options)
+
+setattr(owner, name, call)
+runpy.run_path(sys.argv[0])
+"""
+BEFORE_ACK = ("-c", KILLED_AT_FIFTH_CALL, "pika.adapters.blocking_connection:BlockingChannel", "basic_ack")
+BEFORE_DELETE = ("-c", KILLED_AT_FIFTH_CALL, "botocore.client:BaseClient", "_make_api_call")
+
+
+@pytest.fixture
+def orders(client):
+    create_queue(PAGE, client.url)
+    return client.queue("orders")
+
+
+def bodies(queue):
+    return [message["body"] for message in queue.peek()]
+
+
+@pytest.fixture(scope="module")
+def amqp_url(tmp_path_factory):
+    with running_rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as address:
+        yield f"amqp://guest:guest@{address}/%2F"
+
+
+class Source:
+    """A RabbitMQ queue with a dot in its name."""
+
+    def __init__(self, channel):
+        self.channel = channel
+        self.name = f"orders.{uuid4()}"
+        self.unmoved = f"unmoved.{self.name}"
+        self.bridge = ("rabbitmq_bridge.py", self.name, "orders")
+
+    def declare(self, kind, **arguments):
+        self.channel.queue_declare(self.name, durable=True, arguments={"x-queue-type": kind, **arguments})
+
+    def publish(self, body, **properties):
+        self.channel.basic_publish("", self.name, body, BasicProperties(**properties), mandatory=True)
+
+    def status(self, name=None):
+        return self.channel.queue_declare(name or self.name, passive=True).method
+
+    def drain(self, programs, queue):
+        """Run the bridge until it has moved a final message, and so has acked all earlier ones."""
+        programs.start(*self.bridge)
+        self.publish("last")
+        programs.wait_until(lambda: bodies(queue)[-1:] == ["last"])
+        assert self.status().message_count == 0
+
+    def wait_for_return(self, count):
+        """Wait until RabbitMQ has noticed that the bridge is gone, and has `count` messages ready."""
+        wait_until(lambda: (status := self.status()).consumer_count == 0 and status.message_count == count)
+
+
+@pytest.fixture
+def source(amqp_url, monkeypatch):
+    monkeypatch.setenv("AMQP_URL", amqp_url)
+    with pika.BlockingConnection(pika.URLParameters(amqp_url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        yield Source(channel)
+
+
+def test_rabbitmq_bridge_killed_before_its_ack_stores_messages_with_ids_once_and_in_order(source, programs, orders):
+    source.declare("quorum")
+    for number in range(10):
+        source.publish(str(number // 2), message_id=f"{number:0255}")
+    programs.run(*BEFORE_ACK, *source.bridge, status=-signal.SIGKILL)
+    assert len(bodies(orders)) == 5
+    source.wait_for_return(6)
+    source.publish("same id, another body", message_id=f"{0:0255}")
+    source.drain(programs, orders)
+    assert bodies(orders) == [*"0011223344", "same id, another body", "last"]
+
+
+def test_rabbitmq_bridge_keeps_equal_messages_without_ids_and_marks_its_one_duplicate(source, programs, orders):
+    source.declare("quorum")
+    for number in range(10):
+        source.publish(str(number // 2))
+    programs.run(*BEFORE_ACK, *source.bridge, status=-signal.SIGKILL)
+    source.wait_for_return(6)
+    source.drain(programs, orders)
+    assert bodies(orders) == [*"00112223344", "last"]
+    assert [message["message_id"] for message in orders.peek() if "redelivered" in message["attributes"]] == [6]
+
+
+def test_rabbitmq_bridge_converts_awkward_messages(source, programs, orders):
+    source.declare("classic")
+    retries = f"retries.{source.name}"
+    arguments = {"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": source.name}
+    source.channel.queue_declare(retries, durable=True, arguments=arguments)
+    source.channel.basic_publish("", retries, "retried")
+    source.wait_for_return(1)
+    headers = {"null": None, "flag": False, "ratio": 0.5, "raw": b"\xff", "table": {"a": [1]}, "sum": Decimal("1.5")}
+    source.publish("headers", headers=headers | {"long": -(2**63), "at": datetime(2020, 1, 2, tzinfo=UTC)})
+    source.publish('{"n": 1.10}', content_type="application/json", correlation_id="7", timestamp=5, expiration="900000")
+    source.publish("urgent", priority=20)
+    for body in (b"", b"\xff\x00", "é\0", "x" * MIB):
+        source.publish(body)
+    source.drain(programs, orders)
+
+    assert bodies(orders) == ["retried", "headers", '{"n": 1.10}', "urgent", "", b"\xff\0", "é\0", "x" * MIB, "last"]
+    urgent, retried, with_headers, document = orders.receive_batch(4)
+    assert (urgent.body, urgent.priority) == ("urgent", 9)
+    assert json.loads(retried.attributes["x-death"])[0]["reason"] == "expired"
+    assert with_headers.attributes == headers | {
+        "null": "null",
+        "long": -(2**63),
+        "table": '{"a": [1]}',
+        "sum": '"1.5"',
+        "at": '"2020-01-02 00:00:00+00:00"',
+        "routing-key": source.name,
+    }
+    assert document.body == {"n": 1.1}
+    assert document.attributes.items() >= {"correlation-id": "7", "timestamp": 5, "expiration": "900000"}.items()
+
+
+def test_rabbitmq_bridge_sets_refused_messages_aside_and_can_move_them_later(source, programs, orders):
+    source.declare("quorum")
+    orders.create(body_bytes_max=10)
+    source.publish("x" * (MIB + 1), user_id="guest", expiration="900000", headers={"CC": [source.name]})
+    source.publish("crowded", headers={f"h{number}": number for number in range(65)})
+    source.publish("eleven long")
+    source.drain(programs, orders)
+    assert bodies(orders) == ["last"]
+    assert programs.errors.count(f"set aside in {source.unmoved}: ") == source.status(source.unmoved).message_count == 3
+
+    _, properties, body = source.channel.basic_get(source.unmoved, auto_ack=True)
+    assert body == b"x" * (MIB + 1)
+    assert (properties.user_id, properties.expiration, properties.delivery_mode) == (None, None, 2)
+    assert "too large" in properties.headers["unmoved"].pop("reason")
+    former = {"CC": [source.name], "user_id": "guest", "expiration": "900000", "routing_key": source.name}
+    assert properties.headers["unmoved"] == former
+
+    orders.create(body_bytes_max=11)
+    programs.start("rabbitmq_bridge.py", source.unmoved, "orders")
+    programs.wait_until(lambda: bodies(orders) == ["last", "eleven long"])
+    assert source.status(f"unmoved.{source.unmoved}").message_count == 1
+
+
+def test_rabbitmq_bridge_exits_at_a_full_queue_and_leaves_the_message(source, programs, orders):
+    source.declare("quorum")
+    orders.create(messages_max=1)
+    source.publish("first")
+    source.publish("second")
+    programs.run(*source.bridge, status=1)
+    assert "Full" in programs.errors
+    source.wait_for_return(1)
+    assert (bodies(orders), source.status(source.unmoved).message_count) == (["first"], 0)
+
+
+@pytest.mark.parametrize(("arguments", "kept"), [({}, False), ({"x-delivery-limit": -1}, True)])
+def test_rabbitmq_discards_a_message_after_repeated_restarts_unless_the_limit_is_lifted(source, arguments, kept):
+    """The reason for the page's warning."""
+    source.declare("quorum", **arguments)
+    source.publish("first")
+    source.publish("second")
+    for _ in range(22):
+        with source.channel.connection.channel() as channel:
+            channel.basic_qos(prefetch_count=1)
+            received = []
+            channel.basic_consume(source.name, lambda *delivery, received=received: received.append(delivery[-1]))
+            wait_until(lambda received=received: source.channel.connection.process_data_events() or received)
+    assert received == [b"first" if kept else b"second"]
+
+
+@pytest.fixture
+def old():
+    with InMemoryCluster() as client:
+        yield client
+
+
+@pytest.fixture
+def sqs(old):
+    return boto3.client("sqs", endpoint_url=old.url)
+
+
+def test_sqs_bridge_killed_before_its_delete_stores_messages_once_and_in_order(old, sqs, client, programs):
+    create_queue(PAGE, client.url, "--set", "fifo=true")
+    url = sqs.create_queue(QueueName="old.fifo", Attributes={"FifoQueue": "true"})["QueueUrl"]
+
+    def send(numbers):
+        for number in numbers:
+            ids = {"MessageGroupId": "ab"[number % 2], "MessageDeduplicationId": str(number)}
+            sqs.send_message(QueueUrl=url, MessageBody=str(number // 4), **ids)
+
+    send(range(12))
+    programs.run(*BEFORE_DELETE, "sqs_bridge.py", url, "orders", status=-signal.SIGKILL)
+    assert (len(bodies(client.queue("orders"))), len(bodies(old.queue("old.fifo")))) == (5, 8)
+    old.advance_time(120)
+    programs.start("sqs_bridge.py", url, "orders")
+    send(range(12, 16))
+    programs.wait_until(lambda: not bodies(old.queue("old.fifo")))
+    moved = client.queue("orders").peek()
+    for group in "ab":
+        assert [message["body"] for message in moved if message["group"] == group] == [*"00112233"]
+
+
+def test_sqs_bridge_keeps_attributes_and_leaves_a_refused_message_in_place(old, sqs, client, programs, orders):
+    url = sqs.create_queue(QueueName="old")["QueueUrl"]
+    values = {"String.label": "é", "Number": "-" + "9" * 18, "Number.float": "0.1", "Number.long": "1" * 38}
+    attributes = {f"a{kind}": {"DataType": kind, "StringValue": value} for kind, value in values.items()}
+    attributes |= {f"b{number}": {"DataType": "Binary", "BinaryValue": b"\xff"} for number in range(6)}
+    large = {"large": {"DataType": "String", "StringValue": "x" * 65_536}}
+    refused = sqs.send_message(QueueUrl=url, MessageBody="refused", MessageAttributes=large)["MessageId"]
+    sqs.send_message(QueueUrl=url, MessageBody="x" * MIB)
+    sqs.send_message(QueueUrl=url, MessageBody='{"n": 1.10}', MessageAttributes=attributes)
+    sent = datetime.fromisoformat(old.queue("old").peek()[-1]["timestamp"])
+    programs.start("sqs_bridge.py", url, "orders")
+    programs.wait_until(lambda: bodies(old.queue("old")) == ["refused"])
+    assert f"left in SQS: {refused}: " in programs.errors
+
+    new = boto3.client("sqs", endpoint_url=client.url)
+    url = new.get_queue_url(QueueName="orders")["QueueUrl"]
+    largest, typed = new.receive_message(QueueUrl=url, MaxNumberOfMessages=2, MessageAttributeNames=["All"])["Messages"]
+    assert (largest["Body"], typed["Body"]) == ("x" * MIB, '{"n": 1.10}')
+    attributes["aNumber.long"]["DataType"] = "String"
+    attributes["SentTimestamp"] = {"DataType": "Number", "StringValue": str(round(1000 * sent.timestamp()))}
+    assert typed["MessageAttributes"] == attributes
+
+
+def test_sqs_bridge_exits_at_a_full_queue_and_leaves_the_message(old, sqs, programs, orders):
+    url = sqs.create_queue(QueueName="old")["QueueUrl"]
+    orders.create(messages_max=1)
+    old.queue("old").send_batch(["first", "second"])
+    programs.run("sqs_bridge.py", url, "orders", status=1)
+    assert "Full" in programs.errors
+    assert (bodies(orders), bodies(old.queue("old"))) == (["first"], ["second"])
+
+
+@pytest.mark.parametrize("bridge", ["rabbitmq_bridge.py", "sqs_bridge.py"])
+def test_bridge_refuses_a_queue_without_deduplication(client, programs, bridge):
+    client.queue("orders").create()
+    programs.run(bridge, f"{client.url}/000000000000/old", "orders", status=1)
+    assert programs.errors == "orders does not deduplicate: set its dedup_window_ms\n"
