@@ -50,6 +50,8 @@ nav:
       - use/filters.md
       - use/schedules.md
       - use/transactions.md
+      - use/request-reply.md
+      - use/large-payloads.md
       - use/producers-and-consumers.md
       - use/python.md
       - use/tasks.md
@@ -57,8 +59,11 @@ nav:
       - use/workflows.md
       - use/outbox.md
       - use/testing.md
+      - use/typescript.md
+      - use/writing-a-client.md
       - use/sqs.md
       - use/sns.md
+      - use/migrating.md
       - Integrations:
           - use/adapters.md
           - use/celery.md
@@ -80,6 +85,7 @@ nav:
       - operate/tls.md
       - operate/encryption.md
       - operate/access-keys.md
+      - operate/single-sign-on.md
       - operate/quotas.md
       - operate/definitions.md
       - operate/checklist.md

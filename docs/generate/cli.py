@@ -24,7 +24,7 @@ def blocks() -> list[str]:
             write durations, sizes and times."""),
         table(("Command", "Purpose"), index),
         "## Exit codes and global options",
-        prose(EPILOGUE),
+        *map(prose, EPILOGUE.split("\n\n")),
         _table(_arguments(app.meta)),
     ]
     for heading, commands in COMMANDS.items():

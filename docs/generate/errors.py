@@ -27,6 +27,11 @@ _VARYING = {
     "resync-not-needed": ("", "", "Compare the nodes' states with `trimaran scrub`."),
     "resync-not-possible": ("", "", "Follow the response's `remedy`, such as choosing another source."),
     "push-not-allowed": ("", "", ALLOW_REMEDY),
+    "invalid-token": ("", "", "Correct the cause in `detail`: see docs/operate/single-sign-on.md."),
+    "issuer-unavailable": ("", "", "Retry, on another node too. `trimaran doctor` shows the cause."),
+    "signing-key-unknown": ("", "", "Retry. The node fetches the issuer's keys again within ten seconds."),
+    "keys-not-ready": ("", "", "`trimaran encryption status` names each node's next step."),
+    "token-not-trusted": ("", "", "Use a key that was created with a `--trust` that matches the token."),
     "unexpected": ("", "", "Report the error with its `id`. The node's log has the details."),
     "unauthorized": ("", "", "Send a valid access key: see docs/operate/access-keys.md."),
 }

@@ -49,10 +49,13 @@ _SECTIONS = {
 }
 """The section of each module of handlers, in the page's order. The remaining routes come last."""
 _OTHERS = "Other routes"
+_SUBSCRIBERS = "`manager` or `admin`; or `subscriber`, with `manager` on the subscription's queue"
 _ROLES = {
     "POST /v1/transactions": "`producer` to send and `consumer` to ack, nack or extend; or `manager` or `admin`",
     "POST /v1/topics/{topic}/messages": "`producer`, `manager`, `admin`. A dry run also accepts the other roles",
     "GET /v1/queues/{queue}/workflows/{workflow}/result": "`viewer`, `producer`, `consumer`, `manager`, `admin`",
+    "PUT /v1/topics/{topic}/subscriptions/{subscription}": _SUBSCRIBERS,
+    "DELETE /v1/topics/{topic}/subscriptions/{subscription}": _SUBSCRIBERS,
     "POST /": "depends on the action; see [SQS](../use/sqs.md) and [SNS](../use/sns.md)",
 }
 """Routes whose required role depends on the request's body, or that accept either of two rights."""

@@ -26,7 +26,10 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Schedules, in each shard": limits.SCHEDULES_MAX,
         "Registered producers and consumers": limits.REGISTRATIONS_MAX,
         "Access keys": limits.ACCESS_KEYS_MAX,
-        "Name patterns of an access key": limits.ACCESS_PATTERNS_MAX,
+        "Grants of an access key": limits.ACCESS_GRANTS_MAX,
+        "Name patterns of a grant": limits.ACCESS_PATTERNS_MAX,
+        "Name patterns of an access key": limits.ACCESS_TOTAL_PATTERNS_MAX,
+        "Trusts of an access key": limits.ACCESS_TRUSTS_MAX,
         "Quotas": limits.QUOTAS_MAX,
     },
     "Shards": {
@@ -47,7 +50,7 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "`priority`": limits.PRIORITY_MAX,
         "Delay": duration(limits.HOLD_MS_MAX),
         "Name of a producer or consumer": size(limits.CONSUMER_BYTES_MAX),
-        "Reason of a nack": size(limits.REASON_BYTES_MAX),
+        "Reason of a nack (a longer one is shortened)": size(limits.REASON_BYTES_MAX),
         "Note on a message": size(limits.NOTE_BYTES_MAX),
     },
     "Requests": {

@@ -4,8 +4,9 @@ from trimaran.api.openapi.examples import Example
 
 _AT = "2023-11-14T22:13:20.000Z"
 _KEY_ID = "TRIEXAMPLEEXAMPLE234"
-_NEW_KEY = {"roles": ["producer"], "queues": ["orders*"], "note": "shop"}
-_KEY = {"id": _KEY_ID, **_NEW_KEY, "created": _AT, "last_used": None}
+_GRANT = {"roles": ["producer"], "queues": ["orders*"]}
+_NEW_KEY = {**_GRANT, "note": "shop"}
+_KEY = {"id": _KEY_ID, **_NEW_KEY, "grants": [_GRANT], "trusts": [], "created": _AT, "last_used": None}
 _QUOTA = {"pattern": "shop-*", "limits": {"queues": 50}}
 _USED = {"queues": 3, "topics": 0, "schedules": 1, "parties": 0}
 _CLUSTER = {
@@ -27,6 +28,14 @@ _CHANGE = {
     "node": "n1",
     "key_note": "deployments",
     "details": [],
+    "holder": "",
+}
+_TEMPORARY_KEY = {
+    "id": "TRSEXAMPLE",
+    "secret": "example-secret",
+    "holder": "k8s:system:serviceaccount:shop:billing",
+    "expires": "2030-01-31T09:00:00.000Z",
+    "lifetime_ms": 3_600_000,
 }
 _BACKUP = {"last_backup": "2030-01-31T08:00:00.000Z", "every_ms": 900_000, "restored_to": None, "paused": False}
 _ADDRESS = {"address": "10.0.0.4:7800"}
@@ -89,6 +98,7 @@ OPERATOR_EXAMPLES = (
     Example("GET /v1/keys", response={"keys": [_KEY], "silent": []}),
     Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),
     Example(f"DELETE /v1/keys/{_KEY_ID}", status=204),
+    Example("POST /v1/temporary-keys", {"key": _KEY_ID, "token": "example-token"}, 201, _TEMPORARY_KEY),
     Example(
         "POST /v1/cluster/signing-key",
         {"drop_old": False},
