@@ -68,6 +68,10 @@ run: $(VENV)/node ## Start three nodes on this machine
 	@echo "==> starting three nodes"
 	@$(BIN)/trimaran local
 
+run-shipping: $(VENV)/ready ## Start the example with a Python and a Node.js service
+	@$(INSTALLER) javascript
+	@$(BIN)/python -m examples.shipping
+
 # mypy checks the code as it runs on Linux, because other systems lack some of the calls that a node makes.
 lint: $(VENV)/ready ## Run ruff and mypy
 	$(BIN)/ruff check .
@@ -129,7 +133,7 @@ chaos: $(VENV)/ready ## Inject real faults into real nodes; needs root (CHAOS, G
 
 LIFETIME ?= --seeds 1..20 --jobs 2
 lifetime: $(VENV)/ready ## Take real clusters through the manual's procedures; needs root (LIFETIME)
-	@$(INSTALLER) chaos
+	@$(INSTALLER) chaos curl jq
 	$(BIN)/python -m tests.lifetime $(LIFETIME)
 
 MINUTES ?= 10
@@ -154,6 +158,10 @@ docs: $(VENV)/ready ## Build the manual in site/
 reference: $(VENV)/ready ## Regenerate the reference and the typed responses
 	$(BIN)/python -m docs.generate.responses
 	$(BIN)/python -m docs.generate
+
+typescript-types: $(VENV)/ready ## Regenerate the TypeScript client's types from the OpenAPI document
+	@$(INSTALLER) javascript
+	$(BIN)/python -m tests.typescript.wire
 
 pictures: $(VENV)/ready ## Retake the screenshots of the console
 	@$(INSTALLER) chromium
@@ -188,6 +196,16 @@ bench-push: $(VENV)/ready ## Measure HTTP push, and the pusher's memory with 1,0
 
 bench-scale: $(VENV)/ready ## Measure a cluster that grows from 3 to 9 nodes (SCALE)
 	$(BIN)/python -m benchmarks.scale $(SCALE)
+
+bench-deployed: $(VENV)/ready ## Compare requests with HTTPS, keys and encryption with bare ones (DEPLOYED)
+	$(BIN)/python -m benchmarks.deployed $(DEPLOYED)
+
+bench-oidc: $(VENV)/ready ## Compare temporary keys with a permanent one (OIDC)
+	$(BIN)/python -m benchmarks.temporary_keys $(OIDC)
+
+bench-typescript: $(VENV)/ready ## Compare the TypeScript client with a minimal fetch loop (TYPESCRIPT)
+	@$(INSTALLER) javascript
+	$(BIN)/python -m benchmarks.typescript $(TYPESCRIPT)
 
 bench-versus: $(VENV)/ready ## Compare with other brokers (VERSUS)
 	$(BIN)/python -m benchmarks.versus $(VERSUS)
