@@ -25,6 +25,7 @@ from trimaran.api.native.admin.shards.formats import (
 from trimaran.api.native.admin.shards.view import describe_change, read_shards
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.audit import Detail
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.shards.errors import ChangeError, Code
 from trimaran.cluster.shards.families import measure_families
@@ -91,7 +92,10 @@ async def plan_shard_change(request: web.Request) -> web.Response:
     sample_s = body.sample_ms / 1000
     goal = Goal(body.kind, patterns, body.shard, body.target, nodes, body.leaving, body.shards, sample_s)
     with _changing(request) as router:
-        plan = await make_plan(router, goal)
+        try:
+            plan = await make_plan(router, goal)
+        except ClusterError as error:  # planning only reads, so even a request that timed out had no effect
+            raise ClusterError("not_done", error.detail) from None
     steps = list(map(PlannedTask.of, plan.effects))
     return respond(request, PlanOut(plan.version, steps, list(plan.drained), plan.notes))
 
