@@ -133,7 +133,7 @@ chaos: $(VENV)/ready ## Inject real faults into real nodes; needs root (CHAOS, G
 
 LIFETIME ?= --seeds 1..20 --jobs 2
 lifetime: $(VENV)/ready ## Take real clusters through the manual's procedures; needs root (LIFETIME)
-	@$(INSTALLER) chaos curl jq
+	@$(INSTALLER) chaos curl jq javascript
 	$(BIN)/python -m tests.lifetime $(LIFETIME)
 
 MINUTES ?= 10

@@ -4,6 +4,8 @@ Each run has a sandbox of its own (`tests.chaos.tools`), and leaves nothing behi
 """
 
 import argparse
+import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -17,10 +19,12 @@ import msgspec
 from tests.chaos.__main__ import SKIPPED
 from tests.chaos.run import VERDICT, print_progress
 from tests.chaos.tools import in_sandbox, obstacle
+from tests.clients import npm
 from tests.lifetime.procedures import PROCEDURES
 from tests.lifetime.run import Plan, Verdict
 from tests.lifetime.safeguards import SAFEGUARDS
 from tests.releases.checkout import RELEASES, missing_history
+from tests.scenarios import driver
 
 CAMPAIGN_SEEDS = 16
 """The number of seeds from which every safeguard must have been triggered."""
@@ -101,11 +105,22 @@ def untriggered(verdicts: list[Verdict]) -> list[str]:
     return never if len(drawn) >= CAMPAIGN_SEEDS else []
 
 
+def choose_driver() -> None:
+    """Build the TypeScript client once for all runs, unless the environment names another client's driver."""
+    if driver.OTHER:
+        return
+    if npm.has_node() and all(map(npm.is_installed, npm.PROJECTS)):
+        os.environ[driver.VARIABLE] = shlex.join(driver.command_of("typescript"))
+    else:
+        print_progress(f"without the TypeScript client, which needs Node.js {npm.NODE_MIN} and `make test-setup`")
+
+
 def main() -> int:
     arguments = parse()
     if why := obstacle() or next(filter(None, map(missing_history, RELEASES.values())), None):
         print_progress(f"skipped: {why}")
         return SKIPPED
+    choose_driver()
     with ThreadPoolExecutor(arguments.jobs) as pool:
         verdicts = list(pool.map(lambda seed: one(plan_of(seed, arguments), arguments.results), arguments.seeds))
     performed = Counter(name for each in verdicts for name in each.procedures)

@@ -10,6 +10,7 @@ from typing import Any
 from tests.lifetime.applications import YEAR_DAYS, Application, all_applications
 from tests.lifetime.client import Client
 from tests.lifetime.consumers import Competing, Returning
+from tests.lifetime.languages import language_applications
 from tests.lifetime.model import QueueModel
 from tests.lifetime.push import push_applications
 from tests.lifetime.queues import Queue
@@ -25,7 +26,7 @@ class Traffic:
     def __init__(self, client: Client, seed: str) -> None:
         self.client = client
         self.applications = all_applications(self.client, seed) + push_applications(self.client, seed)
-        self.applications += workload_applications(self.client, seed)
+        self.applications += workload_applications(self.client, seed) + language_applications(self.client, seed)
         for kind, name in ((Competing, "shared"), (Returning, "encodings"), (Scheduling, "calendar-at")):
             queue = Queue(client, random.Random(f"{seed}/{name}"), name, YEAR_DAYS)
             self.applications.append(kind(client, queue.rng, queue))

@@ -14,7 +14,8 @@ from typing import Any
 from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from tests.typescript.package import application
 
-OTHER = os.environ.get("TRIMARAN_TEST_DRIVER")
+VARIABLE = "TRIMARAN_TEST_DRIVER"
+OTHER = os.environ.get(VARIABLE)
 LANGUAGES = ["other"] if OTHER else ["python", "typescript"]
 
 
