@@ -88,7 +88,8 @@ test-setup: $(VENV)/ready ## List and install the programs that the tests need
 	@$(INSTALLER) all
 
 # Three workers keep two cores busy, because tests with real nodes spend much of their time waiting.
-PARALLEL := --numprocesses 3 --dist loadfile
+# By default, xdist starts the files with the fewest tests last. Those are the longest, and would leave a core idle.
+PARALLEL := --numprocesses 3 --dist loadfile --no-loadscope-reorder
 # Naming these files saves collecting all the others again.
 ALONE = $(shell grep -rl "mark.alone" --include="test_*.py" tests)
 test: test-setup lint docs ## Run the linters, build the manual, and run all tests but the extended ones
@@ -101,10 +102,10 @@ test-extended: test-setup ## Run the slowest process, install and fuzz tests
 
 # The lifetime run exits with 77 where it cannot run, and says why.
 test-seeds: $(VENV)/ready ## Run a fixed sample of `make simulate` and `make lifetime`
-	@$(INSTALLER) chaos
+	@$(INSTALLER) chaos javascript
 	$(BIN)/python -m tests.simulation --seeds 0..39
 	$(BIN)/python -m tests.simulation.shards --seeds 0..19
-	$(BIN)/python -m tests.lifetime --seeds 2,4,9 || [ $$? = 77 ]
+	$(BIN)/python -m tests.lifetime --seeds 2,4,9 --jobs 2 || [ $$? = 77 ]
 
 test-containers: $(VENV)/ready ## Follow the manual under Docker and systemd; needs root, or Docker for a part
 	@$(INSTALLER) containers
