@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.extended]
 
 class Operator:
     def __init__(self, local: Local) -> None:
+        self._data = local.output.parent / "data"
         self._environment = os.environ | {"TRIMARAN_URL": f"http://127.0.0.1:{local.port}", "COLUMNS": "120"}
 
     async def start(self, line: str) -> asyncio.subprocess.Process:
@@ -28,8 +29,12 @@ class Operator:
         """Return the command's output, or its error output if it is expected to fail."""
         process = await self.start(line)
         out, err = await process.communicate()
-        assert process.returncode == code, (out, err)
+        assert process.returncode == code, f"{out!r}\n{err!r}\n{self._recent_logs()}"
         return (err if code else out).decode()
+
+    def _recent_logs(self) -> str:
+        logs = sorted(self._data.glob("*/log.json"))
+        return "\n".join(line for log in logs for line in log.read_text().splitlines()[-20:])
 
     async def patterns(self) -> list[list[str]]:
         async def healthy() -> bytes | None:
