@@ -185,9 +185,10 @@ class KeyCache:
 
     async def _fetch(self) -> None:
         """Fetch the keys from the cluster. Concurrent callers share one fetch."""
-        if self._fetching is None:
+        # Awaiting a finished task does not yield, so `current` would block the event loop forever.
+        if self._fetching is None or self._fetching.done():
             self._fetching = asyncio.create_task(self._fetch_once())
-            self._fetching.add_done_callback(self._fetched)
+            self._fetching.add_done_callback(consume_exception)
         await asyncio.shield(self._fetching)
 
     async def _refetch(self) -> None:
@@ -205,10 +206,6 @@ class KeyCache:
             self._key_set = self._read(reply.outcome)
             sealed = {key.sealed for key in reply.outcome.keys}
             self._opened = {each: key for each, key in self._opened.items() if each in sealed}
-
-    def _fetched(self, task: asyncio.Task[None]) -> None:
-        self._fetching = None
-        consume_exception(task)
 
     async def _read_local(self, error: ClusterError) -> KeySet:
         """Return the keys in this node's own replica, or the cached ones if those are newer."""
