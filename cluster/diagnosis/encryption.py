@@ -59,8 +59,8 @@ class KeyUse:
 
     def _unknown(self, name: str) -> Verdict:
         cause = "is stopped, is refused, is converting its data, or runs an older release"
-        trouble = self._connection_errors.get(name)
-        return Verdict("unknown", cause, f"The last connection failed: {trouble}." if trouble else "")
+        error = self._connection_errors.get(name)
+        return Verdict("unknown", cause, f"The last connection failed: {error}." if error else "")
 
     @property
     def state(self) -> ClusterState:
@@ -112,7 +112,7 @@ class Sealing(KeyUse):
 
     @property
     def is_everywhere(self) -> bool:
-        """Whether every member has `key_id` as its first key, in a file with the current key and no trouble."""
+        """Whether every member has `key_id` as its first key, in a file with the current key, and is ready."""
         return bool(self.key_id) and all(
             checks is not None
             and checks.trouble is None

@@ -1,4 +1,4 @@
-"""HAProxy with the configuration in deploy/, in front of a test cluster. It tells which node a client is using."""
+"""HAProxy with the configuration in deploy/, in front of a test cluster. It reports which node a client is using."""
 
 from __future__ import annotations
 
