@@ -10,6 +10,7 @@ import shutil
 import struct
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -28,23 +29,24 @@ async def test_full_disk_rejects_publishes_but_allows_receive_and_ack(tmp_path: 
     async with Cluster(tmp_path, 1, extra) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         batch = {"messages": [{"body": "x" * 100_000}] * 10}
-        sent, status, problem = 0, 201, None
-        while status == 201:
-            status, problem = await cluster.call("n1", "POST", "/v1/queues/q/messages", batch)
-            sent += 10 * (status == 201)
-            assert sent < 1000, "a store of 64 MiB took 100 MB"
-        assert (status, problem["type"].rpartition(":")[2]) == (507, "store-full")
-        assert problem["limit"] == 16 * MIB
-        assert problem["remedy"]
+        sent = 0
 
-        async def is_unready() -> bool:
-            return (await cluster.call("n1", "GET", "/readyz?for=send"))[0] == 503
+        async def is_full() -> tuple[Any, Any] | None:
+            """Send until the node refuses. A checkpoint can free a little space again, so then start over."""
+            nonlocal sent
+            while (response := await cluster.call("n1", "POST", "/v1/queues/q/messages", batch))[0] == 201:
+                sent += 10
+                assert sent < 1000, "a store of 64 MiB took 100 MB"
+            assert response[0] == 507
+            is_unready = (await cluster.call("n1", "GET", "/readyz?for=send"))[0] == 503
+            assert (await cluster.call("n1", "GET", "/readyz"))[0] == 200, "consumers must still find it"
+            problems = (await cluster.ok("n1", "GET", "/v1/problems"))["problems"]
+            return (response[1], problems) if is_unready and problems and limit in response[1]["detail"] else None
 
-        await eventually(is_unready, "the node says that it has no room")
-        assert (await cluster.call("n1", "GET", "/readyz"))[0] == 200, "consumers must still find it"
         limit = f"--store-bytes-max ({64 * MIB} bytes)"
-        assert limit in (await cluster.call("n1", "POST", "/v1/queues/q/messages", batch))[1]["detail"]
-        (found,) = (await cluster.ok("n1", "GET", "/v1/problems"))["problems"]
+        refusal, (found,) = await eventually(is_full, "the node refuses sends, names the limit and reports a problem")
+        assert (refusal["type"].rpartition(":")[2], refusal["limit"]) == ("store-full", 16 * MIB)
+        assert refusal["remedy"]
         assert (found["code"], found["severity"], limit in found["what"]) == ("store-full", "critical", True)
         received = 0
         while received < sent:
