@@ -33,6 +33,13 @@ settings.register_profile("any-machine", suppress_health_check=[HealthCheck.too_
 settings.load_profile("any-machine")
 
 
+def pytest_configure() -> None:
+    """Give nodes a smaller store. Preallocating log files of the default size takes half of a replica's start."""
+    from tests.processes.nodes import Node  # imports aiohttp, so SSL_CERT_FILE must be set by now
+
+    Node.default_environment["TRIMARAN_STORE_BYTES_MAX"] = "1GiB"
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
     """Keep the collected tests and their modules from the garbage collector. Each scan of them takes half a second."""

@@ -15,7 +15,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import aiohttp
 
@@ -62,6 +62,9 @@ async def eventually(condition: Callable[[], Awaitable[Any]], what: str, timeout
 class Node:
     """A node running as a process group. `prefix` is prepended to its command, and `environment` extends os.environ."""
 
+    default_environment: ClassVar[dict[str, str]] = {}
+    """Variables for every node, unless os.environ or `environment` has another value."""
+
     def __init__(
         self,
         name: str,
@@ -90,7 +93,7 @@ class Node:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                env=os.environ | self.environment,
+                env=self.default_environment | os.environ | self.environment,
             )
 
     def signal(self, number: int) -> None:
