@@ -9,6 +9,7 @@ use the new files. If the new files are unusable, an error is logged and the old
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
 import ssl
 import time
@@ -32,6 +33,7 @@ REFRESH_S = 5.0
 """Interval at which the files are checked for changes."""
 UNKNOWN_AUTHORITY = "check that both nodes use the same certificate authority or the same seal key"
 """Hint appended to a connection error if the peer's certificate is from an untrusted authority."""
+_MFD_CLOEXEC = 1
 _HAS_PASSWORD = "is protected by a password, which a node cannot prompt for: remove the password"
 _ROUND_TRIPS_MAX = 4
 """Upper bound on the number of round trips in a handshake."""
@@ -274,7 +276,10 @@ def _as_pem(path: str) -> Iterator[str]:
     if (converted := as_ascii(content)) == content:
         yield path
         return
-    with open(os.memfd_create("pem"), "wb", buffering=0) as copy:
+    # Builds of Python for an old C library, such as conda's, lack os.memfd_create.
+    if (descriptor := ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)) < 0:
+        raise TlsError(f"{path} cannot be converted in memory ({os.strerror(ctypes.get_errno())}): save it as ASCII")
+    with open(descriptor, "wb", buffering=0) as copy:
         copy.write(converted)
         yield f"/proc/self/fd/{copy.fileno()}"
 

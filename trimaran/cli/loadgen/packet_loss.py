@@ -17,6 +17,7 @@ from pathlib import Path
 
 _SO_ATTACH_FILTER = 26
 _SO_DETACH_FILTER = 27
+_SYS_PIDFD_OPEN = 434
 _SYS_PIDFD_GETFD = 438
 _DISCARD = struct.pack("HBBI", 0x06, 0, 0, 0)
 """The BPF program `ret #0`."""
@@ -59,11 +60,15 @@ def _members(process_group: int) -> Iterator[int]:
 
 
 def _copy_socket(pid: int, descriptor: int) -> socket.socket:
-    process = os.pidfd_open(pid)
+    process = _syscall(_SYS_PIDFD_OPEN, pid, 0)  # conda's Python lacks os.pidfd_open
     try:
-        copy = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_GETFD, process, descriptor, 0)
-        if copy < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return socket.socket(fileno=_syscall(_SYS_PIDFD_GETFD, process, descriptor, 0))
     finally:
         os.close(process)
-    return socket.socket(fileno=copy)
+
+
+def _syscall(number: int, *arguments: int) -> int:
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(number, *arguments)
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
