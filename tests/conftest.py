@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, settings
 
 from tests import programs
 from tests.fast import pytest_addoption, pytest_collection_modifyitems, pytest_ignore_collect
+from tests.processes.fork_server import ForkServers
 from tests.scratch import prefer_memory
 
 __all__ = ["pytest_addoption", "pytest_collection_modifyitems", "pytest_ignore_collect"]
@@ -33,11 +34,13 @@ settings.register_profile("any-machine", suppress_health_check=[HealthCheck.too_
 settings.load_profile("any-machine")
 
 
-def pytest_configure() -> None:
-    """Give nodes a smaller store. Preallocating log files of the default size takes half of a replica's start."""
+def pytest_configure(config: pytest.Config) -> None:
+    """Make nodes start sooner: fork them, and give them a smaller store, which preallocates smaller log files."""
     from tests.processes.nodes import Node  # imports aiohttp, so SSL_CERT_FILE must be set by now
 
     Node.default_environment["TRIMARAN_STORE_BYTES_MAX"] = "1GiB"
+    Node.fork_servers = ForkServers()
+    config.add_cleanup(Node.fork_servers.close)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -19,6 +19,7 @@ from typing import Any, ClassVar
 
 import aiohttp
 
+from tests.processes.fork_server import ForkServers
 from trimaran.api.access.sealing import SEAL_KEY, make
 
 POLL_S = 0.02
@@ -64,6 +65,8 @@ class Node:
 
     default_environment: ClassVar[dict[str, str]] = {}
     """Variables for every node, unless os.environ or `environment` has another value."""
+    fork_servers: ClassVar[ForkServers | None] = None
+    """Set under pytest. Chaos and lifetime runs and the benchmarks start every node as a new interpreter."""
 
     def __init__(
         self,
@@ -87,14 +90,12 @@ class Node:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
+        argv, environment = [*self.prefix, *self.argv], self.default_environment | os.environ | self.environment
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
-                [*self.prefix, *self.argv],
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-                env=self.default_environment | os.environ | self.environment,
-            )
+            if self.fork_servers is not None and self.fork_servers.can_start(argv, environment):
+                self.process = self.fork_servers.start(self.name, argv, environment, self.log)
+            else:
+                self.process = subprocess.Popen(argv, stdout=log, stderr=log, start_new_session=True, env=environment)
 
     def signal(self, number: int) -> None:
         """Send a signal to every process of the node."""
