@@ -11,7 +11,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Every target needs Linux, except for these.
 PORTABLE := help lint docs lock clean $(VENV)/%
 # These targets create network namespaces and mounts.
-PRIVILEGED := $(if $(filter test test-extended test-seeds test-containers chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
+PRIVILEGED := $(if $(filter test test-extended test-seeds test-lifetime test-containers chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
 # The volume hides the checkout's own .venv, which is for another system.
 define USE_A_CONTAINER
 This target needs Linux. Run it in a container:
@@ -100,11 +100,15 @@ test-extended: test-setup ## Run the slowest process, install and fuzz tests
 	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
 	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)
 
-# The lifetime run exits with 77 where it cannot run, and says why.
-test-seeds: $(VENV)/ready ## Run a fixed sample of `make simulate` and `make lifetime`
-	@$(INSTALLER) chaos javascript
+test-seeds: test-simulation test-lifetime ## Run both fixed samples below
+
+test-simulation: $(VENV)/ready ## Run a fixed sample of `make simulate`
 	$(BIN)/python -m tests.simulation --seeds 0..39
 	$(BIN)/python -m tests.simulation.shards --seeds 0..19
+
+# The lifetime run exits with 77 where it cannot run, and says why.
+test-lifetime: $(VENV)/ready ## Run a fixed sample of `make lifetime`
+	@$(INSTALLER) chaos javascript
 	$(BIN)/python -m tests.lifetime --seeds 2,4,9 --jobs 2 || [ $$? = 77 ]
 
 test-containers: $(VENV)/ready ## Follow the manual under Docker and systemd; needs root, or Docker for a part
