@@ -25,12 +25,13 @@ LINK_S = 0.1
 @scenario(20.0)
 def returning_consumer(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
     """The old gateway has a slow link to the leader. A lease whose extension succeeded must stay with its consumer."""
-    world.network.slow_s[follower.name, leader.name] = LINK_S
+    # The consumer's two requests are a beat apart, and both must fit between the two requests of the old gateway.
+    link_s = world.network.slow_s[follower.name, leader.name] = LINK_S + 2 * world.plan.beat_s
     for number in range(30):
-        world.spawn(_return(world, follower.name, leader.name, f"returns-{world.healed}-{number}"))
+        world.spawn(_return(world, follower.name, leader.name, f"returns-{world.healed}-{number}", link_s))
 
 
-async def _return(world: World, old: str, new: str, queue: str) -> None:
+async def _return(world: World, old: str, new: str, queue: str, link_s: float) -> None:
     consumer = (queue, "worker")
 
     async def depart(client: RecordingClient) -> None:
@@ -48,7 +49,7 @@ async def _return(world: World, old: str, new: str, queue: str) -> None:
         await world.ask(new, Send(queue, 1), encode_block([(queue.encode(), b"")]))
         await world.ask(new, Receive(queue, 1, LEASE_MS, 1, 0, "worker"))
         await world.through(old, depart)
-        await world.outside.rest(GRACE_MS / 1000 + world.rng.uniform(-LINK_S, 4 * LINK_S))
+        await world.outside.rest(GRACE_MS / 1000 + world.rng.uniform(-link_s, 4 * link_s))
         await world.through(new, subscribe)
         extended = (await world.ask(new, Extend(queue, [Claim(1, 1, 1)], LEASE_MS))).outcome
         other = (await world.ask(new, Receive(queue, 1, LEASE_MS, 2, 3000, "other"))).outcome
