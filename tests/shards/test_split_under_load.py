@@ -449,7 +449,8 @@ async def test_harmful_change_is_refused_before_it_starts(
 async def test_split_without_disk_space_is_refused_before_it_starts(cluster: ShardedCluster) -> None:
     """Each replica needs its own reserve, and this one fits on the disk only once. No space is allocated for it."""
     node = cluster.nodes["n3"]
-    node.environment["TRIMARAN_DISK_RESERVE_BYTES"] = str(shutil.disk_usage(node.directory).free * 2 // 3)
+    free = shutil.disk_usage(node.directory).free
+    node.environment |= {"TRIMARAN_DISK_RESERVE_BYTES": str(free * 2 // 3), "TRIMARAN_STORE_BYTES_MAX": str(2 * free)}
     await cluster.restart("n3")
     before = await cluster.ok("n1", "GET", "/v1/shards/change")
     task = {"kind": "split", "shard": 1, "target": 3, "patterns": ["new-*"], "nodes": NODES}
