@@ -34,6 +34,7 @@ COMMAND_LINE_BYTES = 32_768
 """The server's command line is padded to this size, because a fork overwrites it with its own."""
 REQUEST_BYTES_MAX = 128 * 1024
 PR_SET_CHILD_SUBREAPER = 36
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class ForkedProcess(subprocess.Popen):
@@ -65,7 +66,10 @@ class ForkServers:
         """Start a node in a new session. Nodes with consecutive names, such as n1 to n3, get different servers."""
         request = {"argv": [*map(os.fspath, argv)], "environment": environment, "cwd": os.getcwd(), "log": str(log)}
         with self._lock:
-            self._servers = self._servers or [self._start_server() for _ in range(SERVERS)]
+            if not self._servers:
+                self._servers = [self._start_server() for _ in range(SERVERS)]
+                for _, connection in self._servers:
+                    assert connection.recv(32), "a fork server did not start: see the captured stderr"
             _, connection = self._servers[ord(name[-1]) % SERVERS]
             return ForkedProcess(argv, lambda: _adopt(connection, request))
 
@@ -91,7 +95,7 @@ def _adopt(connection: socket.socket, request: dict[str, Any]) -> int:
         response = connection.recv(32)
     finally:
         prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
-    assert response, "the fork server has exited: see the captured stderr of the first test that started a node"
+    assert response, "the fork server has exited"
     return int(response)
 
 
@@ -111,6 +115,7 @@ def _import_everything() -> None:
 def _serve() -> dict[str, Any]:
     """Fork for each request. This returns only in a new node's supervisor."""
     with socket.socket(fileno=0) as connection:
+        connection.send(b"ready")
         while request := connection.recv(REQUEST_BYTES_MAX):
             reader, writer = os.pipe()
             if (intermediate := os.fork()) == 0:
@@ -154,7 +159,12 @@ def _popen_or_fork(argv: Sequence[str], **options: Any) -> subprocess.Popen[byte
     """Take the place of asyncio's `Popen` in the supervisor."""
     if LAUNCHER not in argv[3:4] or argv[4] not in CHILDREN:
         return subprocess.Popen(argv, **options)
-    return ForkedProcess(argv, lambda: os.fork() or _run_child(argv, options))
+    # Until the child has reset its handlers, they would report its signals to the supervisor's event loop.
+    signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    try:
+        return ForkedProcess(argv, lambda: os.fork() or _run_child(argv, options))
+    finally:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
 
 def _run_child(argv: Sequence[str], options: dict[str, Any]) -> NoReturn:
@@ -165,6 +175,7 @@ def _run_child(argv: Sequence[str], options: dict[str, Any]) -> NoReturn:
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         options["preexec_fn"]()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
         for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {0, 1, 2, *options["pass_fds"]}:
             os.closerange(descriptor, descriptor + 1)
         _set_command_line(argv)

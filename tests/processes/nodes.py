@@ -114,14 +114,15 @@ class Node:
         self.process.wait()
 
     def _is_running(self) -> bool:
-        """Return whether any process of the node is running. Zombies do not count."""
+        """Return whether any process of the node is running. A zombie counts until its last thread has exited."""
         assert self.process is not None
         for path in Path("/proc").glob("[0-9]*/stat"):
             try:
-                state, _, group = path.read_text().rpartition(")")[2].split()[:3]
+                fields = path.read_text().rpartition(")")[2].split()
             except (FileNotFoundError, ProcessLookupError):
                 continue
-            if int(group) == self.process.pid and state not in "ZX":
+            state, group, threads = fields[0], int(fields[2]), int(fields[17])
+            if group == self.process.pid and (state not in "ZX" or threads > 1):
                 return True
         return False
 

@@ -161,6 +161,7 @@ async def test_recovery_from_single_survivor_keeps_lost_nodes_out(
             cluster.nodes[name].kill()
         cluster.nodes[wiped].wipe()
         survivor = cluster.nodes[leader]
+        survivor.log.unlink()  # it has the pre-votes of the first election
         for name in (leader, wiped):
             cluster.nodes[name].start()
 
