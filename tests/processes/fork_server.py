@@ -1,7 +1,7 @@
-"""Starts nodes by forking a process that has already imported them. Imports are four fifths of a node's start-up time.
+"""Starts nodes by forking a process that has already imported their code, which is most of their start-up time.
 
 A forked node is a real one: a child of the test process, with the usual child processes, command lines and exit codes.
-`ForkServers` runs in the test process, and this file also is the server's program.
+`ForkServers` runs in the test process, and runs this file as each server's program.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ LINK_S = 0.1
 @scenario(20.0)
 def returning_consumer(world: World, leader: Machine, follower: Machine, others: list[str], event: Event) -> None:
     """The old gateway has a slow link to the leader. A lease whose extension succeeded must stay with its consumer."""
-    # The consumer's two requests are a beat apart, and both must fit between the two requests of the old gateway.
+    # The consumer's two requests are `beat_s` apart, and both must fit between those of the old gateway.
     link_s = world.network.slow_s[follower.name, leader.name] = LINK_S + 2 * world.plan.beat_s
     for number in range(30):
         world.spawn(_return(world, follower.name, leader.name, f"returns-{world.healed}-{number}", link_s))
