@@ -23,7 +23,8 @@ import uvloop
 from aiohttp import web
 
 from benchmarks.sizes import nodes
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.cluster.runtime.process import raise_descriptor_limit
 
 RATIOS_MIN = {10: 0.35, 200: 0.5}

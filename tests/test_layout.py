@@ -258,13 +258,42 @@ def test_tests_wait_on_conditions_and_never_sleep() -> None:
     sleeps = [
         f"{name_of(path)}:{node.lineno}"
         for path in (ROOT / "tests").rglob("*.py")
-        if "sleep(" in path.read_text() and path.name != "job_handlers.py"  # its work takes time; no test waits there
+        if "sleep(" in path.read_text()
+        and path.name not in ("waiting.py", "job_handlers.py")  # a job's work takes time
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Call)
         and ast.unparse(node.func) in ("time.sleep", "asyncio.sleep", "sleep")
         and not (node.args and ast.unparse(node.args[0]) in ("POLL_S", "0"))
     ]
     assert not sleeps, "wait for a condition, or step a clock"
+
+
+POLLING_LOOP = re.compile(
+    r"""while\ .*\n
+        (?: (?:\ +assert\ .*\n)? \ +(?:await\ asyncio\.|time\.)?sleep\(  # it begins with a pause,
+          | (?:.+\n){0,4}? \ +(?:assert|if)\ (?:time\.)?monotonic\(\)\ [<>]=?\ deadline  # or has its own deadline
+        )""",
+    re.VERBOSE,
+)
+OWN_POLLING = (
+    "tests/waiting.py",
+    "tests/client/release/",
+    "tests/clients/tasks.py",
+    "tests/lifetime/inside/",
+    "tests/tasks/unruly.py",
+)
+"""The polling function, frozen clients, and code that stalls a worker or a node on purpose."""
+
+
+def test_tests_share_one_polling_function() -> None:
+    loops = [
+        f"{name_of(path)}:{node.lineno}"
+        for path in (ROOT / "tests").rglob("*.py")
+        if not name_of(path).startswith(OWN_POLLING) and POLLING_LOOP.search(path.read_text())
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.While) and POLLING_LOOP.match(ast.unparse(node))
+    ]
+    assert not loops, "use `eventually` or `eventually_blocking` from tests/waiting.py"
 
 
 REFERENCE = re.compile(rf"`(?:trimaran[./])?((?:{'|'.join(PACKAGES)})[./][\w./]+)`")

@@ -5,8 +5,9 @@ import time
 from pathlib import Path
 
 from tests.clients.conftest import Key
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.processes.test_narrow_links import narrow_cluster, send_12_mib
+from tests.waiting import eventually
 
 
 async def test_lost_majority_is_reported_within_a_second(tmp_path: Path) -> None:

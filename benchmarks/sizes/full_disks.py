@@ -18,7 +18,8 @@ from benchmarks.sizes.nodes import BenchCluster, summary
 from benchmarks.sizes.traffic import MIB, Flow, RefusedError
 from tests.chaos.disks import Disk
 from tests.chaos.tools import obstacle
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.cli.loadgen.load import BenchError
 from trimaran.cli.terminal.output import print_line
 from trimaran.storage.base.disk import writes_in_place

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran import APIError, Conflict, NotFound
 from trimaran.cluster.leader.completion_waiters import CompletionWaiters
 from trimaran.testing import AsyncTestClient, InMemoryCluster

@@ -16,13 +16,14 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_server import PATIENCE_S, connected, until_closed
 from tests.api.validated_requests import ask, send
 from tests.api.wires import ADMIN, OTHER, SEND, Wire, parsed, request
+from tests.waiting import eventually
 from trimaran import AsyncClient
 from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
 from trimaran.api.hot_path import shapes
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
-IDLE_MS, POLL_S = 300, 0.01
+IDLE_MS = 300
 
 
 @pytest.fixture
@@ -153,8 +154,7 @@ async def test_hot_path_idle_timeout_spares_a_waiting_long_poll(node: Gateway) -
             await client.ask(waits)
         await client.say(waits)
         until_s = loop.time() + 2 * IDLE_MS / 1000
-        while loop.time() < until_s:  # noqa: ASYNC110
-            await asyncio.sleep(POLL_S)
+        await eventually(lambda: loop.time() >= until_s)
         await send(node, "jobs", "at last")
         assert b"at last" in (await client.read_response())[1]
         assert await until_closed(streams[0]) == b""
@@ -306,8 +306,7 @@ async def test_hot_path_is_taken_before_aiohttp_is_idle(node: Gateway) -> None:
     async with asyncio.timeout(PATIENCE_S):
         for answers in range(5):
             wire.protocol.data_received(SEND())
-            while wire._written.count(b"201 Created") == answers:  # noqa: ASYNC110
-                await asyncio.sleep(0)
+            await eventually(lambda answers=answers: wire._written.count(b"201 Created") > answers, poll_s=0)
     assert parsed(node) == before + 1
     wire.close()
 

@@ -27,7 +27,7 @@ from tests.api.wires import (
     served,
     statuses,
 )
-from tests.stream.peer import until
+from tests.waiting import eventually
 from trimaran.api.hot_path import connection
 from trimaran.cluster.runtime import time_slices
 from trimaran.storage.operations.access_keys import RevokeAccessKey
@@ -96,7 +96,7 @@ async def test_hot_path_leaves_a_missing_body_to_the_body_deadline(monkeypatch: 
         await served(node, SEND())
         wire = Wire(node, "127.0.0.1")
         await wire.say([HEAD])
-        await until(lambda: wire._written)
+        await eventually(lambda: wire._written)
         assert statuses([wire]) == [408]
         wire.close()
 

@@ -11,7 +11,8 @@ from aiohttp import ClientSession, TCPConnector
 
 from tests.api.fake_client import FakeClient
 from tests.api.test_https import Place, place
-from tests.stream.peer import until
+from tests.stream.peer import TIMEOUT_S
+from tests.waiting import eventually
 from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 
@@ -35,16 +36,16 @@ def test_https_response_stays_in_the_memory_budget_until_it_is_read(place: Place
             writer.transport.pause_reading()
             head = f"POST /v1/queues/jobs/receive HTTP/1.1\r\nHost: localhost\r\nAccept: application/{form}\r\n"
             writer.write(f'{head}Content-Type: application/json\r\nContent-Length: 9\r\n\r\n{{"max":2}}'.encode())
-            await until(lambda: len(served.clients) == 1)
+            await eventually(lambda: len(served.clients) == 1)
             [connection] = served.clients
-            await until(lambda: connection.writing_paused or connection._response_count)
+            await eventually(lambda: connection.writing_paused or connection._response_count)
             assert served.budget.held >= 2 * len(BODY)
             writer.transport.resume_reading()
             headers = (await reader.readuntil(b"\r\n\r\n")).decode()
             assert f"Content-Type: application/{form}" in headers
             data = await reader.readexactly(int(re.search(r"Content-Length: (\d+)", headers)[1]))
             assert [each["body"] for each in getattr(msgspec, form).decode(data)["messages"]] == [BODY] * 2
-            await until(lambda: served.budget.held == 0)
+            await eventually(lambda: served.budget.held == 0, timeout_s=TIMEOUT_S)
         finally:
             writer.transport.abort()
             await server.close()

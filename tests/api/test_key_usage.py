@@ -11,7 +11,7 @@ import pytest
 from tests.api.fake_client import FakeClient
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
-from tests.stream.peer import until
+from tests.waiting import eventually
 from trimaran.api.access import key_usage as reporting
 from trimaran.cli.main import run
 from trimaran.cluster import key_usage
@@ -58,7 +58,7 @@ async def test_key_usage_is_reported_once_per_interval(monkeypatch: pytest.Monke
         for _ in range(3):
             uses.note(SHOP)
             uses.flush()
-        await until(lambda: not uses._recent)
+        await eventually(lambda: not uses._recent)
     assert reports == [[SHOP], [SHOP]]
 
 

@@ -13,6 +13,7 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.test_server import PATIENCE_S, connected, until_closed
 from tests.api.validated_requests import ask, send
+from tests.waiting import eventually
 from trimaran.api.http.memory_budget import SMALL_BYTES, UNCOUNTED_BYTES, MemoryBudget, Reservation
 from trimaran.storage.operations.settle import Nack
 
@@ -74,9 +75,7 @@ async def test_exhausted_budget_refuses_a_large_body_and_serves_a_small_one() ->
     async with gateway(in_flight_bytes_max=8 * MIB) as node, connected(node.port) as (_, slow):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         slow.write(f"{HEAD}Content-Length: {4 * MIB}\r\n\r\n".encode() + b"x" * 100_000)
-        async with asyncio.timeout(PATIENCE_S):
-            while not node.budget.large.held:
-                await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
+        await eventually(lambda: node.budget.large.held, timeout_s=PATIENCE_S)
         refused = await ask(node, "POST", "/v1/queues/jobs/messages", {"body": "x" * 4 * MIB})
         assert (refused.status, refused["type"], refused["outcome"]) == (503, "urn:trimaran:busy", "not_done")
         assert refused.headers["Retry-After"] == "1"
@@ -131,11 +130,9 @@ async def test_unread_response_is_not_buffered_by_the_kernel() -> None:
         silent.transport.pause_reading()
         silent.write(b"GET /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\n\r\n")
         async with asyncio.timeout(PATIENCE_S):
-            while not node.busy_connections():
-                await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
+            await eventually(node.busy_connections)
             assert node.budget.held >= MIB
-            while node.budget.held:
-                await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
+            await eventually(lambda: not node.budget.held)
 
 
 async def test_exhausted_budget_releases_the_leased_messages() -> None:

@@ -13,7 +13,7 @@ import pytest
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.api.native.overview import problems, queue_table
 from trimaran.api.native.overview.batches import BATCH_ITEMS
 from trimaran.api.native.overview.problems import BACKLOG_AGE_MS, queue_problems

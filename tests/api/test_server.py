@@ -13,6 +13,7 @@ import pytest
 
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask, send
+from tests.waiting import eventually
 from trimaran.api.http.client_sockets import limited_address
 
 HEAD = (
@@ -127,14 +128,10 @@ async def test_write_timeout_drops_a_client_that_does_not_read() -> None:
             await send(node, "jobs", "x" * 1_000_000)
         with socket.create_connection(("127.0.0.1", node.port)) as silent:
             silent.sendall(b"GET /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\n\r\n")
-            async with asyncio.timeout(PATIENCE_S):
-                while not node.busy_connections():
-                    await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
+            await eventually(node.busy_connections, timeout_s=PATIENCE_S)
             # The kernel keeps the data that it has accepted, so only the server's side shows that the connection was
             # dropped.
-            async with asyncio.timeout(PATIENCE_S):
-                while node.busy_connections():
-                    await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
+            await eventually(lambda: not node.busy_connections(), timeout_s=PATIENCE_S)
 
 
 async def test_write_timeout_covers_a_small_unread_remainder() -> None:

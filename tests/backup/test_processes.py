@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.backup.harness import open_restored
-from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node
+from tests.waiting import eventually
 from trimaran.cli.main import run
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.destination import Directory

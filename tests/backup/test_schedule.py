@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from tests.backup.test_processes import start, trimaran
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.cluster.backup import connection
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.backup import RecordBackup

@@ -8,8 +8,9 @@ from collections import Counter
 import pytest
 
 from tests.backup.test_processes import config_of, start, trimaran
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import eventually
 from trimaran.cluster.backup.catalog import catalogs_in
 from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.objects import Codec

@@ -10,11 +10,10 @@ import fcntl
 import os
 import random
 import struct
-import time
 from pathlib import Path
 
 from tests.chaos.tools import run
-from tests.processes.nodes import POLL_S
+from tests.waiting import WaitTimeout, eventually_blocking
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 NO_LOG_FLUSH = 2
@@ -49,24 +48,28 @@ class Disk:
 
     def unmount(self) -> None:
         """Unmount the disk, with retries because threads of a killed process may still have files open."""
-        deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
-        while True:
+        errors: list[RuntimeError] = []
+
+        def unmounts() -> bool:
             try:
                 run("umount", str(self.place))
-                return
-            except RuntimeError:
-                if time.monotonic() > deadline_s:
-                    raise
-            time.sleep(POLL_S)
+            except RuntimeError as error:
+                errors.append(error)
+                return False
+            return True
+
+        try:
+            eventually_blocking(unmounts, timeout_s=RELEASE_TIMEOUT_S)
+        except WaitTimeout:
+            raise errors[-1] from None
 
     def power_on(self) -> None:
         """Remount the disk, which discards everything that did not reach the image."""
         self.unmount()
         # A killed process may still hold the failed file system in its mount namespace, and `mount` would reuse that.
-        deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
-        while run("losetup", "--associated", str(self.image)):
-            assert time.monotonic() < deadline_s, f"{self.image} is still in use"
-            time.sleep(POLL_S)
+        eventually_blocking(
+            lambda: not run("losetup", "--associated", str(self.image)), f"{self.image} is released", RELEASE_TIMEOUT_S
+        )
         self.mount()
 
     def destroy(self) -> None:

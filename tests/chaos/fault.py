@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
 from tests.chaos.fleet import Fleet
-from tests.processes.nodes import POLL_S
+from tests.waiting import WaitTimeout, eventually
 
 TIMEOUT_S = 10.0
 """How long a fault waits for strace to attach to a process and for the process to exit."""
@@ -60,9 +59,6 @@ async def wait_for(seconds: float) -> None:
 
 async def wait_until(condition: Callable[[], bool], timeout_s: float = TIMEOUT_S) -> bool:
     """Return whether `condition` becomes true before the timeout."""
-    deadline_s = time.monotonic() + timeout_s
-    while not condition():
-        if time.monotonic() > deadline_s:
-            return False
-        await asyncio.sleep(POLL_S)
-    return True
+    with suppress(WaitTimeout):
+        return await eventually(condition, timeout_s=timeout_s)
+    return False

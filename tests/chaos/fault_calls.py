@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from tests.chaos.fault import Fault, wait_until
 from tests.chaos.fleet import RECOVERY_S, Fleet
-from tests.processes.nodes import POLL_S
+from tests.waiting import WaitTimeout, eventually
 from trimaran.storage.database.lmdb_tables import INCOMING
 
 
@@ -47,12 +47,16 @@ async def strike(fleet: Fleet, name: str, calls: str, effect: str, number: int, 
 
 async def _happens_before_ready(fleet: Fleet, condition: Callable[[], bool], name: str) -> bool:
     """Return whether `condition` becomes true before the node is ready, even if it starts slowly."""
-    deadline_s = time.monotonic() + RECOVERY_S
-    while not (has_come := condition()) and time.monotonic() < deadline_s:
-        if fleet.is_running(name) and (await fleet.call(name, "GET", "/readyz"))[0] == 200:
-            return condition()
-        await asyncio.sleep(POLL_S)
-    return has_come
+    has_happened = False
+
+    async def is_decided() -> bool:
+        nonlocal has_happened
+        has_happened = condition()
+        return has_happened or (fleet.is_running(name) and (await fleet.call(name, "GET", "/readyz"))[0] == 200)
+
+    with suppress(WaitTimeout):
+        await eventually(is_decided, timeout_s=RECOVERY_S)
+    return has_happened or condition()
 
 
 async def _shard(fleet: Fleet, name: str) -> int:

@@ -9,7 +9,7 @@ from datetime import datetime
 from tests.chaos.fault import Fault
 from tests.chaos.fleet import RECOVERY_S
 from tests.chaos.timer_history import TOLERANCE_S, Era
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 HOUR_S = 3600
 YEAR_S = 365 * 24 * HOUR_S

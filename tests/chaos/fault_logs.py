@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.chaos.fault import Fault
 from tests.chaos.fleet import RECOVERY_S
 from tests.chaos.network import between
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.storage.log.format import PAGE_BYTES
 
 LOG_IS_SHORT = "the log has lost entries"

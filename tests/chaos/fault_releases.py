@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tests.chaos.fault import Fault
 from tests.chaos.fleet import RECOVERY_S, Fleet
-from tests.processes.nodes import eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.rolling import force_snapshot
+from tests.waiting import eventually
 from trimaran.storage.levels import LEVEL_MAX
 
 

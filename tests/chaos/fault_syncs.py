@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.chaos.fault import Fault
 from tests.chaos.fleet import RECOVERY_S
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.cluster.election_log import HANDOVERS
 
 HANDED_OVER = HANDOVERS["slow_disk"]

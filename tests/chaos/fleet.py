@@ -18,8 +18,9 @@ from tests.chaos.network import HTTP_PORT, RAFT_PORT, Network
 from tests.chaos.timer_history import HostClock
 from tests.chaos.tools import run
 from tests.cluster.network.certs import Authority
-from tests.processes.nodes import POLL_S, Cluster, Node, eventually
+from tests.processes.nodes import Cluster, Node
 from tests.releases.checkout import WORKING_TREE, Checkout
+from tests.waiting import POLL_S, WaitTimeout, eventually
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.key_file import read_keys, write_keys
 
@@ -129,7 +130,8 @@ class Fleet(Cluster):
         node, self.releases[name] = self.nodes[name], release
         release.install(node)
         node.environment["TRIMARAN_CHAOS_MACHINE"] = str(self._machine_file(name)) if release is WORKING_TREE else ""
-        node.environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(INSIDE), node.environment["PYTHONPATH"])))
+        paths = filter(None, (str(INSIDE), release.environment.get("PYTHONPATH")))
+        node.environment |= {"PYTHONPATH": os.pathsep.join(paths), "PYTHONSAFEPATH": "1"}
 
     @property
     def majority(self) -> int:
@@ -336,12 +338,19 @@ class Fleet(Cluster):
             return f"has applied {applied} of {target}" if applied < target else ""
 
         async def serves(name: str) -> str:
-            while what := await trouble(name):
-                if time.monotonic() > began_s + RECOVERY_S:
-                    with suppress(ProcessLookupError):
-                        self.nodes[name].signal(signal.SIGURG)  # its log then shows where it hangs
-                    return f"{RECOVERY_S:.0f} s after everything was healed, {name} {what}"
-                await asyncio.sleep(POLL_S)
+            what = ""
+
+            async def has_recovered() -> bool:
+                nonlocal what
+                what = await trouble(name)
+                return not what
+
+            try:
+                await eventually(has_recovered, timeout_s=began_s + RECOVERY_S - time.monotonic())
+            except WaitTimeout:
+                with suppress(ProcessLookupError):
+                    self.nodes[name].signal(signal.SIGURG)  # its log then shows where it hangs
+                return f"{RECOVERY_S:.0f} s after everything was healed, {name} {what}"
             return ""
 
         self.trouble += filter(None, await asyncio.gather(*map(serves, self.nodes)))

@@ -5,7 +5,6 @@ Faults are injected while the shards change. A plan that they cancel is made aga
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 import time
@@ -20,8 +19,9 @@ from tests.chaos.fleet import MIB, RECOVERY_S, Fleet
 from tests.chaos.history import Findings, History
 from tests.chaos.load import Load
 from tests.chaos.run import PROFILE, Plan, Run, main, print_progress
-from tests.processes.nodes import LONG_TIMEOUTS, POLL_S, eventually
+from tests.processes.nodes import LONG_TIMEOUTS
 from tests.releases.checkout import WORKING_TREE
+from tests.waiting import eventually
 from trimaran.cluster.raft.names import replica_name
 from trimaran.cluster.shards.change import FENCE_S as FENCE_TIMEOUT_S
 
@@ -74,10 +74,14 @@ class ShardedFleet(Fleet):
     async def recovered(self) -> None:
         """Also wait until every data shard has a leader, and all its replicas are ready."""
         await super().recovered()
-        deadline_s = time.monotonic() + RECOVERY_S
-        while unready := await self._unready():
-            assert time.monotonic() < deadline_s, f"{RECOVERY_S:.0f} s after everything was healed: {unready}"
-            await asyncio.sleep(POLL_S)
+        unready = None
+
+        async def are_ready() -> bool:
+            nonlocal unready
+            unready = await self._unready()
+            return not unready
+
+        await eventually(are_ready, "all shards recover after healing", RECOVERY_S, state=lambda: unready)
 
     async def _unready(self) -> list[Any]:
         if any(release is not WORKING_TREE for release in self.releases.values()):

@@ -15,7 +15,8 @@ from typing import Any
 
 from tests.chaos.history import ACKED, DIED, STALE, UNKNOWN, Delivery, History, Receiving, Sending, check
 from tests.chaos.streams import Stream, Streams
-from tests.processes.nodes import POLL_S, Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import POLL_S, eventually
 
 RETRY_POLLS_MAX = 10
 """The retry delay grows by one `POLL_S` per attempt, up to this many."""

@@ -24,8 +24,8 @@ from tests.chaos.returning import ReturningConsumers, check_extensions
 from tests.chaos.safeguards import SAFEGUARDS
 from tests.chaos.subscribers import Outage, Subscribers
 from tests.chaos.timers import Timers
-from tests.processes.nodes import POLL_S
 from tests.releases.checkout import WORKING_TREE, checkout
+from tests.waiting import POLL_S
 
 VERDICT = "verdict.json"
 HISTORY = "history.json"

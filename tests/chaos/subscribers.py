@@ -19,7 +19,8 @@ from typing import Any
 from tests.chaos.history import SHOWN_MAX
 from tests.chaos.load import DRAIN_S
 from tests.chaos.streams import Stream, Streams
-from tests.processes.nodes import POLL_S, Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import POLL_S, eventually
 
 QUEUE = "subscribed"
 LEASE_S = 4.0

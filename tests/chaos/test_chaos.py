@@ -20,7 +20,7 @@ from tests.chaos.fleet import FORBIDDEN_EVENTS, forbidden_events
 from tests.chaos.run import Plan, Verdict, take
 from tests.chaos.safeguards import SAFEGUARDS
 from tests.chaos.tools import need_sandbox
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.processes
 

@@ -11,7 +11,8 @@ import pytest
 from tests.chaos import soak_backlog
 from tests.chaos.soak import Soak
 from tests.chaos.soak_backlog import Sample, judge
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.processes
 

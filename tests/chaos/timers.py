@@ -27,7 +27,7 @@ from tests.chaos.timer_history import (
     check_occurrences,
     check_timers,
 )
-from tests.processes.nodes import POLL_S, eventually
+from tests.waiting import POLL_S, eventually
 
 KINDS = (DELAY, LEASE, LIFETIME, AT)
 DURATIONS_S = (3, 30, 1800)
@@ -97,10 +97,15 @@ class Timers:
         return found + (check_occurrences([each.due_s for each in occurrences], eras) if drained else [])
 
     async def _await_arrivals(self, timers: list[Timer]) -> None:
-        deadline_s = time.monotonic() + RECOVERY_S
-        while late := [each for each in timers if each.is_confirmed and each.arrived_s == inf]:
-            assert time.monotonic() < deadline_s, f"{len(late)} timers are due and do not end: {late[:SHOWN_MAX]}"
-            await asyncio.sleep(POLL_S)
+        def late() -> list[Timer]:
+            return [each for each in timers if each.is_confirmed and each.arrived_s == inf]
+
+        await eventually(
+            lambda: not late(),
+            "all due timers end",
+            RECOVERY_S,
+            state=lambda: f"{len(late())} left: {late()[:SHOWN_MAX]}",
+        )
 
     async def _post(self, path: str, document: dict[str, Any]) -> list[Any]:
         """Send or receive, and return the messages of the response, or none if the cluster is unavailable."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.cli.loadgen import failover
+from tests.waiting import eventually
 from trimaran.cli.loadgen.connection import Response
 from trimaran.cli.loadgen.failover import Findings, Round, Spread, longest_gap_ms, timeline
 from trimaran.cli.loadgen.failover_load import Ledger, Load
@@ -67,8 +67,7 @@ async def test_failover_bench_sends_a_key() -> None:
 async def test_failover_bench_counts_an_unreachable_node_as_failure() -> None:
     ledger = Ledger()
     load = Load(ledger, ["http://127.0.0.1:1"], 1, 64)
-    while not ledger.failures:
-        await failover.asyncio.sleep(0)
+    await eventually(lambda: ledger.failures, poll_s=0)
     await load.stop()
     assert "Connect" in next(iter(ledger.failures))
 

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.nodes import FIRST_PORT, PORTS, eventually
+from tests.processes.nodes import FIRST_PORT, PORTS
+from tests.waiting import eventually
 from trimaran.cli.local_cluster import RAFT_PORT_OFFSET, SHARD_PORT_OFFSET, SHARD_PORTS
 from trimaran.cluster.runtime.process import python
 

@@ -10,7 +10,7 @@ from aiohttp import ClientError, ClientSession, web
 
 from tests import programs
 from tests.client.test_nodes import other_server
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 
 class Link:

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.api.fake_client import Gateway
+from tests.waiting import eventually_blocking
 from trimaran import (
     AsyncClient,
     AsyncMessage,
@@ -174,8 +175,7 @@ def wait_while_a_child_lives(url: str) -> int:
     with Client(url) as client, ThreadPoolExecutor(1) as threads:
         queue = client.queue("q", str).create()
         waiting = threads.submit(queue.receive_batch)
-        while not client.core.leases._held and not queue.info()["ready"] and not _is_waiting(client):
-            pass
+        eventually_blocking(lambda: client.core.leases._held or queue.info()["ready"] or _is_waiting(client))
         child = os.fork()
         if not child:
             try:

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.client.consumers import CONSUMERS, QUEUE
-from tests.client.test_queue_rules import wait_until
+from tests.waiting import eventually_blocking
 from trimaran.testing import InMemoryCluster
 
 WORKERS = ("task worker", "celery", "django", "dramatiq", "taskiq")
@@ -21,9 +21,9 @@ def test_worker_creates_its_deleted_queue_again_and_no_file_would_prune_it(name)
             return {f"{kind}:{each[kind]}" for each in client.request("GET", f"/v1/{kind}s")[f"{kind}s"]}
 
         def handle(number):
-            wait_until(lambda: f"queue:{QUEUE}" in names("queue"))
+            eventually_blocking(lambda: f"queue:{QUEUE}" in names("queue"))
             queue.send(consumer.body(number))
-            wait_until(lambda: number in done and not queue.info()["leased"])
+            eventually_blocking(lambda: number in done and not queue.info()["leased"])
 
         handle(1)
         queue.delete()

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice
 from typing import Any
@@ -15,13 +14,13 @@ from dramatiq.errors import QueueJoinTimeout
 from dramatiq.results import ResultFailure, ResultTimeout
 
 from tests.client.pages import open_shop
+from tests.waiting import eventually_blocking
 from trimaran import Queue
 from trimaran.adapters.payloads import from_body, from_note, to_body, to_note
 from trimaran.dramatiq import TrimaranBroker
 from trimaran.testing import InMemoryCluster, TestClient
 
 TIMEOUT_MS = 10_000
-POLL_S = 0.01
 
 
 @contextmanager
@@ -112,13 +111,6 @@ def broker(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> Iterator[Trim
     shop.broker.close()
 
 
-def until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_MS / 1000
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(POLL_S)
-
-
 def fill(broker: TrimaranBroker, count: int) -> Queue[Any]:
     queue = broker.queue("default").create()
     queue.send_batch([broker.get_actor("greet").message("Ann").encode().decode()] * count)
@@ -175,13 +167,13 @@ def test_dramatiq_prefetch_grows_with_short_tasks_and_shrinks_behind_long_ones(b
     monkeypatch.setattr("trimaran.adapters.intake.WINDOW_S", 3600)
     queue = fill(broker, 200)
     consumer = broker.consume("default", prefetch=2, timeout=1000)
-    until(lambda: queue.info()["leased"] == 2)
+    eventually_blocking(lambda: queue.info()["leased"] == 2)
     for _ in range(60):
         consumer.ack(take(consumer))
-    until(lambda: queue.info()["backlog"] == 140 and queue.info()["leased"] > 20)
+    eventually_blocking(lambda: queue.info()["backlog"] == 140 and queue.info()["leased"] > 20)
     running = [take(consumer), take(consumer)]
     monkeypatch.setattr("trimaran.adapters.intake.WINDOW_S", 0)
-    until(lambda: queue.info()["leased"] == 2)
+    eventually_blocking(lambda: queue.info()["leased"] == 2)
     for message in running:
         consumer.ack(message)
     consumer.close()
@@ -216,5 +208,5 @@ def test_dramatiq_worker_continues_after_its_queue_is_deleted(broker):
     with worker(broker):
         assert greet.send("Ann").get_result(block=True, timeout=TIMEOUT_MS) == "Ahoy, Ann!"
         broker.queue("default").delete()
-        until(lambda: broker.client.request("GET", "/v1/queues")["queues"])
+        eventually_blocking(lambda: broker.client.request("GET", "/v1/queues")["queues"])
         assert greet.send("Bob").get_result(block=True, timeout=TIMEOUT_MS) == "Ahoy, Bob!"

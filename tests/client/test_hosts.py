@@ -15,7 +15,7 @@ import pytest
 
 from tests import programs
 from tests.api import test_https
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.node.certificates import CA_CERT
 
 ROOT = Path(__file__).parents[2]

@@ -6,7 +6,6 @@ import asyncio
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime, timedelta
@@ -20,6 +19,7 @@ from kombu import Connection, Consumer, Exchange, Producer, Queue
 import trimaran.kombu  # noqa: F401 - it makes the transport known
 from tests.api.fake_client import Gateway
 from tests.api.test_https import Place, served
+from tests.waiting import eventually_blocking
 from trimaran import Client, Full, NotFound
 from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.client.names import sanitize_name
@@ -95,10 +95,10 @@ async def test_prefetch_polls_busy_queues_round_robin_within_the_limit(run: Any)
         with scenario.consumer("a", "b", prefetch=1):
             for _ in range(4):
                 message = scenario.next()
-                until_s = time.monotonic() + TIMEOUT_S
                 # The previous ack is in flight.
-                while (scenario.states("a") + scenario.states("b")).count("leased") > 1:
-                    assert time.monotonic() < until_s, "more than one is held"
+                eventually_blocking(
+                    lambda: (scenario.states("a") + scenario.states("b")).count("leased") <= 1, timeout_s=TIMEOUT_S
+                )
                 message.ack()
         queues = [message.delivery_info["routing_key"] for message in scenario.received]
         assert queues in (["a", "b", "a", "b"], ["b", "a", "b", "a"])
@@ -316,9 +316,7 @@ def test_kombu_expires_is_left_out_at_level_7(monkeypatch, caplog):
 def test_kombu_consumer_continues_if_its_queue_expired_during_a_stall(scenario, cluster):
     with scenario.consumer(Queue("mailbox", Exchange("news", type="fanout"), expires=10)):
         cluster.queue("mailbox").delete()
-        deadline_s = time.monotonic() + TIMEOUT_S
-        while not queue_names(cluster):
-            assert time.monotonic() < deadline_s
+        eventually_blocking(lambda: queue_names(cluster))
         Producer(scenario.connection).publish("x", exchange="news")
         assert scenario.next().payload == "x"
 

@@ -7,11 +7,13 @@ import gc
 import logging
 from contextlib import aclosing
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 import pytest
 
 from tests.api.fake_client import Gateway, unknown
+from tests.waiting import eventually
 from trimaran import AsyncClient, AsyncQueue, DeadLetter, LeaseLost, RetryLater
 from trimaran.client import leases, messages
 
@@ -157,6 +159,10 @@ async def test_transaction_sends_only_if_the_block_succeeds(client: AsyncClient,
     assert [item["state"] for item in await after.peek()] == ["delayed"]
 
 
+async def is_extended(queue: AsyncQueue[str], position: int, due: object) -> bool:
+    return (await queue.peek())[position]["due"] != due
+
+
 async def test_lease_is_extended_for_the_duration_of_the_block(
     queue: AsyncQueue[str], node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,8 +175,7 @@ async def test_lease_is_extended_for_the_duration_of_the_block(
         while node.client.now_ms < until_ms:  # Longer than the lease.
             due = (await queue.peek())[0]["due"]
             node.client.pass_time(400)
-            while (await queue.peek())[0]["due"] == due:  # noqa: ASYNC110 - the next extension is under way
-                await asyncio.sleep(0)
+            await eventually(partial(is_extended, queue, 0, due))
     assert await state(queue) == []
 
 
@@ -181,9 +186,7 @@ async def test_short_lease_is_extended_alongside_a_long_one(queue: AsyncQueue[st
     (short,) = await queue.receive_batch(lease=1)
     due = (await queue.peek())[1]["due"]
     node.client.now_ms += 100
-    async with asyncio.timeout(5):
-        while (await queue.peek())[1]["due"] == due:  # noqa: ASYNC110 - the extension is under way
-            await asyncio.sleep(0)
+    await eventually(partial(is_extended, queue, 1, due), timeout_s=5)
     assert not short.is_lost
     assert len(long) == 1
 
@@ -293,8 +296,7 @@ async def test_receive_survives_an_outage_longer_than_the_retry_timeout(
     node.client.fails_with = unknown()
     consuming = asyncio.ensure_future(anext(queue.receive()))
     async with asyncio.timeout(20):
-        while "receiving from q failed, retrying" not in caplog.text:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await eventually(lambda: "receiving from q failed, retrying" in caplog.text, poll_s=0)
         node.client.fails_with = None
         client.nodes.retry_timeout_s = 10
         await queue.send("x")

@@ -9,7 +9,7 @@ import pytest
 
 from tests.api.fake_client import Gateway
 from tests.client.proxies import Link, linked
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran import AsyncClient
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
 

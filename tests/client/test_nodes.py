@@ -15,7 +15,7 @@ from aiohttp.test_utils import TestServer
 
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.keys import SEAL, make_key
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran import AccessDenied, APIError, AsyncClient, TooManyRequests, Unavailable
 from trimaran.api.access import sealing
 from trimaran.cluster.client.errors import ClusterError
@@ -50,8 +50,7 @@ async def test_retry_reuses_the_idempotency_key(client: AsyncClient, node: Gatew
     node.client.fails_with = unknown()
     sending = asyncio.create_task(queue.send(1))
     requested = len(node.client.asked)
-    while len(node.client.asked) < requested + 3:  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    await eventually(lambda: len(node.client.asked) >= requested + 3, poll_s=0)
     node.client.fails_with = None
     await sending
     deduplicate = {(each if type(each) is Keyed else each.keys[0]).key for each in node.client.asked[requested:]}

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran import AsyncClient, LeaseLost
 
 TOGETHER, CONSUMERS = 200, 4

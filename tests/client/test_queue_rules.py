@@ -1,7 +1,6 @@
 """Every consumer obeys every rule of a queue, with a failure in the middle, or warns that it cannot."""
 
 import threading
-import time
 from contextlib import ExitStack
 from functools import partial
 
@@ -10,23 +9,16 @@ import kombu
 import pytest
 
 from tests.client.consumers import CONSUMERS, QUEUE
+from tests.waiting import eventually_blocking
 from trimaran import Client
 from trimaran.testing import InMemoryCluster
 
-TIMEOUT_S, POLL_S = 60, 0.005
 NUMBERS, FAILING = range(8), 2
 CONCURRENCY = 4
 
 
 def group_of(number):
     return "odd" if number % 2 else "even"
-
-
-def wait_until(condition):
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(POLL_S)
 
 
 class Scene:
@@ -67,13 +59,13 @@ class Scene:
                 self.client.advance_time(1)
             return len(self.done) == len(NUMBERS)
 
-        wait_until(is_finished)
+        eventually_blocking(is_finished)
         assert sorted(self.started) == sorted([*NUMBERS, FAILING])
 
     def wait_until_idle(self):
         """Wait until nothing is leased, and a receive is waiting at the leader."""
         dispatcher = self.client.node.shard._replica.leadership.receives.dispatcher
-        wait_until(lambda: not self.queue.info()["leased"] and dispatcher.has_line(QUEUE))
+        eventually_blocking(lambda: not self.queue.info()["leased"] and dispatcher.has_line(QUEUE))
 
 
 @pytest.fixture(
@@ -91,7 +83,7 @@ def test_fifo_group_is_handled_in_order(scene, caplog):
     if not scene.consumer.keeps_fifo:
         scene.queue.create(fifo=True)
         scene.start()
-        wait_until(lambda: f"{QUEUE} is a FIFO queue, but" in caplog.text)
+        eventually_blocking(lambda: f"{QUEUE} is a FIFO queue, but" in caplog.text)
         return
     scene.fill(lambda number: {"group": group_of(number)}, fifo=True)
     scene.start()
@@ -134,7 +126,7 @@ def test_higher_priorities_start_first(scene):
 def test_rate_limits_the_attempts(scene):
     scene.fill(rate={"messages": 4, "per_ms": 3_600_000, "burst": 4})
     scene.start()
-    wait_until(lambda: len(scene.started) >= 4)
+    eventually_blocking(lambda: len(scene.started) >= 4)
     scene.wait_until_idle()
     assert len(scene.started) == 4
     scene.queue.create(rate=None)

@@ -9,7 +9,8 @@ import pytest
 from aiohttp import web
 
 from tests.client.proxies import Link, without_stream
-from tests.stream.peer import streams_of, until
+from tests.stream.peer import TIMEOUT_S, streams_of
+from tests.waiting import eventually
 from trimaran import AsyncClient
 from trimaran.api.stream import frames
 from trimaran.client import base_queue, workers
@@ -49,7 +50,9 @@ async def busy_worker(node, client):
         worker = Worker(app, concurrency=1, lease=600)
         running = asyncio.create_task(worker.run())
         try:
-            await until(lambda: events and all(each._accepted for each in worker._prefetcher._subscriptions.values()))
+            await eventually(
+                lambda: events and all(each._accepted for each in worker._prefetcher._subscriptions.values())
+            )
             yield link, worker, events
         finally:
             link.is_down = False
@@ -65,9 +68,9 @@ async def test_worker_without_free_slots_subscribes_again_and_keeps_its_job(node
     async with busy_worker(node, client) as (link, worker, events):
         link.is_down = True
         link.disconnect()
-        await until(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
+        await eventually(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
         link.is_down = False
-        await until(lambda: not worker._prefetcher._grace_timers)
+        await eventually(lambda: not worker._prefetcher._grace_timers)
         assert ("tasks", worker._prefetcher.name) in node.client.announcer
         assert (events, (await client.queue("tasks").info())["leased"]) == (["started"], 1)
 
@@ -77,13 +80,13 @@ async def test_worker_that_cannot_reconnect_cancels_its_job_within_the_grace_per
     async with busy_worker(node, client) as (link, worker, events):
         link.is_down = True
         link.disconnect()
-        await until(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
+        await eventually(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
         [timer] = worker._prefetcher._grace_timers.values()
         assert timer.when() - asyncio.get_running_loop().time() < 59.8
         timer._run()
-        await until(lambda: events == ["started", "cancelled"])
+        await eventually(lambda: events == ["started", "cancelled"])
         link.is_down = False
-        await until(lambda: len(events) == 3)
+        await eventually(lambda: len(events) == 3)
         assert [each["attempts"] for each in await client.queue("tasks").peek()] == [1], "the stop cost no attempt"
 
 
@@ -92,10 +95,10 @@ async def test_job_that_restarts_without_a_stream_is_not_ended_with_the_stream(n
     async with busy_worker(node, client) as (link, worker, events):
         streams_of(node).is_draining = True  # refuses streams, but not requests
         link.disconnect()
-        await until(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
+        await eventually(lambda: streams_of(node).departures._pending and worker._prefetcher._grace_timers)
         [timer] = worker._prefetcher._grace_timers.values()
         timer._run()
-        await until(lambda: events == ["started", "cancelled", "started"])
+        await eventually(lambda: events == ["started", "cancelled", "started"])
         departures = streams_of(node).departures
         assert await departures._end_leases(("tasks", worker._prefetcher.name), departures._leaders("tasks"))
         node.client.pass_time(1)
@@ -110,9 +113,9 @@ async def test_worker_reconnects_without_the_usual_delay(node, client, monkeypat
         monkeypatch.setattr(frames, "FEATURES", features)
         link.is_down = True
         link.disconnect()
-        await until(lambda: worker._prefetcher._grace_timers)
+        await eventually(lambda: worker._prefetcher._grace_timers)
         link.is_down = False
-        await until(lambda: not worker._prefetcher._grace_timers)
+        await eventually(lambda: not worker._prefetcher._grace_timers)
         assert events == ["started"]
 
 
@@ -121,10 +124,10 @@ async def test_worker_notices_on_reconnecting_that_its_job_has_moved_on(node, cl
     async with busy_worker(node, client) as (link, worker, events):
         link.is_down = True
         link.disconnect()
-        await until(lambda: worker._prefetcher._grace_timers)
+        await eventually(lambda: worker._prefetcher._grace_timers)
         await client.queue("tasks").cancel(1)
         link.is_down = False
-        await until(lambda: events == ["started", "cancelled"])
+        await eventually(lambda: events == ["started", "cancelled"])
 
 
 async def test_taskiq_worker_stays_subscribed_while_it_waits_for_its_tasks_to_end(node, client):
@@ -134,12 +137,12 @@ async def test_taskiq_worker_stays_subscribed_while_it_waits_for_its_tasks_to_en
     await client.queue("jobs", str).send_batch(["running", "prefetched"])
     listener = broker.listen()
     running = await anext(listener)
-    await until(lambda: node.client.announcer._counts)
+    await eventually(lambda: node.client.announcer._counts)
     await listener.aclose()
     info = await client.queue("jobs").info()
     assert (running.data, info["ready"], info["leased"], len(node.client.announcer._counts)) == (b"running", 1, 1, 1)
     await broker.shutdown()
-    await until(lambda: not node.client.announcer._counts)
+    await eventually(lambda: not node.client.announcer._counts, timeout_s=TIMEOUT_S)
 
 
 FORKING_WORKER = """
@@ -166,10 +169,10 @@ async def test_forked_child_does_not_keep_its_dead_parent_subscribed(node, clien
     try:
         argv = (sys.executable, "-c", FORKING_WORKER, f"http://127.0.0.1:{node.port}")
         worker = await asyncio.create_subprocess_exec(*argv, stdin=read_end)
-        await until(lambda: node.client.announcer._counts)
+        await eventually(lambda: node.client.announcer._counts)
         os.write(write_end, b"fork and die\n")
         assert await worker.wait() == 0
-        await until(lambda: not node.client.announcer._counts)
+        await eventually(lambda: not node.client.announcer._counts, timeout_s=TIMEOUT_S)
     finally:
         os.close(read_end)
         os.close(write_end)  # ends the child
@@ -179,13 +182,13 @@ async def test_worker_stays_subscribed_to_a_removed_queue_until_its_messages_are
     queue, prefetcher = await client.queue("jobs", str).create(), Prefetcher(lambda error: None)
     await queue.send("a")
     await prefetcher.add_queue(queue)
-    await until(lambda: prefetcher.fetched and ("jobs", prefetcher.name) in node.client.announcer)
+    await eventually(lambda: prefetcher.fetched and ("jobs", prefetcher.name) in node.client.announcer)
     receipt, prefetcher.unsettled[receipt] = prefetcher.fetched.popitem()
     await prefetcher.remove_queue(queue)
     await queue.send("b")
     assert ("jobs", prefetcher.name) in node.client.announcer
     await prefetcher.settle(receipt, lambda message: message.ack())
-    await until(lambda: ("jobs", prefetcher.name) not in node.client.announcer)
+    await eventually(lambda: ("jobs", prefetcher.name) not in node.client.announcer, timeout_s=TIMEOUT_S)
     await prefetcher.close()
 
 
@@ -209,9 +212,9 @@ async def test_worker_omits_the_fields_that_an_older_node_refuses(node, client, 
     ):
         prefetcher = Prefetcher(lambda error: None)
         await prefetcher.add_queue(own.queue("jobs", str))
-        await until(lambda: prefetcher.fetched)
+        await eventually(lambda: prefetcher.fetched)
         await client.queue("jobs").send("b")
-        await until(lambda: len(prefetcher.fetched) == 2)
+        await eventually(lambda: len(prefetcher.fetched) == 2)
         subscriptions = [each for stream in streams_of(node).open for each in stream.subscriptions.values()]
         assert (len(refused), {each.return_after_ms for each in subscriptions} <= {None}) == (1, True)
         await prefetcher.close()

@@ -8,7 +8,7 @@ import pytest
 
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import send
-from tests.stream.peer import until
+from tests.waiting import eventually
 from trimaran import AsyncClient, Unavailable
 from trimaran.client.subscription import POLL_BYTES_MAX
 
@@ -110,12 +110,12 @@ async def test_request_on_a_stream_does_not_time_out_while_deliveries_arrive(nod
 
     monkeypatch.setattr(node.client, "submit", slow_submit)
     request = asyncio.create_task(stream.request("send", queue.name, {"body": "a"}))
-    await until(lambda: stream._requests)
+    await eventually(lambda: stream._requests)
     [served] = node._server._streams.open
     for _ in range(5):
         clock[0] += STEP_S
         heard_s = stream._heard_s
         served.write("messages", 0, {"messages": []})
-        await until(lambda: stream._heard_s > heard_s)  # noqa: B023
+        await eventually(lambda: stream._heard_s > heard_s)  # noqa: B023
     proceed.set()
     assert (await request)["messages"]

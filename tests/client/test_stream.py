@@ -11,7 +11,7 @@ from aiohttp import web
 from tests.api.fake_client import gateway
 from tests.api.keys import keyed_gateway, make_key
 from tests.client.proxies import UPGRADE, linked, nginx, without_stream
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran import AccessDenied, AsyncClient, Client, NotFound, TooLarge
 from trimaran.client import receiver
 from trimaran.client.prefetcher import Prefetcher
@@ -67,13 +67,6 @@ async def states(queue):
     return [(item["state"], item["attempts"]) for item in await queue.peek()]
 
 
-async def until(condition, what):
-    async def holds():
-        return condition()
-
-    await eventually(holds, what)
-
-
 async def test_stream_carries_sends_publishes_deliveries_and_settling(queue, link, client):
     await (await client.topic("t").create()).subscribe(queue)
     assert await queue.send(1, idempotency_key="é k") == await client.queue("q", int).send(1, idempotency_key="é k")
@@ -107,7 +100,7 @@ async def test_stream_is_opened_by_the_second_request(node, link):
         await queue.info()
         assert "stream" not in link.requests
         await queue.send(2)
-        await until(lambda: "stream" in link.requests, "the stream is opened")
+        await eventually(lambda: "stream" in link.requests, "the stream is opened")
 
 
 @pytest.mark.parametrize(("argument", "variable"), [(False, "true"), (None, "False"), (None, "0")])
@@ -150,7 +143,7 @@ async def test_subscription_moves_to_another_node(queue, link, node, step, fault
         step(stream.HEARTBEAT_S + 1)
         await link.has_lost.wait()
         step(stream.HEARTBEAT_S / 2 + 1)
-        await until(lambda: queue.client.nodes.urls[0] != link.url, "the client leaves the node")
+        await eventually(lambda: queue.client.nodes.urls[0] != link.url, "the client leaves the node")
     link.disconnect()
     await node.client.cancelled.wait()
     await queue.send(1)
@@ -206,7 +199,7 @@ async def test_consumer_with_short_work_fetches_ahead_even_if_acks_are_slow(queu
     async with aclosing(queue.receive()) as messages:
         for _ in range(receiver.SHORT_WORK_STREAK + 1):
             await (await anext(messages)).ack()
-        await until(lambda: queue.client.leases._held, "the next message has arrived")
+        await eventually(lambda: queue.client.leases._held, "the next message has arrived")
 
 
 @pytest.mark.parametrize("prefetch", [1, 10])
@@ -217,7 +210,7 @@ async def test_consumer_with_short_work_fetches_ahead_and_releases_at_close(queu
             async with await anext(messages) as message:
                 assert message.body == number
         await queue.flush()
-        await until(lambda: queue.client.leases._held, "the next message has arrived")
+        await eventually(lambda: queue.client.leases._held, "the next message has arrived")
         assert (await queue.info())["leased"] <= prefetch
     assert await states(queue) == [("ready", 0)] * 20
     assert "receive" not in link.requests
@@ -248,7 +241,7 @@ async def test_consumer_whose_work_becomes_long_withdraws_its_credit(queue, node
         slow = await anext(messages)
         [subscription] = queue.client.subscriptions
         async with asyncio.timeout(10):
-            await until(lambda: not subscription.credit, "the credit is withdrawn")
+            await eventually(lambda: not subscription.credit, "the credit is withdrawn")
         await slow.note("the credit frame precedes this one")
         await queue.send(-1)
         assert [state for state, _ in await states(queue)] == ["leased", "ready"]
@@ -274,7 +267,7 @@ async def test_prefetcher_holds_no_more_than_its_limit(queue, link):
     await prefetcher.add_queue(queue)
     for number in range(5):
         await queue.send(number)
-    await until(lambda: len(prefetcher.fetched) == 3, "the buffer is full")
+    await eventually(lambda: len(prefetcher.fetched) == 3, "the buffer is full")
     assert [state for state, _ in await states(queue)] == ["leased"] * 3 + ["ready"] * 2
     await prefetcher.close()
     assert link.requests.count("receive") == 1
@@ -290,7 +283,7 @@ async def test_idle_stream_is_closed(queue, step):
     step(stream.IDLE_S - 1)
     await queue.send(1)
     step(stream.IDLE_S)
-    await until(is_closed, "the stream is closed")
+    await eventually(is_closed, "the stream is closed")
     assert await queue.send(2) == 2
 
 
@@ -335,7 +328,7 @@ async def test_fallback_tries_the_stream_again_later_and_follows_no_redirect(nod
         assert len(upgrades) == 1
         step(stream.REOPEN_AFTER_REFUSAL_S + 1)
         await consume(queue, 1)
-        await until(lambda: len(upgrades) == 2, "the stream is tried again")
+        await eventually(lambda: len(upgrades) == 2, "the stream is tried again")
     assert link.requests == []
 
 
@@ -401,4 +394,4 @@ async def test_stream_moves_to_a_later_event_loop_and_closes_with_a_garbage_coll
         gc.collect()
         return streams[1].task.done()
 
-    await until(is_closed, "the stream is closed")
+    await eventually(is_closed, "the stream is closed")

@@ -15,8 +15,8 @@ from aiohttp import web
 
 from tests.client.test_nodes import closed_url, other_server
 from tests.identity.trusting_node import KEY, OTHER_SUBJECT, trusting_node
-from tests.processes.nodes import eventually
-from tests.stream.peer import counts, streams_of, until
+from tests.stream.peer import counts, streams_of
+from tests.waiting import eventually
 from trimaran import AccessDenied, AsyncClient, Client, TemporaryKey, Unavailable
 from trimaran.cli.main import run
 from trimaran.cli.terminal.saved_key import save
@@ -66,11 +66,11 @@ async def renewed(client):
 
 async def outlive_keys(site, count, streams):
     """Let several keys of one second expire, each after this number of open streams has been renewed."""
-    await until(lambda: len(streams_of(site.node).open) == streams)
+    await eventually(lambda: len(streams_of(site.node).open) == streams)
     opened = set(streams_of(site.node).open)
     for _ in range(count):
         site.now_s += 0.5
-        await until(lambda: all(each.expires_s > site.now_s + 0.5 for each in opened))
+        await eventually(lambda: all(each.expires_s > site.now_s + 0.5 for each in opened))
         site.now_s += 0.5
         streams_of(site.node).check_callers()
     assert streams_of(site.node).open == opened
@@ -155,7 +155,7 @@ async def test_blocking_sends_renew_the_key_and_replace_an_expired_one(site, clo
     assert [await send("c"), site.exchanges] == [3, 2]
     clock.now_s += 0.7 * HOUR_S
     await send("d")
-    await until(lambda: site.exchanges == 3)
+    await eventually(lambda: site.exchanges == 3)
     await asyncio.to_thread(client.close)
 
 
@@ -200,10 +200,12 @@ async def test_stream_is_renewed_while_its_consumer_works(site):
 async def test_token_of_another_holder_moves_the_consumer_to_a_new_stream(site, token_file):
     async with AsyncClient() as client:
         receiving = asyncio.create_task(anext(aiter(client.queue("jobs").receive())))
-        await until(lambda: site.node._server.meter.subscriptions)
+        await eventually(lambda: site.node._server.meter.subscriptions)
         token_file.write_text(site.issuer.token(OTHER_SUBJECT))
         callers = streams_of(site.node)._callers
-        await until(lambda: [each.caller.grant.holder_name for each in callers.values()] == [f"k8s:{OTHER_SUBJECT}"])
+        await eventually(
+            lambda: [each.caller.grant.holder_name for each in callers.values()] == [f"k8s:{OTHER_SUBJECT}"]
+        )
         await site.send("a")
         assert (await receiving).body == "a"
 

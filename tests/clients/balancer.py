@@ -15,7 +15,8 @@ import pytest
 from tests import programs
 from tests.clients.conftest import Key
 from tests.manual.pages import ROOT, code_blocks
-from tests.processes.nodes import Cluster, Node, eventually, free_ports
+from tests.processes.nodes import Cluster, Node, free_ports
+from tests.waiting import eventually
 from trimaran.node.certificates import create_ca, issue
 
 each_fault = pytest.mark.parametrize("fault", ["kill", pytest.param("freeze", marks=pytest.mark.extended)])

@@ -12,7 +12,8 @@ import pytest
 
 from tests.clients.balancer import FAILOVER_TIMEOUT_S, Balancer, each_fault
 from tests.clients.conftest import Key
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("haproxy"), pytest.mark.asyncio(loop_scope="package")]
 MESSAGES, SENDERS = 60, 6

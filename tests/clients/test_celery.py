@@ -22,7 +22,8 @@ from kombu import Connection, Consumer, Exchange, Message, Producer, Queue
 from tests.clients import tasks
 from tests.clients.balancer import FAILOVER_TIMEOUT_S, Balancer
 from tests.clients.conftest import Key
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 COUNTED, STUMBLING, LATE = 60, 4, 4

@@ -13,7 +13,8 @@ from kombu import Exchange
 from tests.clients.balancer import Balancer
 from tests.clients.conftest import Key
 from tests.clients.test_celery import documented_app, worker
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("haproxy"), pytest.mark.asyncio(loop_scope="package")]
 SENT, WORKERS = 30, 2

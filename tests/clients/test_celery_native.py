@@ -17,7 +17,8 @@ import pytest
 from tests.client.pages import read_page
 from tests.clients.conftest import Key
 from tests.clients.test_celery import worker
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 

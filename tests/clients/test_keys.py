@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from tests.clients.conftest import Key
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 

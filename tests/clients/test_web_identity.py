@@ -22,7 +22,8 @@ from tests.clients.conftest import Key
 from tests.clients.test_celery import worker
 from tests.identity.issuer import AUDIENCE, FakeIssuer, running_issuer
 from tests.manual.pages import ROOT, code_blocks
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 BLOCKS = {

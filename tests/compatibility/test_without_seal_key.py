@@ -7,7 +7,8 @@ import shutil
 import pytest
 
 from tests.api.keys import basic
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.node.config import load
 from trimaran.node.serve import TLS_FOLDER, is_unsealed

@@ -16,8 +16,9 @@ from typing import Any
 
 from aiohttp import ClientSession, ClientWebSocketResponse
 
+from tests.waiting import eventually
+
 TIMEOUT_S = 60.0
-POLL_S = 0.02
 FLAGS = (
     "--headless",
     "--no-sandbox",
@@ -78,12 +79,13 @@ class Tab:
 
     async def until(self, condition: str) -> None:
         """Wait until a JavaScript condition is true in the page."""
-        async with asyncio.timeout(TIMEOUT_S):
-            while True:
-                with suppress(RefusedError):  # the page navigated during the evaluation
-                    if await self.run(condition):
-                        return
-                await asyncio.sleep(POLL_S)
+
+        async def holds() -> object:
+            with suppress(RefusedError):  # the page navigated during the evaluation
+                return await self.run(condition)
+            return False
+
+        await eventually(holds, condition, TIMEOUT_S, state=lambda: self.errors)
 
     async def press(self, *keys: str) -> None:
         """Press keys, one after the other: Tab, Enter, ArrowLeft, or a character."""

@@ -18,8 +18,8 @@ from tests.api.validated_requests import ask, receipts, send
 from tests.console.test_browse import JOBS, fail, listed
 from tests.console.test_previews import SETTINGS, review, settings
 from tests.console.visitor import Page, Visitor, visited
-from tests.processes.nodes import eventually
 from tests.storage.harness import at_level
+from tests.waiting import eventually
 from trimaran.api.console.display import setting_fields
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.command import level_of

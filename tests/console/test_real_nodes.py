@@ -13,7 +13,8 @@ from aiohttp import ClientSession
 from tests.api.keys import basic
 from tests.console.browser import Browser
 from tests.console.visitor import Page
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.processes
 

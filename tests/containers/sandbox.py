@@ -3,7 +3,6 @@
 import os
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -11,18 +10,15 @@ from pathlib import Path
 from typing import IO, Any
 
 from tests import programs
+from tests.waiting import eventually_blocking
 
 POLL_S = 0.2
 WAIT_TIMEOUT_S = 180
 
 
 def wait_until(condition: Callable[[], Any], what: str, timeout_s: float = WAIT_TIMEOUT_S) -> Any:
-    """Poll `condition` until it returns a true value, and return that value."""
-    deadline_s = time.monotonic() + timeout_s
-    while not (found := condition()):
-        assert time.monotonic() < deadline_s, f"not within {timeout_s} s: {what}"
-        time.sleep(POLL_S)
-    return found
+    """Wait with a long timeout and long pauses, because each poll runs a command."""
+    return eventually_blocking(condition, what, timeout_s, poll_s=POLL_S)
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ import pytest
 from tests.cli.test_local import Local
 from tests.definitions.conftest import Operator
 from tests.definitions.test_files import MANUAL
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.processes
 

@@ -12,7 +12,8 @@ import aiohttp
 
 from tests.chaos.network import Network
 from tests.chaos.tools import in_sandbox, need_sandbox, run
-from tests.processes.nodes import Node, eventually
+from tests.processes.nodes import Node
+from tests.waiting import eventually
 
 START_S = 120.0
 SCENARIO_S = 600

@@ -14,7 +14,7 @@ import yaml
 from tests.deploy.helm import CHART, REQUIRED, HelmError, helm, render
 from tests.deploy.pods import command_line, relocated, variables
 from tests.manual.test_command_lines import parse
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.api.access.sealing import read
 from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.node.config import load, shard_ports

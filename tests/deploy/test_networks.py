@@ -14,7 +14,7 @@ from tests.deploy import helm
 from tests.deploy.machines import START_S, Machines, output, run_sandboxed
 from tests.deploy.pods import Pod
 from tests.manual.pages import ROOT, code_blocks
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 TRIMARAN = (sys.executable, "-m", "trimaran.cli.main")

@@ -14,7 +14,8 @@ import pytest
 import pytest_asyncio
 from packaging.requirements import Requirement
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.cli.main import run
 from trimaran.cluster.runtime.process import python
 

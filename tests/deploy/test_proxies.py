@@ -19,7 +19,8 @@ from botocore.config import Config
 
 from tests import programs
 from tests.manual.pages import ROOT, code_blocks
-from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, Node, eventually, free_ports
+from tests.processes.nodes import LONG_TIMEOUTS, Node, free_ports
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.cli.main import run
 from trimaran.node.certificates import create_ca, issue
 

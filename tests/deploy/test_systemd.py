@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster
+from tests.processes.nodes import Cluster
+from tests.waiting import WAIT_TIMEOUT_S
 from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
 from trimaran.node.config import Config
 from trimaran.node.notify import Notifier

@@ -18,7 +18,8 @@ from examples.notifications.feeder import differences
 from examples.notifications.outbox import Outbox
 from examples.orders.payments import Ledger
 from tests.api.fake_client import gateway
-from tests.processes.nodes import Cluster, eventually, free_ports
+from tests.processes.nodes import Cluster, free_ports
+from tests.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
 

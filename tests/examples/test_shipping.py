@@ -14,7 +14,7 @@ import pytest
 
 from tests.cli.test_local import all_gone, first_port
 from tests.clients import npm
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran import AsyncClient
 
 ROOT = Path(__file__).parents[2]

@@ -11,7 +11,7 @@ import lmdb
 import pytest
 
 from tests.golden import archive, directory, symbols
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 RELEASED = [*range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1), directory.ENCRYPTED]
 

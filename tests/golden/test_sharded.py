@@ -13,12 +13,12 @@ from tests.backup.sharded import open_replica
 from tests.backup.test_processes import trimaran
 from tests.golden import archive, sharded
 from tests.golden.directory import OPTIONS
-from tests.processes.nodes import eventually
 from tests.releases.checkout import RELEASES, WORKING_TREE
 from tests.releases.data import upgrade
 from tests.releases.data.session import Session
 from tests.releases.test_stored_data import losses
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import eventually
 from trimaran.cluster.replica.shards.layout import stored_replicas
 from trimaran.storage.levels import LEVEL_MAX, read_level
 

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from tests.identity.issuer import SigningKey, running_issuer
 from tests.identity.trusting import trusting_gateway
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.api.identity import issuer_client, issuers
 from trimaran.api.identity.issuers import KEEP_S, REFETCH_INTERVAL_S, Issuers
 from trimaran.api.identity.problems import describe_issuers, issuer_notices

@@ -1,8 +1,8 @@
 """The error that ends a lifetime run, and waiting for conditions that must come true."""
 
-import asyncio
-import time
 from collections.abc import Awaitable, Callable
+
+from tests.waiting import WaitTimeout, eventually
 
 TIMEOUT_S = 120.0
 """How long the cluster may take for anything that the manual promises, on a busy machine."""
@@ -15,8 +15,14 @@ class Violation(Exception):
 
 async def until_none(obstacle: Callable[[], Awaitable[object]], goal: str) -> None:
     """Poll until `obstacle` returns nothing. After the timeout, report the last obstacle."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while found := await obstacle():
-        if time.monotonic() > deadline_s:
-            raise Violation(f"not within {TIMEOUT_S:.0f} s: {goal}: {found}")
-        await asyncio.sleep(POLL_S)
+    found = None
+
+    async def is_clear() -> bool:
+        nonlocal found
+        found = await obstacle()
+        return not found
+
+    try:
+        await eventually(is_clear, goal, TIMEOUT_S, poll_s=POLL_S, state=lambda: found)
+    except WaitTimeout as error:
+        raise Violation(str(error)) from None

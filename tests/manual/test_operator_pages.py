@@ -16,7 +16,7 @@ import yaml
 
 from tests.manual.pages import ROOT, code_blocks
 from tests.manual.site import NODES, WORKSTATION, Site
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 CONFIG, UNIT = "/etc/trimaran/trimaran.toml", "/etc/systemd/system/trimaran.service"
 KEY_ID = "TRIABCDEFGHIJKLMNOPQ"

@@ -11,7 +11,8 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.processes
 TRACE = "ab" * 16

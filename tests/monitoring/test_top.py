@@ -14,7 +14,7 @@ import pytest
 
 from tests.api.fake_client import gateway, unknown
 from tests.api.validated_requests import ask, send
-from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.cli.main import run
 from trimaran.cli.top.readings import PAGE, PAUSE_FACTOR, WINDOW_S, Readings
 from trimaran.cli.top.screen import View, draw

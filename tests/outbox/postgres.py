@@ -4,7 +4,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from contextlib import suppress
 from uuid import uuid4
 
@@ -12,7 +11,8 @@ import psycopg
 import pytest
 
 from tests import programs
-from tests.processes.nodes import POLL_S, WAIT_TIMEOUT_S, free_ports
+from tests.processes.nodes import free_ports
+from tests.waiting import eventually_blocking
 
 NOT_ROOT = ("unshare", "--user", "--map-user=65534", "--map-group=65534") if os.geteuid() == 0 else ()
 """Both programs refuse to run as root. In a user namespace they have another id, and can still use our directories."""
@@ -39,13 +39,19 @@ class Server:
             return subprocess.Popen([*NOT_ROOT, need(program), *arguments], stdout=log, stderr=log)
 
     def start(self):
-        self._process, deadline_s = self._spawn(*self.command), time.monotonic() + WAIT_TIMEOUT_S
-        while self._process.poll() is None and time.monotonic() < deadline_s:
+        self._process = self._spawn(*self.command)
+
+        def accepts():
+            assert self._process.poll() is None, "PostgreSQL has exited"
             with suppress(psycopg.OperationalError), psycopg.connect(self.url("postgres")):
-                return
-            time.sleep(POLL_S)
-        self.crash()
-        raise RuntimeError(self._log.read_text())
+                return True
+            return False
+
+        try:
+            eventually_blocking(accepts, "PostgreSQL accepts connections")
+        except AssertionError as error:
+            self.crash()
+            raise RuntimeError(self._log.read_text()) from error
 
     def crash(self):
         """Stop at once, without a checkpoint."""

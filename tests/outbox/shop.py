@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, contextmanager
 import pytest
 from sqlalchemy import MetaData, create_engine, text
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.outbox.sqlalchemy import Outbox, outbox_table
 
 only_postgres = pytest.mark.parametrize("database_url", ["postgresql"], indirect=True)

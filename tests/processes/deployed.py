@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from tests.processes.nodes import Node, eventually, free_ports
+from tests.processes.nodes import Node, free_ports
+from tests.waiting import eventually
 from trimaran import AsyncClient
 from trimaran.client.errors import AccessDenied, TrimaranError
 

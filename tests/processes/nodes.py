@@ -11,19 +11,16 @@ import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, ClassVar
 
 import aiohttp
 
-from tests.processes.fork_server import ForkServers
+from tests.forking.requests import SERVER_NAME
+from tests.waiting import POLL_S, WAIT_TIMEOUT_S, WaitTimeout, eventually, eventually_blocking
 from trimaran.api.access.sealing import SEAL_KEY, make
 
-POLL_S = 0.02
-WAIT_TIMEOUT_S = 90.0
 EXIT_TIMEOUT_S = 5.0
 """How long to wait for a killed process to exit."""
 LONG_TIMEOUTS = ("--election-min-ms", "3000", "--election-max-ms", "4000", "--request-timeout-ms", "25000")
@@ -49,24 +46,11 @@ def free_ports(count: int) -> list[int]:
     return found
 
 
-async def eventually(condition: Callable[[], Awaitable[Any]], what: str, timeout_s: float = WAIT_TIMEOUT_S) -> Any:
-    """Poll `condition` until it returns a true value, and return that value."""
-    deadline_s = time.monotonic() + timeout_s
-    while True:
-        found = await condition()
-        if found:
-            return found
-        assert time.monotonic() < deadline_s, f"not within {timeout_s} s: {what}"
-        await asyncio.sleep(POLL_S)
-
-
 class Node:
     """A node running as a process group. `prefix` is prepended to its command, and `environment` extends os.environ."""
 
     default_environment: ClassVar[dict[str, str]] = {}
     """Variables for every node, unless os.environ or `environment` has another value."""
-    fork_servers: ClassVar[ForkServers | None] = None
-    """Set under pytest. Chaos and lifetime runs and the benchmarks start every node as a new interpreter."""
 
     def __init__(
         self,
@@ -92,10 +76,7 @@ class Node:
     def start(self) -> None:
         argv, environment = [*self.prefix, *self.argv], self.default_environment | os.environ | self.environment
         with self.log.open("ab") as log:
-            if self.fork_servers is not None and self.fork_servers.can_start(argv, environment):
-                self.process = self.fork_servers.start(self.name, argv, environment, self.log)
-            else:
-                self.process = subprocess.Popen(argv, stdout=log, stderr=log, start_new_session=True, env=environment)
+            self.process = subprocess.Popen(argv, stdout=log, stderr=log, start_new_session=True, env=environment)
 
     def signal(self, number: int) -> None:
         """Send a signal to every process of the node."""
@@ -106,11 +87,15 @@ class Node:
         """Kill every process of the node and wait for them to exit, which releases their files and ports."""
         if self.process is None:
             return
-        deadline_s = time.monotonic() + EXIT_TIMEOUT_S
-        while self._is_running() and time.monotonic() < deadline_s:
-            with suppress(ProcessLookupError):
-                self.signal(signal.SIGKILL)
-            time.sleep(POLL_S)
+
+        def kill_remaining() -> bool:
+            if is_running := self._is_running():
+                with suppress(ProcessLookupError):
+                    self.signal(signal.SIGKILL)
+            return is_running
+
+        with suppress(WaitTimeout):
+            eventually_blocking(lambda: not kill_remaining(), timeout_s=EXIT_TIMEOUT_S, poll_s=POLL_S)
         self.process.wait()
 
     def _is_running(self) -> bool:
@@ -133,9 +118,9 @@ class Node:
         """Return the PIDs of the node's processes other than the supervisor."""
         assert self.process is not None
         found = subprocess.run(
-            ["pgrep", "-P", str(self.process.pid)], capture_output=True, text=True, check=False
-        ).stdout.split()
-        return [int(pid) for pid in found]
+            ["pgrep", "--list-full", "-P", str(self.process.pid)], capture_output=True, text=True, check=False
+        ).stdout.splitlines()
+        return [int(pid) for pid, program, *_ in map(str.split, found) if program != SERVER_NAME]
 
     def pusher(self) -> int | None:
         """Return the PID of the node's pusher, if that is running."""

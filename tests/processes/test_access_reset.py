@@ -9,7 +9,8 @@ import shutil
 import pytest
 
 from tests.api.keys import basic
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.api.access import sealing
 from trimaran.cli.main import run
 from trimaran.node.certificates import create_ca, issue

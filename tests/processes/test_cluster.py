@@ -16,7 +16,8 @@ import pytest
 import pytest_asyncio
 
 from tests.chaos.load import Load, LoadProfile
-from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, Cluster, eventually
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
 
 pytestmark = pytest.mark.processes

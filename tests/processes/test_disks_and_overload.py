@@ -15,7 +15,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
 

@@ -9,8 +9,9 @@ import pytest
 
 from tests.api.keys import basic
 from tests.backup.test_processes import config_of, drain, send, trimaran
-from tests.processes.nodes import LONG_TIMEOUTS, POLL_S, Cluster, eventually, free_ports
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster, free_ports
 from tests.storage.database.test_encryption import files_of, holders_of
+from tests.waiting import POLL_S, eventually
 from trimaran.api.access.sealing import make
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.key_file import read_keys, write_keys

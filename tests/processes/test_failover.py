@@ -14,8 +14,9 @@ from pathlib import Path
 import pytest
 
 from tests.cli.test_local import first_port
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.storage.harness import quick_directory
+from tests.waiting import eventually
 from trimaran.cli import main
 from trimaran.cli.loadgen import failover
 from trimaran.cli.loadgen.failover import Failover, FailoverError, Fault, Findings

@@ -7,10 +7,10 @@ import pytest
 
 from tests.backup.test_processes import config_of, trimaran
 from tests.cluster.replica.damage import flip
-from tests.processes.nodes import eventually
 from tests.processes.test_resync import QUICK_SCRUB, command
 from tests.releases.data.session import Session, bodies
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import eventually
 from trimaran.storage.queries.deliveries import GARBLED
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]

@@ -9,8 +9,9 @@ import sys
 
 import pytest
 
-from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually, free_ports
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, free_ports
 from tests.processes.test_resync import command
+from tests.waiting import eventually
 from trimaran.storage.log.format import PAGE_BYTES
 
 pytestmark = pytest.mark.processes

@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from tests.chaos.load import Load
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.processes.test_cluster import progress
+from tests.waiting import eventually
 from trimaran.cli.main import run
 
 pytestmark = pytest.mark.processes

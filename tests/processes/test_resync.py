@@ -5,8 +5,9 @@ import sys
 
 import pytest
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.storage.harness import tick
+from tests.waiting import eventually
 from trimaran.cluster.replica.recovery import survivor
 from trimaran.storage import machine
 from trimaran.storage.operations.entry import encode_entry, encode_item

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 from trimaran.storage.database.checksums import add_checksum, check_value
 from trimaran.storage.database.lmdb_tables import open_tables
 

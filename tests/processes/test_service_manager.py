@@ -13,7 +13,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster, free_ports
+from tests.processes.nodes import Cluster, free_ports
+from tests.waiting import WAIT_TIMEOUT_S
 from trimaran.cli.main import run
 from trimaran.cluster.replica.identity import STAGING, claim_directory
 

@@ -17,7 +17,8 @@ import pytest
 
 from tests.chaos.load import Load, LoadProfile
 from tests.cluster.network.certs import Authority
-from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node, eventually
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node
+from tests.waiting import eventually
 from trimaran.cli.main import run
 from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, PING, VERSION, Hello, frame
 

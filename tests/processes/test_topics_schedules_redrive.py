@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.processes
 

@@ -8,8 +8,8 @@ from aiohttp import ClientSession
 from tests.api.conftest import always_read
 from tests.api.validated_requests import ask
 from tests.aws.callers import Caller
-from tests.processes.nodes import eventually
 from tests.push.receiver import receiver
+from tests.waiting import eventually
 from trimaran.api.access.sealing import SealFile, make
 from trimaran.api.app import HttpServer
 from trimaran.api.aws.sns.http_payloads import SnsPayloads

@@ -8,6 +8,7 @@ from aiohttp import web
 from standardwebhooks import Webhook
 
 from tests.push.receiver import hang, receiver
+from tests.waiting import eventually
 from trimaran.api.access.sealing import make
 from trimaran.api.push import jobs
 from trimaran.api.push.allow_list import Refusal
@@ -214,9 +215,11 @@ async def test_message_is_not_posted_if_its_lease_could_end_first(node, hook, mo
     monkeypatch.setattr(jobs, "START_WITHIN_S", -1)
     await node.target(hook.url, settings={"attempts_max": 1})
     await node.send("x")
-    async with asyncio.timeout(30):
-        while "no request was sent" not in str(await node.ok("GET", "/v1/queues/jobs/messages/1/history")):
-            pass
+
+    async def is_recorded():
+        return "no request was sent" in str(await node.ok("GET", "/v1/queues/jobs/messages/1/history"))
+
+    await eventually(is_recorded)
     assert not hook.posts
     monkeypatch.setattr(jobs, "START_WITHIN_S", 7)
     await node.drained()

@@ -11,7 +11,8 @@ import pytest
 from tests.client.proxies import nginx
 from tests.clients import npm
 from tests.manual.pages import ROOT
-from tests.processes.nodes import eventually, free_ports
+from tests.processes.nodes import free_ports
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.processes
 MODULE = "tests.push.job_handlers"

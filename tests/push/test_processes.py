@@ -21,9 +21,10 @@ from standardwebhooks import Webhook
 from tests.api.test_https import Place
 from tests.clients import npm
 from tests.manual.pages import ROOT, code_blocks
-from tests.processes.nodes import LONG_TIMEOUTS, Cluster, eventually, free_ports
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster, free_ports
 from tests.push.receiver import receiver
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import eventually
 from trimaran.node.certificates import CA_CERT
 
 pytestmark = pytest.mark.processes

@@ -11,9 +11,9 @@ from aiohttp import web
 
 from tests.api.fake_client import FakeClient
 from tests.api.test_https import Place
-from tests.processes.nodes import eventually
 from tests.push.job_handlers import work_step
 from tests.push.receiver import hang, receiver
+from tests.waiting import eventually
 from trimaran.api.push import sender as sender_module
 from trimaran.api.push.allow_list import AllowList, Refusal
 from trimaran.api.push.endpoints import Endpoint

@@ -1,16 +1,15 @@
 """A cluster under load whose nodes change their release one at a time, through the real commands."""
 
 import asyncio
-import os
 import re
 import signal
 from typing import NamedTuple
 
-from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import Session
 from tests.releases.data.upgrade import stop
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.api.http.request import APPLIED_INDEX
 from trimaran.cluster.raft.tuning import Tuning
 
@@ -49,7 +48,6 @@ class RollingCluster(ShardedCluster):
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-            env=os.environ | WORKING_TREE.environment,
         )
         output, _ = await process.communicate()
         return Result(process.returncode, output.decode())

@@ -1,13 +1,16 @@
 """Empty bodies that outlive their batches stay whole from release to release, in both directions."""
 
+import shutil
 import signal
 
 import pytest
 
-from tests.processes.nodes import Cluster, eventually
+from tests.golden.directory import SOCKETS
+from tests.processes.nodes import Cluster
 from tests.releases.checkout import checkout
 from tests.releases.data import upgrade
 from tests.releases.data.session import Session, bodies
+from tests.waiting import eventually
 from trimaran.cluster.replica.lifecycle import OBSOLETE_CAUSE
 from trimaran.cluster.replica.side_files import DamageRecord, write_damage_record
 
@@ -51,11 +54,11 @@ async def scrub(api):
             await api.cluster.same_digest()
         return None
 
-    return await eventually(results, "every node has finished a scrub")
+    return await eventually(results, "every node has finished a scrub", poll_s=0.2)
 
 
-@pytest.mark.parametrize(("count", "has_failed_compaction"), [(3, False), (3, True), (1, False)])
-async def test_store_that_0_2_0_migrated_and_took_for_damaged_serves_again(tmp_path, count, has_failed_compaction):
+@pytest.mark.parametrize("count", [3, 1])
+async def test_store_that_0_2_0_migrated_and_took_for_damaged_serves_again(tmp_path, count):
     cluster = Cluster(tmp_path, count)
     checkout("4dba0a8").install(*cluster.nodes.values())
     async with cluster:
@@ -67,18 +70,29 @@ async def test_store_that_0_2_0_migrated_and_took_for_damaged_serves_again(tmp_p
             await api.attempt("POST /v1/cluster/scrub")
             return all("the store is damaged" in node.log.read_text() for node in cluster.nodes.values())
 
-        await eventually(all_report_damage, "every node of 0.2.0 takes its store for damaged")
+        await eventually(all_report_damage, "every node of 0.2.0 takes its store for damaged", poll_s=0.2)
         await upgrade.stop(cluster, signal.SIGKILL, *cluster.nodes)
-        for node in cluster.nodes.values():
-            node.log.write_text("")
-            if has_failed_compaction:
-                write_damage_record(node.directory / "shard-0", DamageRecord(OBSOLETE_CAUSE))
+        for name, node in cluster.nodes.items():
+            shutil.copytree(node.directory, tmp_path / "copies" / name, ignore=SOCKETS)
+        await check_recovery(api)
 
-        await upgrade.start_working_tree(cluster)
-        assert [(each["damages"], each["ailing"]) for each in await scrub(api)] == [(0, {})] * count
-        assert bodies(await api.receive("q")) == EMPTY
-        await upgrade.check_replicas(cluster)
-        assert not list(tmp_path.rglob("ailing.json"))
+        await upgrade.stop(cluster, signal.SIGKILL, *cluster.nodes)
+        for name, node in cluster.nodes.items():  # the same stores, after a failed compaction
+            node.wipe()
+            (tmp_path / "copies" / name).rename(node.directory)
+            write_damage_record(node.directory / "shard-0", DamageRecord(OBSOLETE_CAUSE))
+        await check_recovery(api)
+
+
+async def check_recovery(api):
+    nodes = api.cluster.nodes.values()
+    for node in nodes:
+        node.log.write_text("")
+    await upgrade.start_working_tree(api.cluster)
+    assert [(each["damages"], each["ailing"]) for each in await scrub(api)] == [(0, {})] * len(nodes)
+    assert bodies(await api.receive("q")) == EMPTY
+    await upgrade.check_replicas(api.cluster)
+    assert not [path for node in nodes for path in node.directory.rglob("ailing.json")]
 
 
 async def test_empty_bodies_that_the_working_tree_migrated_are_readable_by_0_2_0(tmp_path):

@@ -14,23 +14,14 @@ import pytest
 from tests.chaos.fleet import forbidden_events
 from tests.chaos.load import Load, LoadProfile
 from tests.cli.test_local import first_port
-from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
 from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import BALLAST, RollingCluster, force_snapshot
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.storage.levels import LEVEL_MAX
 
-ROLLING = [each for each in RELEASES.values() if each.rolling_upgrade and each.level < LEVEL_MAX]
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.parametrize(
-        "release",
-        [
-            pytest.param(each, id=each.name, marks=() if each is ROLLING[-1] else pytest.mark.extended)
-            for each in ROLLING
-        ],
-    ),
-]
+ROLLING = [each for each in RELEASES.values() if each.rolling_upgrade]
+pytestmark = pytest.mark.processes
 
 HABITS = LoadProfile(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
 HOLD_SNAPSHOT = """
@@ -44,8 +35,14 @@ DiskSnapshotInstaller.checked = property(lambda install: not os.path.exists({fla
 
 
 @pytest.mark.alone
+@pytest.mark.parametrize(
+    "release",
+    [pytest.param(each, id=each.name, marks=() if each is ROLLING[-1] else pytest.mark.extended) for each in ROLLING],
+)
 async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(release, tmp_path):
+    """A release with today's level has no upgrade to finish, and its nodes can always come back."""
     old = checkout(release.name)
+    raises_level = release.level < LEVEL_MAX
     async with RollingCluster(tmp_path, old) as cluster:
         last = await cluster.leader()
         first, second = (name for name in cluster.nodes if name != last)
@@ -56,7 +53,8 @@ async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(
 
         await upgrade_by_snapshot(cluster, first, tmp_path / "hold")
         assert await cluster.leader() == last
-        await check_finish_is_refused(cluster, first, old_nodes=[second, last])
+        if raises_level:
+            await check_finish_is_refused(cluster, first, old_nodes=[second, last])
         await check_scrub(cluster, first)
 
         await cluster.switch(second, WORKING_TREE)
@@ -65,7 +63,8 @@ async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(
         follower = first if leader != first else second
         await cluster.switch(follower, old)
         assert await cluster.leader() == leader
-        await check_finish_is_refused(cluster, leader, old_nodes=[follower])
+        if raises_level:
+            await check_finish_is_refused(cluster, leader, old_nodes=[follower])
         await cluster.switch(follower, WORKING_TREE)
 
         assert (await cluster.all_connected(leader))["level"] == release.level
@@ -81,8 +80,9 @@ async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(
         await check_replicas(cluster)
         assert [defect for node in cluster.nodes.values() for defect in forbidden_events(node.log.read_text())] == []
 
-        await check_old_release_refuses_the_store(cluster, follower, old)
-        await check_empty_old_node_is_refused(cluster, follower, old)
+        if raises_level:
+            await check_old_release_refuses_the_store(cluster, follower, old)
+            await check_empty_old_node_is_refused(cluster, follower, old)
 
 
 async def upgrade_by_snapshot(cluster, name, folder):
@@ -207,6 +207,7 @@ async def local_cluster(code, directory, port):
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("release", [ROLLING[0], ROLLING[-1]], ids=lambda release: release.name)
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):
     async with local_cluster(checkout(release.name), tmp_path, port := first_port(3)) as request:
         request("PUT", "/v1/queues/q", {})

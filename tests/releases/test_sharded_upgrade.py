@@ -9,11 +9,11 @@ from tests.chaos.fleet import forbidden_events
 from tests.chaos.load import Load
 from tests.golden.directory import OPTIONS
 from tests.golden.sharded import WITH_SHARDS
-from tests.processes.nodes import eventually
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
 from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import RollingCluster
 from tests.releases.test_rolling_upgrade import HABITS
+from tests.waiting import eventually
 from trimaran.cluster.replica.shards.layout import stored_replicas
 from trimaran.storage.levels import LEVEL_MAX, read_level
 

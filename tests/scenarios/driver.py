@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
-from tests.processes.nodes import WAIT_TIMEOUT_S, eventually
 from tests.typescript.package import application
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 
 VARIABLE = "TRIMARAN_TEST_DRIVER"
 OTHER = os.environ.get(VARIABLE)

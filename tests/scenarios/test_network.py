@@ -8,9 +8,10 @@ from contextlib import asynccontextmanager
 import pytest
 import pytest_asyncio
 
-from tests.processes.nodes import Cluster, eventually, free_ports
+from tests.processes.nodes import Cluster, free_ports
 from tests.scenarios.driver import Driver, running
 from tests.scenarios.links import Link, linked, response
+from tests.waiting import eventually
 from trimaran import AsyncClient
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]

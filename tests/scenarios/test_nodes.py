@@ -10,8 +10,9 @@ import pytest
 import pytest_asyncio
 
 from tests.processes.deployed import Deployed, deployed
-from tests.processes.nodes import Node, eventually
+from tests.processes.nodes import Node
 from tests.scenarios.driver import running
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 RETRY_TIMEOUT_MS = 120_000

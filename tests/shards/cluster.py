@@ -6,7 +6,8 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-from tests.processes.nodes import Cluster, Node, eventually, free_ports
+from tests.processes.nodes import Cluster, Node, free_ports
+from tests.waiting import eventually
 
 SHARD_PORTS = 6
 

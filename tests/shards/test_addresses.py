@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.backup.test_processes import config_of, trimaran
-from tests.processes.nodes import eventually
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 

@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from tests.cli.test_local import Local
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.cluster.runtime.process import python
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]

@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 
 from tests.chaos.streams import Streams
-from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, eventually, free_ports
+from tests.processes.nodes import LONG_TIMEOUTS, free_ports
 from tests.processes.test_membership import wait_for_log
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 

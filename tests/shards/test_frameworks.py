@@ -16,8 +16,9 @@ from types import ModuleType
 import pytest
 
 from tests.clients.test_celery import worker
-from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, eventually
+from tests.processes.nodes import LONG_TIMEOUTS
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran import Conflict
 from trimaran.cluster.runtime.process import python
 

@@ -6,9 +6,10 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from tests.processes.nodes import LONG_TIMEOUTS, eventually
+from tests.processes.nodes import LONG_TIMEOUTS
 from tests.shards.cluster import ShardedCluster
 from tests.stream.peer import MSGPACK, bodies, connect, receipts
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 

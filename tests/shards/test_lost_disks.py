@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.test_systemd import ServiceManager
-from tests.processes.nodes import eventually
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import eventually
 from trimaran.cluster.replica.readiness import NO_LEADER
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.processes.nodes import eventually
 from tests.processes.test_resync import QUICK_SCRUB, command, local_queues, make_three_states
 from tests.shards.cluster import ShardedCluster
 from tests.storage.harness import tick
+from tests.waiting import eventually
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import read, store_name
 from trimaran.cluster.replica.shards.layout import directory_of, read_layout

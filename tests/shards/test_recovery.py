@@ -5,8 +5,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from tests.processes.nodes import eventually
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import eventually
 from trimaran.cli.main import run
 from trimaran.cluster.replica.shards.layout import read_layout
 from trimaran.cluster.shards.recovered import map_after_recovery

@@ -19,9 +19,10 @@ from botocore.exceptions import ClientError
 from tests.chaos.history import check
 from tests.chaos.load import Load, LoadProfile
 from tests.chaos.streams import Streams
-from tests.processes.nodes import LONG_TIMEOUTS, WAIT_TIMEOUT_S, eventually
+from tests.processes.nodes import LONG_TIMEOUTS
 from tests.processes.test_cluster import progress
 from tests.shards.cluster import ShardedCluster
+from tests.waiting import WAIT_TIMEOUT_S, eventually
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 

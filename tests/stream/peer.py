@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any
@@ -12,11 +12,13 @@ import msgspec
 from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from tests.api.fake_client import Gateway
+from tests.waiting import eventually
 from trimaran.api.stream.streams import Streams
 from trimaran.storage.operations.queues import GetQueue
 
 JSON, MSGPACK = "trimaran.v1.json", "trimaran.v1.msgpack"
-TIMEOUT_S, POLL_S = 30, 0.002
+TIMEOUT_S = 30
+"""Shorter than the silence after which the node closes any stream, which would satisfy a wait for a cleanup."""
 
 
 class Peer:
@@ -98,13 +100,6 @@ def streams_of(node: Gateway) -> Streams:
     return node._server._streams
 
 
-async def until(condition: Callable[[], object]) -> None:
-    """Let the event loop run until the condition holds."""
-    async with asyncio.timeout(TIMEOUT_S):
-        while not condition():  # noqa: ASYNC110 - the conditions are plain state of the gateway
-            await asyncio.sleep(POLL_S)
-
-
 def bodies(messages: list[dict[str, Any]]) -> list[Any]:
     return [message["body"] for message in messages]
 
@@ -116,6 +111,6 @@ def receipts(messages: list[dict[str, Any]]) -> dict[str, list[str]]:
 
 async def counts(node: Gateway, queue: str = "jobs") -> tuple[int, int]:
     """Return the numbers of ready and of leased messages, after all pending releases."""
-    await until(lambda: not node.client._release_tasks)
+    await eventually(lambda: not node.client._release_tasks)
     found = (await node.client.submit(GetQueue(queue), timeout_ms=1)).outcome
     return found.ready, found.leased

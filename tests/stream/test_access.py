@@ -10,7 +10,8 @@ from aiohttp import WSServerHandshakeError
 from tests.api.fake_client import Gateway, unknown
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
-from tests.stream.peer import bodies, connect, counts, receipts, streams_of, until
+from tests.stream.peer import bodies, connect, counts, receipts, streams_of
+from tests.waiting import eventually
 from trimaran.api.access import key_cache
 from trimaran.api.stream import pools
 from trimaran.storage.block import encode_block
@@ -224,7 +225,7 @@ async def test_request_quota_refuses_frames_and_pauses_subscriptions(
             problem = await peer.refusal(*request)
             assert (problem["status"], problem["retry_after_ms"]) == (429, 1000)
         await peer.call("credit", 1, 1)
-        await until(lambda: 429 in keyless._server.meter._requests["STREAM receive"])
+        await eventually(lambda: 429 in keyless._server.meter._requests["STREAM receive"])
         assert await counts(keyless) == (2, 1)
         now_s += 1
         assert bodies(await peer.messages(1, 1)) == ["b"]

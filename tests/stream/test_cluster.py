@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.storage.harness import quick_directory
 from tests.stream.peer import MSGPACK, Peer, bodies, connect, receipts
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.processes
 TIMEOUTS = ("--election-min-ms", "2000", "--election-max-ms", "3000", "--request-timeout-ms", "25000")

@@ -18,7 +18,8 @@ from benchmarks.versus.stream import BINARY, HANDSHAKE, PING, masked
 from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.test_https import Place, place
 from tests.api.validated_requests import ask, send
-from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of, until
+from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of
+from tests.waiting import eventually
 from trimaran.api.app import HttpServer
 from trimaran.api.http.request import HttpSettings
 from trimaran.api.stream import channel, pools
@@ -84,7 +85,7 @@ def test_stream_works_over_https_on_the_nodes_event_loop(place: Place) -> None:
             [stream] = server._streams.open
             peer.socket._conn.transport.pause_reading()
             await peer.write(["credit", 0, 1, 39])
-            await until(lambda: stream.is_congested and stream._output.size > 0)
+            await eventually(lambda: stream.is_congested and stream._output.size > 0)
             peer.socket._conn.transport.resume_reading()
             assert bodies(await peer.messages(1, 39)) == [body] * 39
             closing = asyncio.create_task(server.close())
@@ -113,7 +114,7 @@ def test_unsent_output_over_https_stays_counted_after_a_partial_read(
                 stream.close(CloseCode.NORMAL)
             await reader.readexactly(5 * MIB)
             await reader.readuntil(b"last")
-            await until(lambda: not stream.is_congested and stream._output.size == 0)
+            await eventually(lambda: not stream.is_congested and stream._output.size == 0)
             assert not closes or await close_code(reader) == 1000
         await server.close()
 
@@ -180,7 +181,7 @@ async def test_connection_is_dropped_if_the_client_ignores_the_close(
     async with raw(node) as (_, writer):
         before = node._server.meter.connections
         writer.write(masked(BINARY, b"?"))
-        await until(lambda: node._server.meter.connections == before - 1)
+        await eventually(lambda: node._server.meter.connections == before - 1, timeout_s=TIMEOUT_S)
 
 
 async def test_fragmented_message_may_have_a_ping_in_between(node: Gateway) -> None:
@@ -199,7 +200,7 @@ async def test_client_that_does_not_read_is_closed_and_others_get_the_messages(m
         await node.client.waiting.wait()
         [stream] = streams_of(node).open
         await send(node, "jobs", *["a" * 200_000] * 10)
-        await until(lambda: stream.is_stalled and not streams_of(node)._tasks)
+        await eventually(lambda: stream.is_stalled and not streams_of(node)._tasks, timeout_s=TIMEOUT_S)
         ready, leased = await counts(node)
         assert (0 < node.budget.held < MIB, ready >= 7) == (True, True)
         await send(node, "jobs", *"bcd")
@@ -212,7 +213,7 @@ async def test_client_that_does_not_read_is_closed_and_others_get_the_messages(m
                 stream._timer._run()
             assert node._server.meter.stream_closes == {1008: 1}
             writer.transport.abort()
-            await until(lambda: node.budget.held == 0)
+            await eventually(lambda: node.budget.held == 0, timeout_s=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("stalls", [False, True])
@@ -240,7 +241,9 @@ async def test_flood_from_a_client_that_does_not_read_stops_being_read(node: Gat
     async with raw(node) as (_, writer):
         [stream] = streams_of(node).open
         writer.write(flood * 100)
-        await until(lambda: stream.is_congested and not (stream._is_reading or stream.in_flight or stream._deferred))
+        await eventually(
+            lambda: stream.is_congested and not (stream._is_reading or stream.in_flight or stream._deferred)
+        )
         # The errors of all requests in flight may be written at once. Those of the whole flood take several times more.
         assert 0 < node.budget.held < 4 * MIB
         async with connect(node) as other:
@@ -269,10 +272,10 @@ async def test_flood_of_requests_waits_for_those_in_flight(node: Gateway, monkey
         [stream] = streams_of(node).open
         async with stalled(node):
             writer.write(packed(["send", 0, "jobs", {"body": "a" * 100}]) * 300)
-            await until(lambda: not stream._is_reading and stream._deferred is None)
+            await eventually(lambda: not stream._is_reading and stream._deferred is None)
             assert stream.in_flight == REQUESTS_MAX // 16
-        await until(lambda: node._server.meter._requests.get("STREAM send") == {201: 300})
-        await until(lambda: node.budget.held == 0)
+        await eventually(lambda: node._server.meter._requests.get("STREAM send") == {201: 300})
+        await eventually(lambda: node.budget.held == 0, timeout_s=TIMEOUT_S)
 
 
 async def test_memory_budget_slows_a_busy_stream_and_closes_one_that_does_not_fit() -> None:
@@ -281,13 +284,13 @@ async def test_memory_budget_slows_a_busy_stream_and_closes_one_that_does_not_fi
         async with stalled(node):
             for number in range(1, 11):
                 await busy.write(["send", number, "jobs", {"body": "a" * 100_000}])
-            await until(lambda: node.budget.large.held >= node.budget.large.share)
+            await eventually(lambda: node.budget.large.held >= node.budget.large.share)
             await late.write(["send", 1, "jobs", {"body": "a" * 900_000}])
             code, problem = await late.closed()
             assert (code, problem["type"]) == (1013, "urn:trimaran:busy")
         for number in range(1, 11):
             await busy.take(number, "ok")
-        await until(lambda: node.budget.held == 0)
+        await eventually(lambda: node.budget.held == 0, timeout_s=TIMEOUT_S)
 
 
 async def test_memory_budget_pauses_a_subscription(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -296,7 +299,7 @@ async def test_memory_budget_pauses_a_subscription(node: Gateway, monkeypatch: p
     node.budget.large.swap("127.0.0.1", 0, node.budget.large.share)
     async with connect(node) as peer:
         await peer.subscribe(1, "jobs")
-        await until(lambda: "busy" in node._server.meter._refusals)
+        await eventually(lambda: "busy" in node._server.meter._refusals)
         assert await counts(node) == (1, 0)
         node.budget.large.swap("127.0.0.1", node.budget.large.share, 0)
         assert bodies(await peer.messages(1, 1)) == ["a"]
@@ -311,7 +314,7 @@ async def test_silent_client_is_pinged_and_then_closed(node: Gateway) -> None:
             await streams.check_silence(heard_s + 74)
             assert (await peer.socket.receive()).type is WSMsgType.PING
             await peer.socket.pong()
-            await until(lambda: stream.heard_s > heard_s)  # noqa: B023
+            await eventually(lambda: stream.heard_s > heard_s)  # noqa: B023
         await streams.check_silence(time.monotonic() + 76)
         assert (await peer.socket.receive()).type is WSMsgType.PING, "the gateway itself may have stalled"
         await streams.check_silence(time.monotonic() + 79)
@@ -337,6 +340,6 @@ async def test_closed_stream_leaves_no_reference_cycle(node: Gateway) -> None:
             await peer.refusal("send", "missing", {"body": "a"})
             await peer.refusal("ack", "missing", {"receipts": ["1000000000000000f1"]})
             [references] = [(weakref.ref(each), weakref.ref(each.shared.caller)) for each in streams_of(node).open]
-        await until(lambda: not any(reference() for reference in references))
+        await eventually(lambda: not any(reference() for reference in references), timeout_s=TIMEOUT_S)
     finally:
         gc.enable()

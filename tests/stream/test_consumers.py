@@ -11,8 +11,9 @@ from aiohttp import WSMsgType
 from tests.api.fake_client import Gateway, unknown
 from tests.api.validated_requests import ask, send
 from tests.shards.offline import OfflineRouter
-from tests.stream.peer import MSGPACK, bodies, connect, counts, receipts, streams_of, until
+from tests.stream.peer import MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of
 from tests.stream.test_subscriptions import pools
+from tests.waiting import eventually
 from trimaran.api.stream import channel
 from trimaran.api.stream import pools as pools_module
 from trimaran.api.stream.departures import Departures
@@ -31,7 +32,10 @@ async def expire(node: Gateway, milliseconds: int) -> None:
 
 
 async def departed(node: Gateway, streams_left: int = 0) -> None:
-    await until(lambda: len(streams_of(node).open) == streams_left and not streams_of(node).departures._pending)
+    await eventually(
+        lambda: len(streams_of(node).open) == streams_left and not streams_of(node).departures._pending,
+        timeout_s=TIMEOUT_S,
+    )
     await expire(node, 1)
 
 
@@ -51,7 +55,7 @@ async def test_stream_that_let_a_lease_expire_in_silence_gets_nothing_until_it_r
             await streams_of(node).check_silence(time.monotonic())
         await expire(node, 600_000)
         assert (await peer.socket.receive()).type is WSMsgType.PING
-        await until(lambda: not pools(node)[0]._running)
+        await eventually(lambda: not pools(node)[0]._running)
         assert (await counts(node), ("jobs", "worker") in node.client.announcer) == ((1, 0), False)
         await peer.socket.pong()
         assert [each["attempt"] for each in await peer.messages(1, 1)] == [2], "the second delivery cost no attempt"
@@ -82,7 +86,7 @@ async def test_client_chooses_its_silence_limit(node, silence_ms):
             await streams_of(node).check_silence(stream.heard_s + silence_ms / 1000 - 0.1)
             assert stream.is_open
         await streams_of(node).check_silence(stream.heard_s + silence_ms / 1000 + 0.1)
-        await until(lambda: node._server.meter.stream_closes == {4408: 1})
+        await eventually(lambda: node._server.meter.stream_closes == {4408: 1}, timeout_s=TIMEOUT_S)
 
 
 # --- slow links -------------------------------------------------------------------------------------------------------
@@ -115,11 +119,11 @@ async def test_messages_that_a_slow_link_has_not_taken_are_released_without_an_a
         transport.pause_reading()
         await peer.write(["subscribe", 1, "jobs", {"credit": 30, "lease_ms": 600_000}])
         [stream] = streams_of(node).open
-        await until(lambda: stream.is_congested)
+        await eventually(lambda: stream.is_congested)
         if end == "disconnects":
             transport.abort()
-        await until(lambda: not stream.is_open or stream.is_stalled)
-        await until(lambda: not any(pool._running for pool in pools(node)))
+        await eventually(lambda: not stream.is_open or stream.is_stalled, timeout_s=TIMEOUT_S)
+        await eventually(lambda: not any(pool._running for pool in pools(node)))
         ready, leased = await counts(node)
         assert (ready + leased, leased <= 3) == (30, True)
         if end == "disconnects":
@@ -140,7 +144,7 @@ async def test_reader_that_makes_progress_is_not_closed(node):
         transport.pause_reading()
         [stream] = streams_of(node).open
         stream.write("ok", 1, bytes(8 * 2**20))
-        await until(lambda: stream.is_stalled)
+        await eventually(lambda: stream.is_stalled)
         connection = transport.get_extra_info("socket").dup()
         with connection:
             for _ in range(3):
@@ -160,9 +164,9 @@ async def test_reader_that_makes_progress_is_not_closed(node):
 
 
 async def visit(node: Gateway, now_s: float) -> None:
-    await until(lambda: not streams_of(node)._tasks)
+    await eventually(lambda: not streams_of(node)._tasks, timeout_s=TIMEOUT_S)
     streams_of(node).check_pools(time.monotonic() + now_s)
-    await until(lambda: not streams_of(node)._tasks)
+    await eventually(lambda: not streams_of(node)._tasks, timeout_s=TIMEOUT_S)
 
 
 async def test_subscription_without_credit_keeps_its_queue(node):
@@ -239,7 +243,7 @@ async def test_consumers_that_are_lost_together_share_the_scans_of_their_queue(n
         for number in range(1, 1 + count):
             await peer.subscribe(number, "jobs", consumer=f"c{number}", lease_ms=600_000, return_after_ms=0)
             await peer.messages(number, 1)
-    await until(lambda: sum(map(len, [*scanned, *departures._due.values()])) == count)
+    await eventually(lambda: sum(map(len, [*scanned, *departures._due.values()])) == count)
     may_scan.set()
     await departed(node)
     assert len(scanned) <= 2
@@ -282,7 +286,7 @@ async def test_leases_stay_if_the_consumer_is_not_gone(node, event):
             elif event == "unsubscribed":
                 await first.call("unsubscribe", 1)
         if "grace" in event:
-            await until(lambda: streams_of(node).departures._pending)
+            await eventually(lambda: streams_of(node).departures._pending)
             await expire(node, 1)
         else:
             await departed(node, streams_left=1)
@@ -338,7 +342,7 @@ async def test_unsubscribe_does_not_replace_the_grace_period_of_a_stream_that_ha
         await second.subscribe(1, "jobs", **fields)
         async with connect(node) as first:
             await first.subscribe(1, "jobs", **fields)
-        await until(lambda: streams_of(node).departures._pending)
+        await eventually(lambda: streams_of(node).departures._pending)
         pending = dict(streams_of(node).departures._pending)
         await second.call("unsubscribe", 1)
         assert streams_of(node).departures._pending == pending
@@ -371,7 +375,7 @@ async def test_leases_stay_unless_one_leader_served_from_the_grace_period_to_the
     async with connect(node) as peer:
         await peer.subscribe(1, "jobs", consumer="worker", lease_ms=600_000, return_after_ms=0)
         await peer.messages(1, 1)
-    await until(lambda: not script or not (departures._pending or streams_of(node).open))
+    await eventually(lambda: not script or not (departures._pending or streams_of(node).open), timeout_s=TIMEOUT_S)
     await expire(node, 1)
     assert await counts(node) == (0, 1)
     monkeypatch.setattr(departures, "_leaders", lambda queue: [("n1", 1), ("n2", 2)])
@@ -386,7 +390,7 @@ async def test_leases_return_after_an_outage_of_many_grace_periods(node, monkeyp
         await peer.subscribe(1, "jobs", consumer="worker", lease_ms=600_000, return_after_ms=0)
         await peer.messages(1, 1)
         node.client.fails_with = ClusterError("not_done", "there is no leader")
-    await until(lambda: sum(isinstance(each, FindAbandonedLeases) for each in node.client.asked) > 50)
+    await eventually(lambda: sum(isinstance(each, FindAbandonedLeases) for each in node.client.asked) > 50)
     node.client.fails_with = None
     await departed(node)
     assert await counts(node) == (1, 0)
@@ -398,7 +402,7 @@ async def test_stopping_gateway_returns_the_leases_whose_grace_period_ends_soon(
     async with connect(node) as peer:
         await peer.subscribe(1, "jobs", consumer="worker", lease_ms=600_000, return_after_ms=grace_ms)
         await peer.messages(1, 1)
-    await until(lambda: not streams_of(node).open)
+    await eventually(lambda: not streams_of(node).open, timeout_s=TIMEOUT_S)
     await streams_of(node).close()
     await expire(node, 1)
     assert await counts(node) == expected

@@ -19,7 +19,8 @@ from tests.console.browser import Browser
 from tests.console.conftest import chromium
 from tests.manual.pages import ROOT, code_blocks
 from tests.processes.nodes import Cluster
-from tests.stream.peer import TIMEOUT_S, counts, streams_of, until
+from tests.stream.peer import TIMEOUT_S, counts, streams_of
+from tests.waiting import eventually
 from trimaran.api.access import sealing
 from trimaran.api.stream import frames
 from trimaran.api.stream.stream import Stream
@@ -87,7 +88,7 @@ async def test_node_example_sends_receives_and_acks(node: Gateway, tmp_path: Pat
         output, _ = await process.communicate()
     assert process.returncode == 0
     assert sorted(output.decode().splitlines()) == ["received ketch", "received sloop", "received yawl"]
-    await until(lambda: not streams_of(node)._tasks)
+    await eventually(lambda: not streams_of(node)._tasks, timeout_s=TIMEOUT_S)
     assert await counts(node, "orders") == (0, 0)
 
 
@@ -108,7 +109,7 @@ async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_id
     async with running(PRELUDE + FAILING, tmp_path, f"http://localhost:{node.port}") as process:
         error = await printed(process)
         assert (error["status"], error["type"]) == (404, "urn:trimaran:queue-not-found")
-        await until(lambda: nacks() and sum(type(each) is heartbeat and each.id > 0 for each in seen) > 4)
+        await eventually(lambda: nacks() and sum(type(each) is heartbeat and each.id > 0 for each in seen) > 4)
         assert [(each.delay_ms, each.reason[:9]) for each in nacks()] == [(1000, "Error: x🚤")]
         process.stdin.close()
         assert await printed(process) is None
@@ -162,7 +163,7 @@ async def test_browser_example_shows_orders_until_its_key_is_revoked(chromium: B
         await tab.go(f"http://127.0.0.1:{node.port}/shop")
         await tab.run(f"f = document.forms[0]; f.key_id.value = '{KEY}'; f.secret.value = 'secret'; f.requestSubmit()")
         await tab.until("document.querySelector('li')?.textContent === '<b>sloop</b>'")
-        await until(lambda: any(type(each) is Ack for each in node.client.asked))
+        await eventually(lambda: any(type(each) is Ack for each in node.client.asked))
         assert await counts(node, "orders") == (0, 0)
         node.client._apply(RevokeAccessKey(KEY))
         await tab.until("document.querySelector('output').textContent === 'The access key was revoked.'")

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
-from tests.stream.peer import JSON, MSGPACK, connect, streams_of, until
+from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, connect, streams_of
+from tests.waiting import eventually
 from trimaran.api.stream.frames import SUBPROTOCOLS
 from trimaran.api.stream.websocket import BINARY, CONTINUATION, PING, TEXT, Reader, StreamError
 
@@ -110,7 +111,7 @@ def test_every_well_formed_frame_gets_one_response_and_no_internal_error(subprot
                     kind, payload = await peer.take(number, "ok", "error")
                     assert kind == "ok" or payload["status"] < 500, payload
                 assert not [frame for frame in peer.frames if frame[0] in ("ok", "error")]
-            await until(lambda: not streams_of(node)._tasks and not node.budget.held)
+            await eventually(lambda: not streams_of(node)._tasks and not node.budget.held, timeout_s=TIMEOUT_S)
             assert (node._server.meter.streams, node._server.meter.subscriptions) == (0, 0)
 
     asyncio.run(run())

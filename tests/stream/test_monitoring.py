@@ -2,13 +2,14 @@
 
 from tests.api.fake_client import Gateway
 from tests.monitoring.test_spans import WAITED, parent, traced
-from tests.stream.peer import connect, receipts, streams_of, until
+from tests.stream.peer import TIMEOUT_S, connect, receipts, streams_of
+from tests.waiting import eventually
 
 
 async def test_metrics_show_streams_subscriptions_requests_and_closes(node: Gateway) -> None:
     async with connect(node):
         pass
-    await until(lambda: not streams_of(node).open)
+    await eventually(lambda: not streams_of(node).open, timeout_s=TIMEOUT_S)
     async with connect(node) as peer:
         await peer.subscribe(1, "jobs")
         await peer.subscribe(2, "jobs")

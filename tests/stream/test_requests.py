@@ -8,7 +8,8 @@ import pytest
 
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.validated_requests import ask, send
-from tests.stream.peer import JSON, MSGPACK, bodies, connect, counts, receipts, streams_of, until
+from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of
+from tests.waiting import eventually
 from trimaran.api.stream import batches
 from trimaran.api.stream.frames import FEATURES, LIMITS
 from trimaran.storage.operations.command import level_of
@@ -139,7 +140,7 @@ async def test_stream_carries_large_messages(node: Gateway, subprotocol: str) ->
         await peer.call("send", "jobs", {"messages": [{"body": body}] * 3})
         await peer.subscribe(1, "jobs", credit=3)
         assert bodies(await peer.messages(1, 3)) == [body] * 3
-    await until(lambda: node.budget.held == 0)
+    await eventually(lambda: node.budget.held == 0, timeout_s=TIMEOUT_S)
 
 
 async def test_stream_acks_of_one_message_become_one_operation_with_separate_results(node: Gateway) -> None:
@@ -162,7 +163,7 @@ async def test_stream_acks_of_one_message_become_one_operation_with_separate_res
 async def test_stream_finishes_requests_that_precede_the_close(node: Gateway) -> None:
     async with connect(node) as peer:
         await peer.write(["send", 0, "jobs", {"body": "last"}])
-    await until(lambda: not streams_of(node)._tasks)
+    await eventually(lambda: not streams_of(node)._tasks, timeout_s=TIMEOUT_S)
     assert await counts(node) == (1, 0)
 
 
@@ -208,13 +209,13 @@ async def test_stream_ack_without_an_id_waits_for_a_send_unless_it_frees_a_messa
         await peer.call("send", "q", {"body": "a"})
         await peer.write(["ack", 0, "q", receipts(await peer.messages(1, 1))])
         [stream] = streams_of(node).open
-        await until(lambda: stream.shared.requests._held_acks or isinstance(node.client.asked[-1], Ack))
+        await eventually(lambda: stream.shared.requests._held_acks or isinstance(node.client.asked[-1], Ack))
         assert await counts(node, "q") == (0, is_held)
         if is_released_by_send:
             await peer.call("send", "jobs", {"body": "b"})
         elif is_held:
             elapsed.set()
-        await until(lambda: not stream.in_flight)
+        await eventually(lambda: not stream.in_flight, timeout_s=TIMEOUT_S)
         assert await counts(node, "q") == (0, 0)
         assert stream.shared.requests._hold is None, "a cancelled task would form a reference cycle"
 
@@ -226,7 +227,7 @@ async def test_stream_shutdown_waits_for_the_requests_of_a_refused_batch(
     streams, submit = streams_of(node), node.client.submit
 
     async def slow(*arguments, **options):
-        await until(lambda: streams.is_closing)
+        await eventually(lambda: streams.is_closing)
         for _ in range(20):
             await asyncio.sleep(0)
         return await submit(*arguments, **options)
@@ -234,7 +235,7 @@ async def test_stream_shutdown_waits_for_the_requests_of_a_refused_batch(
     async with connect(node) as peer:
         monkeypatch.setattr(node.client, "submit", slow)
         await peer.write(*(["send", number, "small", {"body": "a"}] for number in (1, 2)))
-        await until(lambda: any(stream.in_flight for stream in streams.open))
+        await eventually(lambda: any(stream.in_flight for stream in streams.open))
         closing = asyncio.create_task(streams.close())
         assert sorted([(await peer.take(number, "ok", "error"))[0] for number in (1, 2)]) == ["error", "ok"]
         node.drain.all_closed.set()

@@ -7,7 +7,8 @@ import pytest
 
 from tests.api.fake_client import Gateway, gateway, unknown
 from tests.api.validated_requests import ask, send
-from tests.stream.peer import bodies, connect, counts, receipts, streams_of, until
+from tests.stream.peer import bodies, connect, counts, receipts, streams_of
+from tests.waiting import eventually
 from trimaran.api.stream import frames
 from trimaran.storage.operations.receive import Receive
 
@@ -226,7 +227,7 @@ async def test_drain_announces_finishes_requests_and_closes_with_1001(monkeypatc
         stopping = asyncio.create_task(node.stop())
         await peer.take(0, "draining")
         assert (await peer.refusal("subscribe", "jobs", {}))["outcome"] == "not_done"
-        await until(lambda: streams_of(node).is_closing)
+        await eventually(lambda: streams_of(node).is_closing)
         assert (await peer.refusal("send", "jobs", {"body": "late"}))["outcome"] == "not_done"
         proceed.set()
         await peer.take(2, "ok")

@@ -7,7 +7,8 @@ import pytest
 
 from tests.api.keys import basic, make_key
 from tests.identity.trusting_node import ADMIN, AS_ADMIN, KEY, OTHER_KEY, OTHER_SUBJECT, TrustingNode, trusting_node
-from tests.stream.peer import Peer, bodies, connect, counts, receipts, streams_of, until
+from tests.stream.peer import Peer, bodies, connect, counts, receipts, streams_of
+from tests.waiting import eventually
 from trimaran.api.stream import streams
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
@@ -163,6 +164,6 @@ async def test_consumer_whose_stream_expires_counts_as_lost(site: TrustingNode) 
         site.now_s += 60
         streams_of(site.node).check_callers()
         assert ("jobs", "pod") not in site.node.client.announcer
-        await until(lambda: not streams_of(site.node).departures._pending)
+        await eventually(lambda: not streams_of(site.node).departures._pending)
     site.node.client.pass_time(1)
     assert (await counts(site.node))[1] == 0

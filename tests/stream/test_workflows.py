@@ -8,7 +8,8 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, receipts
-from tests.stream.peer import JSON, MSGPACK, connect, until
+from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, connect
+from tests.waiting import eventually
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.stream import frames
 from trimaran.client.nodes import Nodes
@@ -63,7 +64,7 @@ async def test_stream_leaves_a_large_input_to_http_and_holds_no_memory_for_it(no
     async with connect(node) as peer:
         await peer.call("complete", "jobs", {"receipt": receipt, "result": "x" * (UNCOUNTED_BYTES + 1)})
         assert await peer.call("input", "jobs", {"message_id": 2}) == LEADS_TO_HTTP
-        await until(lambda: node.budget.held == 0)
+        await eventually(lambda: node.budget.held == 0, timeout_s=TIMEOUT_S)
 
 
 async def test_stream_leaves_an_input_with_failures_to_http(node: Gateway) -> None:
@@ -106,7 +107,7 @@ async def run_chain(node: Gateway, monkeypatch: pytest.MonkeyPatch, text: str) -
     worker = Worker(app)
     running = asyncio.create_task(worker.run())
     try:
-        await until(
+        await eventually(
             lambda: hasattr(worker, "_prefetcher") and ("tasks", worker._prefetcher.name) in node.client.announcer
         )
         job = await app.chain(same.bind(text), same.bind(PREVIOUS)).aenqueue()

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.tasks import App, DeadLetter, RetryLater
 from trimaran.testing import InMemoryCluster
 

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.cluster.leader.cron import ScheduleError, parse_cron, unwrap_ranges
 from trimaran.tasks import App
 from trimaran.tasks.schedules import sync_schedules

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.tasks import App, worker
 from trimaran.testing import InMemoryCluster
 

@@ -18,7 +18,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from tests.processes.nodes import eventually, free_ports
+from tests.processes.nodes import free_ports
+from tests.waiting import eventually
 from trimaran import AccessDenied, DeadLetter, Full, RetryLater
 from trimaran.client import leases
 from trimaran.tasks import App, Call, TaskFailed, Worker, current_task, execution
@@ -117,7 +118,7 @@ async def test_dead_letter_skips_retries_and_retry_later_counts_no_attempt() -> 
         attempts.clear()
         job = await wait.aenqueue(4)
         for so_far in (1, 2, 3):
-            await until(lambda so_far=so_far: len(attempts) == so_far)  # type: ignore[misc]
+            await eventually(lambda so_far=so_far: len(attempts) == so_far)  # type: ignore[misc]
             await until_delayed(client)
             await client.advance_time(5)
         await job.result(timeout=10)
@@ -213,9 +214,9 @@ async def test_cancel_stops_a_coroutine_and_is_visible_to_a_function(monkeypatch
             await job.cancel()
             with pytest.raises(TaskFailed, match="the job was cancelled"):
                 await job.result(timeout=10)
-        await until(lambda: ends == ["cancelled"])
+        await eventually(lambda: ends == ["cancelled"], timeout_s=10)
         release.set()
-        await until(lambda: len(ends) == 2)
+        await eventually(lambda: len(ends) == 2)
     assert ends[1] == "is cancelled: True"
 
 
@@ -282,7 +283,7 @@ async def test_periodic_task_runs_once_per_occurrence() -> None:
         await eventually(is_planned, "the worker has said when")
         for days in (1, 2):
             await client.advance_time(timedelta(days=1))
-            await until(lambda days=days: len(runs) == days)  # type: ignore[misc]
+            await eventually(lambda days=days: len(runs) == days)  # type: ignore[misc]
             await eventually(is_acked, "the run is over: else its lease ends while the next day passes")
     with pytest.raises(TypeError):
 
@@ -313,13 +314,6 @@ async def test_middleware_wraps_enqueuing_and_execution() -> None:
     assert events == ["seven sent for a", "seven run for a"]
 
 
-async def until(condition: Callable[[], bool], patience_s: float = 10) -> None:
-    async def check() -> bool:
-        return condition()
-
-    await eventually(check, "it happens", patience_s)
-
-
 async def until_delayed(client: AsyncTestClient) -> None:
     async def check() -> bool:
         return bool((await client.queue("tasks").info())["delayed"])
@@ -346,7 +340,7 @@ async def test_lease_expiry_reruns_the_task_and_keeps_the_last_result() -> None:
 
     async with InMemoryCluster(app) as client:
         job = await sleep.aenqueue()
-        await until(lambda: len(attempts) == 1)
+        await eventually(lambda: len(attempts) == 1)
         await client.node.shard.advance_time(31, renewed=())  # As if the worker had failed to extend the lease.
         assert await job.result(timeout=10) == 2
         call_next.set()

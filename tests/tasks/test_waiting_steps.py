@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.processes.nodes import eventually
 from tests.tasks.test_workflows import is_completion
+from tests.waiting import eventually
 from trimaran import TooManyRequests, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import App, Worker

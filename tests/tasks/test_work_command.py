@@ -16,8 +16,9 @@ import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.processes.nodes import eventually, free_ports
+from tests.processes.nodes import free_ports
 from tests.tasks import unruly
+from tests.waiting import eventually
 from trimaran.cli.main import run
 from trimaran.cluster.runtime.process import python
 from trimaran.tasks import TaskFailed
@@ -53,14 +54,8 @@ class Work:
         lines = [line.split() for line in path.read_text().splitlines()] if path.exists() else []
         return [tuple(map(int, numbers)) for name, *numbers in lines if name == event]
 
-    async def until(self, condition, what):
-        async def check():
-            return condition()
-
-        await eventually(check, what, TIMEOUT_S)
-
     async def has(self, event, count):
-        await self.until(lambda: len(self.runs(event)) >= count, f"{count} times {event}")
+        await eventually(lambda: len(self.runs(event)) >= count, f"{count} times {event}")
 
     async def exit_code(self):
         return await asyncio.to_thread(self.processes[-1].wait, TIMEOUT_S)
@@ -166,7 +161,7 @@ async def test_leases_survive_a_task_that_holds_the_gil_for_longer(work):
 async def test_process_that_stays_blocked_is_killed_before_new_jobs_use_up_their_attempts(work):
     work.unblock("go")
     work.start("--lease", "3s", WORK_ATTEMPTS="5")
-    await work.until(lambda: "worker started" in work.log, "the worker has created the queue")
+    await eventually(lambda: "worker started" in work.log, "the worker has created the queue")
     await unruly.holds_the_gil.aenqueue("go", 600)
     await work.has("holds_the_gil", 1)
     await result(await unruly.quick.aenqueue())
@@ -181,7 +176,7 @@ async def test_process_that_is_killed_during_its_first_start_is_replaced(work):
         + APPLICATION.format(1)
     )
     main = work.start(target="dies", cwd=work.directory)
-    await work.until(lambda: "worker started" in work.log or main.poll() is not None, "the worker has started")
+    await eventually(lambda: "worker started" in work.log or main.poll() is not None, "the worker has started")
     assert main.poll() is None
 
 
@@ -206,7 +201,7 @@ async def test_timeout_kills_a_function_and_frees_its_slot(work, how):
     await result(after)
     pids = [work.runs("hangs")[0][2]]
     pids += [int((work.directory / "subprocess").read_text())] if how == "subprocess" else []
-    await work.until(lambda: not any(map(is_running, pids)), "the task and its subprocess are gone")
+    await eventually(lambda: not any(map(is_running, pids)), "the task and its subprocess are gone")
     work.unblock("end")
     assert await result(healthy) == "end"
     assert len(work.runs("waits")) == 1
@@ -236,7 +231,7 @@ async def test_task_process_is_reused_and_runs_hooks_and_stops_at_cancellation(w
     cancelled = await unruly.waits_with_a_timeout.aenqueue("never")
     await work.has("waits", 1)
     await cancelled.cancel()
-    await work.until(lambda: not is_running(first[1]), "the task process is gone")
+    await eventually(lambda: not is_running(first[1]), "the task process is gone")
     await result(await unruly.quick.aenqueue())
 
 
@@ -279,7 +274,7 @@ async def test_stop_lets_running_tasks_finish(work, how, processes):
     await work.has("waits", 2)
     await work.has("start", processes + 1)
     STOPS[how](work)
-    await work.until(lambda: "stopping:" in work.log, "the worker is stopping")
+    await eventually(lambda: "stopping:" in work.log, "the worker is stopping")
     work.unblock("end")
     assert await work.exit_code() == 0
     assert [await job.result(0) for job in jobs] == ["end"] * 2
@@ -300,10 +295,10 @@ async def test_forced_stop_releases_running_tasks_and_leaves_no_process(work, ho
     else:
         os.killpg(main.pid, signal.SIGINT)
     if how == "second Ctrl-C":
-        await work.until(lambda: "stopping:" in work.log, "the worker is stopping")
+        await eventually(lambda: "stopping:" in work.log, "the worker is stopping")
         os.killpg(main.pid, signal.SIGINT)
     assert await work.exit_code() == (-signal.SIGKILL if how == "SIGKILL to main" else 1)
-    await work.until(lambda: not any(is_running(pid) for _, _, pid in work.runs("start")), "all processes are gone")
+    await eventually(lambda: not any(is_running(pid) for _, _, pid in work.runs("start")), "all processes are gone")
     assert [(each["state"], each["attempts"]) for each in await work.client.queue("tasks").peek()] == [("ready", 0)] * 2
 
 
@@ -358,7 +353,7 @@ async def test_crash_of_a_process_that_is_being_replaced_is_recovered(work):
         await result(culprit)
     work.unblock("end")
     assert await result(healthy) == "end"
-    await work.until(lambda: sum(is_running(pid) for _, _, pid in work.runs("start")) == 1, "one process is left")
+    await eventually(lambda: sum(is_running(pid) for _, _, pid in work.runs("start")) == 1, "one process is left")
 
 
 @extended
@@ -367,7 +362,7 @@ async def test_max_tasks_of_one_keeps_the_concurrency_limit_and_takes_large_argu
     first = await unruly.waits.aenqueue("end")
     await work.has("waits", 1)
     jobs = [await unruly.measures.aenqueue("x" * 900_000) for _ in range(2)]
-    await work.until(lambda: "replacing worker process" in work.log, "the first process is leaving")
+    await eventually(lambda: "replacing worker process" in work.log, "the first process is leaving")
     with pytest.raises(TimeoutError):
         await jobs[0].result(5)
     assert len(work.runs("start")) == 1
@@ -378,10 +373,10 @@ async def test_max_tasks_of_one_keeps_the_concurrency_limit_and_takes_large_argu
 async def test_supervisor_is_present_for_its_process_but_not_for_one_that_cannot_start(work):
     subscriptions = work.client.node.shard.announcer._counts
     work.start(WORK_IMPORT_ONCE=str(work.directory / "imported"))
-    await work.until(lambda: list(subscriptions.values()) == [2, 2], "both have subscribed under one name")
+    await eventually(lambda: list(subscriptions.values()) == [2, 2], "both have subscribed under one name")
     [(_, _, pid)] = work.runs("start")
     os.kill(pid, signal.SIGKILL)
-    await work.until(lambda: not subscriptions, "the consumer is absent")
+    await eventually(lambda: not subscriptions, "the consumer is absent")
     assert work.processes[-1].poll() is None
 
 
@@ -404,7 +399,7 @@ async def test_max_memory_replaces_the_process(work):
     work.start("--max-memory", "200MiB")
     first = await result(await unruly.leaks.aenqueue(0))
     assert await result(await unruly.leaks.aenqueue(200)) == first
-    await work.until(lambda: not is_running(first), "the process has exited")
+    await eventually(lambda: not is_running(first), "the process has exited")
     assert await result(await unruly.leaks.aenqueue(0)) != first
 
 
@@ -426,10 +421,10 @@ async def test_reload_runs_changed_code_and_survives_a_syntax_error(work):
     async def version():
         return (await queue.wait_for(await queue.send('{"task": "version"}'), timeout=TIMEOUT_S))["note"]
 
-    await work.until(lambda: "worker started" in work.log, "the worker has started")
+    await eventually(lambda: "worker started" in work.log, "the worker has started")
     assert await version() == "1"
     source.write_text(APPLICATION.format("(("))
-    await work.until(lambda: "waiting for a source file to change" in work.log, "the error is reported")
+    await eventually(lambda: "waiting for a source file to change" in work.log, "the error is reported")
     assert "SyntaxError" in work.log
     source.write_text(APPLICATION.format("333"))
     assert await version() == "333"
@@ -468,7 +463,7 @@ async def test_waiting_step_in_a_task_process_frees_its_slot(work, without_recor
     blocker = await unruly.quick.using(queue="steady", delay=3600).aenqueue()
     job = await unruly.app.chain(unruly.measures.bind("x"), unruly.quick.using(queue="steady")).aenqueue()
     work.start("--concurrency", "1")
-    await work.until(lambda: "waits to continue its workflow" in work.log, "the step waits")
+    await eventually(lambda: "waits to continue its workflow" in work.log, "the step waits")
     await queue.reschedule(blocker.id, delay=0)
     assert await job.result(20) == await result(blocker)
 
@@ -485,16 +480,16 @@ async def test_required_start_hook_that_fails_costs_no_attempt_in_any_process(wo
     outage, job = work.directory / "database is down", await unruly.quick.aenqueue()
     outage.touch()
     work.start()
-    await work.until(lambda: work.processes[-1].poll() or work.runs("quick"), "the worker has decided")
+    await eventually(lambda: work.processes[-1].poll() or work.runs("quick"), "the worker has decided")
     assert (work.processes[-1].poll(), await job.status()) == (1, "ready")
     outage.unlink()
     work.start()
     pid = await result(job)
     outage.touch()
     apart = await unruly.measures.aenqueue("x")
-    await work.until(lambda: "outcome=postponed" in work.log, "the task process has not started")
+    await eventually(lambda: "outcome=postponed" in work.log, "the task process has not started")
     os.kill(pid, signal.SIGTERM)
-    await work.until(lambda: "trying again" in work.log, "the replacement has not started")
+    await eventually(lambda: "trying again" in work.log, "the replacement has not started")
     outage.unlink()
     await work.client.advance_time(10)
     assert await result(apart) == 1

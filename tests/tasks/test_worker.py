@@ -11,7 +11,7 @@ import threading
 import pytest
 
 from tests.client.pages import read_page
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran import Full, TrimaranError
 from trimaran.tasks import App, DeadLetter, TaskFailed, Worker, current_task
 from trimaran.tasks.runtime import suspects

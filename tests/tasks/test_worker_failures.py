@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.tasks import shop
+from tests.waiting import eventually
 from trimaran.cluster.runtime.process import python
 
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]

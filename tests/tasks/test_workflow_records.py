@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from tests.client.release.__main__ import HERE
-from tests.processes.nodes import eventually
 from tests.tasks.test_waiting_steps import logged
 from tests.tasks.test_workflows import assert_cleans_up, shop
+from tests.waiting import eventually
 from trimaran import APIError, Conflict, Full
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, TaskFailed, Worker

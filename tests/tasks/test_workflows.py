@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran import Conflict, TooLarge, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task

@@ -6,7 +6,7 @@ import asyncio
 
 from benchmarks.holds.batches import receive
 from benchmarks.holds.watch import Watched
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 WAITERS = 2000
 

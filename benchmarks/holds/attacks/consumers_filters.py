@@ -6,7 +6,7 @@ import asyncio
 import json
 
 from benchmarks.holds.watch import Watched
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 FILTERS = 8
 MESSAGES = 30

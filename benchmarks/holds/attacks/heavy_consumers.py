@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from benchmarks.holds.heavy import filter_of, text
 from benchmarks.holds.watch import Watched
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 
 async def attack(node: Watched) -> None:

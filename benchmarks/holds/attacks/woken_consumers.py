@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from benchmarks.holds.watch import Watched
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 CONSUMERS = 1000
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from tests.storage.harness import at_level
+from tests.waiting import eventually
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
@@ -151,7 +152,5 @@ async def connected(path: Path) -> ShardClient:
     """Return a client that is connected to the shard at `path` and has seen that it is the leader."""
     client = ShardClient("n1", f"unix:{path}")
     client.start()
-    async with asyncio.timeout(30):
-        while client.links.leader is None:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+    await eventually(lambda: client.links.leader is not None, poll_s=0)
     return client

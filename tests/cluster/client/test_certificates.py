@@ -10,7 +10,7 @@ import pytest
 from tests.cluster.client.fake_shard import FakeShard
 from tests.cluster.network.certs import Authority
 from tests.cluster.network.test_tls import copy
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network import tls
 

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from tests.cluster.client.fake_shard import FakeShard, connected
+from tests.waiting import eventually
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.network.connection import Connection
@@ -93,8 +94,7 @@ async def test_isolated_follower_does_not_wait_for_a_silent_leader(
     client = ShardClient("n2", f"unix:{tmp_path / 'own'}")
     client.start()
     try:
-        while client.links.leader is None:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await eventually(lambda: client.links.leader is not None, poll_s=0)
         with pytest.raises(ClusterError, match=NO_MAJORITY):
             await client.submit(PurgeQueue("q"), timeout_ms=2000)
     finally:
@@ -191,12 +191,10 @@ async def test_lease_is_released_if_the_consumer_leaves_as_it_arrives(shard: Fak
     shard.on_operation = give
     async with asyncio.timeout(30):
         consumer = asyncio.create_task(client.submit(Receive("q", 1, 1000, 7), timeout_ms=1000))
-        while client.in_flight or not settled:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await eventually(lambda: settled and not client.in_flight, poll_s=0)
         assert consumer.cancel(), "it has not gone on yet"
         await asyncio.wait([consumer])
-        while len(settled) < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0)
+        await eventually(lambda: len(settled) >= 2, poll_s=0)
     assert isinstance(settled[1], Nack)
 
 

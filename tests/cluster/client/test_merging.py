@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from tests.cluster.client.fake_shard import RulesShard, connected
+from tests.waiting import eventually
 from trimaran.cluster.client.client import ShardClient, _Call
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.merging import (
@@ -59,12 +60,6 @@ async def client(shard: RulesShard, tmp_path: Path) -> AsyncIterator[ShardClient
     await client.close()
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0)
-
-
 def send(client: ShardClient, *bodies: bytes, timeout_ms: int = 5000) -> asyncio.Task[Reply]:
     block = encode_block([(body, b"") for body in bodies])
     return asyncio.create_task(client.submit(Send("q", len(bodies)), block, timeout_ms=timeout_ms))
@@ -80,7 +75,7 @@ async def fill(shard: RulesShard, client: ShardClient) -> list[asyncio.Task[Repl
     sends = []
     for number in range(IN_FLIGHT_MAX):
         sends.append(send(client, b"first %d" % number))
-        await until(lambda: len(shard.held) == len(sends))
+        await eventually(lambda: len(shard.held) == len(sends), poll_s=0)
     return sends
 
 
@@ -100,7 +95,7 @@ async def received(client: ShardClient, count: int) -> dict[int, bytes]:
 async def test_merged_sends_each_get_their_own_ids(shard: RulesShard, client: ShardClient) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b", b"c"), send(client, b"d")]
-    await until(lambda: client.in_flight == len(first) + len(sent))
+    await eventually(lambda: client.in_flight == len(first) + len(sent), poll_s=0)
     shard.release()
     expected = await outcomes(sent)
     assert shard.asked[IN_FLIGHT_MAX:] == [Send("q", 4)]
@@ -114,7 +109,7 @@ async def test_refusal_of_one_merged_send_does_not_affect_the_others(shard: Rule
     await client.submit(PutQueue("q", QueueSettings(body_bytes_max=10)), timeout_ms=5000)
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b" * 11), send(client, b"c", b"d" * 11), send(client, b"e")]
-    await until(lambda: client.in_flight == len(first) + len(sent))
+    await eventually(lambda: client.in_flight == len(first) + len(sent), poll_s=0)
     shard.release()
     a, b, c, e = await outcomes(sent)
     assert b == Refused(BODY_TOO_LARGE, 10, 0)
@@ -132,7 +127,7 @@ async def test_merged_operation_takes_effect_once_across_a_failover(
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"%d" % number) for number in range(5)]
-    await until(lambda: client.in_flight == len(first) + len(sent))
+    await eventually(lambda: client.in_flight == len(first) + len(sent), poll_s=0)
 
     def lose(connection: Connection, item: Item) -> None:
         """Kill the leader before it responds. Its followers may or may not have the entry."""
@@ -153,11 +148,11 @@ async def test_merged_operation_takes_effect_once_across_a_failover(
 async def test_cancelled_request_is_not_sent_and_does_not_block_others(shard: RulesShard, client: ShardClient) -> None:
     first = await fill(shard, client)
     early, late, other = sent = [send(client, b"early"), send(client, b"late"), send(client, b"other")]
-    await until(lambda: client.in_flight == len(first) + len(sent))
+    await eventually(lambda: client.in_flight == len(first) + len(sent), poll_s=0)
     early.cancel()
     shard.on_operation = lambda connection, item: shard.held.append((connection, item))
     shard.release()
-    await until(lambda: shard.held)
+    await eventually(lambda: shard.held, poll_s=0)
     late.cancel()
     shard.on_operation = shard.take
     shard.release()
@@ -191,7 +186,7 @@ async def test_timeout_reports_the_outcome_and_later_requests_are_served(
 async def test_unsent_requests_are_not_done_when_the_majority_is_lost(shard: RulesShard, client: ShardClient) -> None:
     first = await fill(shard, client)
     waiting = send(client, b"never")
-    await until(lambda: client.in_flight == len(first) + 1)
+    await eventually(lambda: client.in_flight == len(first) + 1, poll_s=0)
     client._on_isolated()
     expected = await asyncio.gather(*first, waiting, return_exceptions=True)
     assert [each.outcome for each in expected if isinstance(each, ClusterError)] == ["unknown"] * len(first) + [
@@ -206,7 +201,7 @@ async def test_merged_sends_each_get_their_own_duplicates(shard: RulesShard, cli
     await client.submit(PutQueue("q", settings), timeout_ms=5000)
     first = await fill(shard, client)
     sent = [send(client, b"a"), send(client, b"b", b"a", b"first 0"), send(client, b"c")]
-    await until(lambda: client.in_flight == len(first) + len(sent))
+    await eventually(lambda: client.in_flight == len(first) + len(sent), poll_s=0)
     shard.release()
     now_ms = shard.now_ms
     runs = [SentRun(4, 1, False, now_ms), SentRun(3, 1, True, now_ms), SentRun(1, 1, True, now_ms)]
@@ -219,7 +214,7 @@ async def merged(shard: RulesShard, client: ShardClient, sends: list[Send]) -> l
     first = await fill(shard, client)
     blocks = [encode_block([(b"x", b"")] * each.count) for each in sends]
     sent = [asyncio.create_task(client.submit(*each, timeout_ms=5000)) for each in zip(sends, blocks, strict=True)]
-    await until(lambda: client.in_flight == len(first) + len(sent))
+    await eventually(lambda: client.in_flight == len(first) + len(sent), poll_s=0)
     shard.asked.clear()
     shard.release()
     await asyncio.gather(*first)
@@ -260,7 +255,7 @@ async def test_sends_are_merged_only_with_the_same_dedup_window(shard: RulesShar
     block = encode_block([(b"x", b"")])
     sends = [client.submit(Send("q", 1, runs, [], window_ms), block, timeout_ms=5000) for window_ms in (0, 1000) * 2]
     sent = list(map(asyncio.create_task, sends))
-    await until(lambda: len(shard.held) == 2)
+    await eventually(lambda: len(shard.held) == 2, poll_s=0)
     shard.release()
     assert [each.count for each in await outcomes(sent) if isinstance(each, Sent)] == [1, 1, 1, 0]
 
@@ -284,7 +279,7 @@ async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, cl
     assert len(await received(client, 8)) == 8
     shard.is_holding = True
     first = [ask(client, Ack("q", [Claim(99, 1, 1)])) for _ in range(IN_FLIGHT_MAX)]
-    await until(lambda: shard.held)
+    await eventually(lambda: shard.held, poll_s=0)
     claims = [
         [Claim(99, 2, 1)],
         [Claim(99, 2, 2)],
@@ -292,7 +287,7 @@ async def test_merged_acks_each_get_their_own_stale_claims(shard: RulesShard, cl
         [Claim(99, 6, 1)],
     ]
     acks = [ask(client, Ack("q", each)) for each in claims]
-    await until(lambda: client.in_flight == len(first) + len(acks))
+    await eventually(lambda: client.in_flight == len(first) + len(acks), poll_s=0)
     shard.release()
     assert await outcomes(acks) == [Settled([]), Settled([2]), Settled([4, 1], [1, 0, 1]), Settled([])]
     await asyncio.gather(*first)
@@ -310,7 +305,7 @@ async def test_unmergeable_request_is_sent_alone_immediately(shard: RulesShard, 
     operation, block = ALONE[kind]
     first = await fill(shard, client)
     alone = asyncio.create_task(client.submit(operation, block, timeout_ms=5000))
-    await until(lambda: len(shard.held) == len(first) + 1)
+    await eventually(lambda: len(shard.held) == len(first) + 1, poll_s=0)
     assert shard.asked[-1] == operation
     shard.release()
     await asyncio.gather(alone, *first)
@@ -320,7 +315,7 @@ async def test_ack_with_notes_keeps_them_next_to_merged_acks(shard: RulesShard, 
     shard.is_holding = True
     requested = [Ack("q", [Claim(1, each, 1)], notes={each: f"result {each}"}) for each in range(1, 6)]
     acks = [ask(client, each) for each in requested]
-    await until(lambda: len(shard.held) == len(requested))
+    await eventually(lambda: len(shard.held) == len(requested), poll_s=0)
     assert shard.asked == requested
     shard.release()
     await asyncio.gather(*acks)
@@ -332,7 +327,7 @@ async def test_merged_operation_is_bounded_and_keeps_arrival_order(
 ) -> None:
     first = await fill(shard, client)
     sent = [send(client, b"x" * size) for _ in range(requests)]
-    await until(lambda: client.in_flight == len(first) + requests)
+    await eventually(lambda: client.in_flight == len(first) + requests, poll_s=0)
     shard.release()
     expected = await outcomes(sent)
     assert [each.message_id for each in expected if isinstance(each, Sent)] == list(range(3, 3 + requests))
@@ -350,13 +345,13 @@ async def test_finished_and_cancelled_requests_leave_no_state_behind(shard: Rule
         )
     first = await fill(shard, client)
     gone = [send(client, b"gone") for _ in range(3)]
-    await until(lambda: client.in_flight == len(first) + len(gone))
+    await eventually(lambda: client.in_flight == len(first) + len(gone), poll_s=0)
     for each in gone:
         each.cancel()
     await asyncio.wait(gone)
     shard.release()
     await asyncio.gather(*first)
-    await until(lambda: not client._merging._merge_queues)
+    await eventually(lambda: not client._merging._merge_queues, poll_s=0)
     assert not client.in_flight
 
 
@@ -376,7 +371,7 @@ async def fill_receives(shard: RulesShard, client: ShardClient) -> list[asyncio.
     shard.is_holding, first = True, []
     for number in range(IN_FLIGHT_MAX):
         first.append(ask(client, Receive("q", 1, 0, 10 + number)))
-        await until(lambda: len(shard.held) == len(first))
+        await eventually(lambda: len(shard.held) == len(first), poll_s=0)
     return first
 
 
@@ -392,7 +387,7 @@ async def test_receives_from_a_backlog_are_merged_with_separate_tokens(shard: Ru
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
-    await until(lambda: client.in_flight == len(first) + len(receives))
+    await eventually(lambda: client.in_flight == len(first) + len(receives), poll_s=0)
     shard.release()
     assert [expected(each) for each in await asyncio.gather(*receives)] == [
         (100 + number, 4 + number, b"%d" % (3 + number)) for number in range(5)
@@ -407,7 +402,7 @@ async def test_merged_receive_that_gets_nothing_waits_alone(shard: RulesShard, c
     await backlog(client, BACKLOG_MESSAGES + 1)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number, 20_000)) for number in range(5)]
-    await until(lambda: client.in_flight == len(first) + len(receives))
+    await eventually(lambda: client.in_flight == len(first) + len(receives), poll_s=0)
     rest = BACKLOG_MESSAGES - len(first) - 2
     shard.apply(Item(99, 1, Receive("q", rest, 0, 99), memoryview(b""), 0))
     shard.release()
@@ -424,19 +419,19 @@ async def test_cancelled_merged_receive_releases_only_its_own_message(
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number)) for number in range(3)]
-    await until(lambda: client.in_flight == len(first) + len(receives))
+    await eventually(lambda: client.in_flight == len(first) + len(receives), poll_s=0)
     if when == "before the answer":
         shard.on_operation = lambda connection, item: shard.held.append((connection, item))
         shard.release()
-        await until(lambda: shard.held)
+        await eventually(lambda: shard.held, poll_s=0)
         receives[1].cancel()
         shard.on_operation = shard.take
         shard.release()
     else:
         shard.release()
-        await until(lambda: not client.in_flight)
+        await eventually(lambda: not client.in_flight, poll_s=0)
         assert receives[1].cancel(), "it has not gone on yet"
-    await until(lambda: isinstance(shard.asked[-1], Nack))
+    await eventually(lambda: isinstance(shard.asked[-1], Nack), poll_s=0)
     nack = shard.asked[-1]
     assert isinstance(nack, Nack)
     assert nack.claims == [Claim(101, 5, 1)]
@@ -448,18 +443,18 @@ async def test_cancelling_all_merged_receives_releases_all_messages(shard: Rules
     await backlog(client, BACKLOG_MESSAGES + 20)
     first = await fill_receives(shard, client)
     receives = [ask(client, Receive("q", 1, 0, 100 + number)) for number in range(3)]
-    await until(lambda: client.in_flight == len(first) + len(receives))
+    await eventually(lambda: client.in_flight == len(first) + len(receives), poll_s=0)
     shard.on_operation = lambda connection, item: shard.held.append((connection, item))
     shard.release()
-    await until(lambda: shard.held)
+    await eventually(lambda: shard.held, poll_s=0)
     for each in receives:
         each.cancel()
     await asyncio.wait(receives)
     shard.on_operation = shard.take
     shard.release()
-    await until(lambda: len([each for each in shard.asked if isinstance(each, Nack)]) == 3)
+    await eventually(lambda: len([each for each in shard.asked if isinstance(each, Nack)]) == 3, poll_s=0)
     await asyncio.gather(*first)
-    await until(lambda: not client.in_flight)
+    await eventually(lambda: not client.in_flight, poll_s=0)
 
 
 @pytest.mark.parametrize("is_keyed", [False, True])
@@ -501,7 +496,7 @@ async def test_finished_request_is_freed_without_the_garbage_collector(
     try:
         before, shard.is_holding = kept(), True
         sent = asyncio.create_task(request())
-        await until(lambda: shard.held)
+        await eventually(lambda: shard.held, poll_s=0)
         assert kept() > before
         if end == "answered":
             shard.release()

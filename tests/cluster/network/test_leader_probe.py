@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 from trimaran.cli.loadgen.packet_loss import discarding
 from trimaran.cluster.network import leader_probe
 from trimaran.cluster.network.connection import Connection

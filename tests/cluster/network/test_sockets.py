@@ -9,7 +9,7 @@ import socket
 import ssl
 import struct
 import sys
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -19,6 +19,7 @@ import uvloop
 from structlog.testing import capture_logs
 
 from tests.cluster.network.certs import Authority
+from tests.waiting import eventually
 from trimaran.cluster.network import sockets
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX, ShardListener, dial
@@ -78,13 +79,6 @@ class Host:
             connection.send(HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", "n1")))
         elif kind == PING:
             self.pinged.set()
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Run the event loop until the condition holds."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0)
 
 
 @asynccontextmanager
@@ -194,7 +188,7 @@ async def test_invalid_certificate_is_refused_before_parsing(
         context.maximum_version = ssl.TLSVersion.TLSv1_2
     async with host(authority.tls("n1")) as (served, port):
         assert await visit(port, hello("n2") + frame(PING) * 10, context) == b""
-        await until(lambda: not served.port_._unidentified)
+        await eventually(lambda: not served.port_._unidentified, timeout_s=PATIENCE_S, poll_s=0)
         assert served.parsed == []
         assert served.met == {}
         reasons = {
@@ -264,7 +258,7 @@ async def test_garbage_after_hello_closes_connection(authority: Authority) -> No
         member = await come_in(port, "n2", authority.tls("n2"))
         assert member.transport is not None
         member.transport.write(GARBAGE["a frame of 2 GiB"])
-        await until(lambda: served.lost)
+        await eventually(lambda: served.lost, timeout_s=PATIENCE_S, poll_s=0)
         assert [kind for kind, _ in served.parsed] == [HELLO]
 
 
@@ -286,7 +280,7 @@ async def test_handshake_and_hello_share_one_deadline(
                 await asyncio.wait([closed], timeout=0.02)
         writer.transport.abort()
         await asyncio.gather(closed, return_exceptions=True)
-        await until(lambda: not served.port_._unidentified)
+        await eventually(lambda: not served.port_._unidentified, timeout_s=PATIENCE_S, poll_s=0)
         assert served.parsed == []
 
 
@@ -310,7 +304,7 @@ async def test_unidentified_connections_do_not_lock_out_member(
         try:
             for number in range(UNIDENTIFIED_MAX + 100):
                 crowd.append(socket.create_connection(("127.0.0.1", port)))
-                await until(lambda number=number: served.made > number)
+                await eventually(lambda number=number: served.made > number, timeout_s=PATIENCE_S, poll_s=0)
                 assert len(served.port_._unidentified) <= UNIDENTIFIED_MAX
             member = await come_in(port, "n2", authority.tls("n2") if encrypted else None)
             assert list(served.met) == ["n2"]
@@ -326,11 +320,11 @@ async def test_refusals_are_logged_with_rate_limit(log: list[dict[str, object]])
     async with host() as (served, port):
         for _ in range(20):
             await visit(port, GARBAGE["HTTP"])
-        await until(lambda: not served.port_._unidentified)
+        await eventually(lambda: not served.port_._unidentified, timeout_s=PATIENCE_S, poll_s=0)
         assert [(line["event"], line["count"]) for line in log] == [("connections refused", 1)]
         served.port_._refusals._logged_s -= RateLimitedWarning.INTERVAL_S + 1
         await visit(port, GARBAGE["HTTP"])
-        await until(lambda: not served.port_._unidentified)
+        await eventually(lambda: not served.port_._unidentified, timeout_s=PATIENCE_S, poll_s=0)
         assert [line["count"] for line in log] == [1, 20]
 
 
@@ -381,7 +375,7 @@ async def test_large_frames_arrive_whole_over_tls(authority: Authority) -> None:
         for _ in range(5):
             member.send(PING, payload)
         member.send(9)
-        await until(lambda: served.parsed[-1][0] == 9)
+        await eventually(lambda: served.parsed[-1][0] == 9, timeout_s=PATIENCE_S, poll_s=0)
         assert [received for kind, received in served.parsed if kind == PING] == [payload] * 5
         member.close()
 
@@ -403,7 +397,7 @@ async def test_dead_node_is_detected_immediately_over_tls(authority: Authority) 
         )
         process = await asyncio.create_subprocess_exec(sys.executable, "-c", code)
         await process.wait()
-        await until(lambda: served.lost)
+        await eventually(lambda: served.lost, timeout_s=PATIENCE_S, poll_s=0)
         assert list(served.met) == ["n2"]
 
 
@@ -432,7 +426,7 @@ async def test_dial_tries_the_next_address_of_a_host_name_if_one_is_silent(
             connection = Connection(lambda *_: None, lost.append)
             await dial(connection, f"localhost:{port}", "n1", authority.tls("n2"))
             connection.send(HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", "n2")))
-            await until(lambda: "n2" in served.met)
+            await eventually(lambda: "n2" in served.met, timeout_s=PATIENCE_S, poll_s=0)
             assert not lost
             connection.close()
 
@@ -471,7 +465,9 @@ def test_connection_is_usable_or_reported_lost_whenever_its_deadline_passes(run,
             for connection in owner.met.values():
                 connection.send(PING)
                 connection.close()
-            await until(lambda: all(each in owner.lost for each in owner.met.values()))
+            await eventually(
+                lambda: all(each in owner.lost for each in owner.met.values()), timeout_s=PATIENCE_S, poll_s=0
+            )
             await asyncio.sleep(0)
             assert len(owner.lost) <= 1
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Collection
 from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from tests.waiting import eventually
 from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica.shards.layout import FILE, Layout, write_layout
 from trimaran.cluster.runtime import supervisor
@@ -167,15 +168,9 @@ class Node:
     async def stopped(self) -> int:
         """Let every process exit when it is signalled, and return the node's exit code."""
         for *_, process in self.started.values():
-            await until(lambda process=process: process.is_signalled or process.returncode is not None)
+            await eventually(lambda process=process: process.is_signalled or process.returncode is not None, poll_s=0)
             process.exit(process.returncode or 0)
         return await self.task
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0)
 
 
 @pytest.fixture
@@ -183,7 +178,7 @@ async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     node = Node()
     for name, value in {"_start": node.start, "POLL_S": 0, "RESTART_S": (0, 0)}.items():
         monkeypatch.setattr(supervisor, name, value)
-    await until(lambda: all(node.started.values()))
+    await eventually(lambda: all(node.started.values()), poll_s=0)
     yield node
     node.task.cancel()
     for processes in node.started.values():
@@ -193,7 +188,7 @@ async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
 
 async def test_optional_child_is_restarted_alone_and_stops_with_the_node(node: Node) -> None:
     node.started["one"][0].exit(1)
-    await until(lambda: len(node.started["one"]) == 2)
+    await eventually(lambda: len(node.started["one"]) == 2, poll_s=0)
     assert not any(process.is_signalled for processes in node.started.values() for process in processes)
     node.started["shard-0"][0].exit(7)
     assert await node.stopped() == 7
@@ -205,9 +200,9 @@ async def test_optional_child_is_restarted_alone_and_stops_with_the_node(node: N
 async def test_crash_of_an_optional_child_is_marked_before_its_restart(node: Node, tmp_path, code, is_crash) -> None:
     started = node.started["marked"] = []
     node.wanted = lambda: [Child("marked", [], crash_marker=tmp_path / "crashed")]
-    await until(lambda: started)
+    await eventually(lambda: started, poll_s=0)
     started[0].exit(code)
-    await until(lambda: len(started) == 2)
+    await eventually(lambda: len(started) == 2, poll_s=0)
     assert (tmp_path / "crashed").exists() == is_crash
 
 
@@ -225,10 +220,10 @@ async def test_failed_disk_of_an_optional_child_stops_the_node(node: Node) -> No
 
 async def test_unwanted_child_counts_as_running_until_it_has_exited(node: Node) -> None:
     (process,), node.names = node.started["one"], ["two"]
-    await until(lambda: process.is_signalled)
+    await eventually(lambda: process.is_signalled, poll_s=0)
     polls = node.polls
-    await until(lambda: node.polls > polls + 5)
+    await eventually(lambda: node.polls > polls + 5, poll_s=0)
     assert node.running == {"one", "two"}
     process.exit(0)
-    await until(lambda: node.running == {"two"})
+    await eventually(lambda: node.running == {"two"}, poll_s=0)
     assert node.started["one"] == [process]

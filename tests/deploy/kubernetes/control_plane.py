@@ -13,8 +13,9 @@ from joserfc.jwk import RSAKey
 
 from tests.chaos.network import HUB
 from tests.deploy.machines import START_S, Machines, output
-from tests.processes.nodes import Node, eventually
+from tests.processes.nodes import Node
 from tests.programs import need
+from tests.waiting import eventually
 
 URL = "https://127.0.0.1"
 HOSTS = dict.fromkeys(("kubernetes.default.svc", "kubernetes.default.svc.cluster.local"), HUB)

@@ -19,8 +19,8 @@ from tests.deploy.kubernetes.kubelet import CORE, Kubelet
 from tests.deploy.machines import START_S, Machines, output, run_sandboxed
 from tests.deploy.test_networks import SERVICE, created_key, receive, send
 from tests.manual.pages import ROOT, code_blocks
-from tests.processes.nodes import eventually
 from tests.programs import need
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]
 BLOCKS = code_blocks((ROOT / "docs/operate/kubernetes.md").read_text())

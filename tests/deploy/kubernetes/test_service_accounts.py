@@ -18,8 +18,8 @@ from tests.deploy.kubernetes.test_manual import Operator, documented, install
 from tests.deploy.machines import Machines, run_sandboxed
 from tests.deploy.pods import write_files
 from tests.deploy.test_networks import SERVICE
-from tests.processes.nodes import eventually
 from tests.programs import need
+from tests.waiting import eventually
 from trimaran import AsyncClient
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended]

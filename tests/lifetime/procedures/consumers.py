@@ -1,20 +1,19 @@
 """A consumer that comes back at the worst moment."""
 
-import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 from tests.lifetime.consumers import Returning
 from tests.lifetime.machine import SWEEP
 from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.safeguards import KEPT_LEASES
 from tests.lifetime.violation import POLL_S, until_none
+from tests.waiting import WaitTimeout, eventually
 
 
 async def _briefly_until(condition: Callable[[], object], timeout_s: float) -> None:
-    for _ in range(int(timeout_s / POLL_S)):
-        if condition():
-            return
-        await asyncio.sleep(POLL_S)
+    with suppress(WaitTimeout):
+        await eventually(condition, timeout_s=timeout_s, poll_s=POLL_S)
 
 
 @procedure(weight=0.5, triggers=KEPT_LEASES)

@@ -11,8 +11,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests import programs
-from tests.manual.guides.runner import wait_until
 from tests.processes.nodes import free_ports
+from tests.waiting import eventually_blocking
 
 ERLANG_FLAGS = "-kernel inet_dist_use_interface {127,0,0,1} +S 1 +sbwt none +sbwtdcpu none +sbwtdio none"
 """The last four keep idle schedulers from spinning."""
@@ -54,7 +54,7 @@ def _listening(program: Path, port: int, environment: dict[str, str], folder: Pa
     with log.open("w") as output:
         process = subprocess.Popen([program], env=environment, stdout=output, stderr=output, start_new_session=True)
     try:
-        wait_until(lambda: _accepts(port) or process.poll() is not None)
+        eventually_blocking(lambda: _accepts(port) or process.poll() is not None)
         assert process.poll() is None, log.read_text()
         yield
     finally:

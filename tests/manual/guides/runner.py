@@ -6,12 +6,11 @@ import os
 import shlex
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 from tests.manual.pages import ROOT, Block, code_blocks
-from tests.processes.nodes import POLL_S, WAIT_TIMEOUT_S
+from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
 from trimaran.cli.main import run
 
 DUMMY_AWS = {
@@ -32,13 +31,6 @@ def blocks(page: str, language: str, heading: str | None = None) -> list[str]:
 def create_queue(page: str, url: str, *more: str) -> None:
     """Run the page's first command, which creates its queue."""
     assert not run([*shlex.split(blocks(page, "sh")[0].splitlines()[0])[1:], *more, "--url", url])
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + WAIT_TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s, f"the condition did not hold within {WAIT_TIMEOUT_S} s"
-        time.sleep(POLL_S)
 
 
 class Programs:
@@ -73,7 +65,7 @@ class Programs:
 
     def wait_until(self, condition: Callable[[], object]) -> None:
         """Wait for a condition, while the latest process keeps running."""
-        wait_until(lambda: condition() or self.processes[-1].poll() is not None)
+        eventually_blocking(lambda: condition() or self.processes[-1].poll() is not None)
         assert self.processes[-1].poll() is None, self.errors
 
     @property

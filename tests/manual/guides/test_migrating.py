@@ -12,7 +12,8 @@ import pytest
 from pika import BasicProperties
 
 from tests.manual.guides.rabbitmq import running_rabbitmq
-from tests.manual.guides.runner import create_queue, wait_until
+from tests.manual.guides.runner import create_queue
+from tests.waiting import eventually_blocking
 from trimaran.testing import InMemoryCluster
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.filterwarnings("ignore:BlockingConnection")]
@@ -81,7 +82,7 @@ class Source:
 
     def wait_for_return(self, count):
         """Wait until RabbitMQ has noticed that the bridge is gone, and has `count` messages ready."""
-        wait_until(lambda: (status := self.status()).consumer_count == 0 and status.message_count == count)
+        eventually_blocking(lambda: (status := self.status()).consumer_count == 0 and status.message_count == count)
 
 
 @pytest.fixture
@@ -192,7 +193,7 @@ def test_rabbitmq_discards_a_message_after_repeated_restarts_unless_the_limit_is
             channel.basic_qos(prefetch_count=1)
             received = []
             channel.basic_consume(source.name, lambda *delivery, received=received: received.append(delivery[-1]))
-            wait_until(lambda received=received: source.channel.connection.process_data_events() or received)
+            eventually_blocking(lambda received=received: source.channel.connection.process_data_events() or received)
     assert received == [b"first" if kept else b"second"]
 
 

@@ -10,9 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.clients.conftest import Key
-from tests.manual.guides.runner import blocks, create_queue, wait_until
+from tests.manual.guides.runner import blocks, create_queue
 from tests.manual.pages import ROOT
-from tests.processes.nodes import WAIT_TIMEOUT_S, Cluster
+from tests.processes.nodes import Cluster
+from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
 from trimaran import NotFound, TooManyRequests
 
 PAGE = "request-reply.md"
@@ -78,7 +79,7 @@ def test_request_without_a_responder_times_out_and_is_never_delivered(client, pr
     with pytest.raises(TimeoutError):
         requester["request"](prices, {}, 0.01)
     reply = pool.submit(requester["request"], prices, {}, WAIT_TIMEOUT_S)
-    wait_until(lambda: prices.info()["counts"]["sent"] == 2)
+    eventually_blocking(lambda: prices.info()["counts"]["sent"] == 2)
     client.advance_time(WAIT_TIMEOUT_S + 1)
     with pytest.raises(TimeoutError, match="expired"):
         reply.result()

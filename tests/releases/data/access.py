@@ -1,7 +1,7 @@
 """Access keys, and Idempotency-Keys that were used with and without one."""
 
-from tests.processes.nodes import eventually
 from tests.releases.data.session import bodies
+from tests.waiting import eventually
 
 QUEUES = ("once", "once-received")
 

@@ -3,7 +3,7 @@
 import base64
 from uuid import uuid4
 
-from tests.processes.nodes import eventually
+from tests.waiting import eventually
 
 HOUR_MS = 3_600_000
 """Leases, delays and windows are this long, so that nothing changes by itself during a test."""

@@ -4,9 +4,9 @@ import asyncio
 import itertools
 import signal
 
-from tests.processes.nodes import POLL_S, WAIT_TIMEOUT_S, eventually
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import HOUR_MS
+from tests.waiting import POLL_S, WAIT_TIMEOUT_S, eventually
 from trimaran.storage.levels import LEVEL_MAX
 
 CONTENT_FIFO = {"fifo": True, "dedup_by": "content", "dedup_window_ms": HOUR_MS}

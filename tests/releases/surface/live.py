@@ -12,11 +12,12 @@ from urllib.parse import parse_qsl
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.processes.nodes import Cluster, eventually
+from tests.processes.nodes import Cluster
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.surface.openapi import JSON, documented_surface, route_name
 from tests.releases.surface.requests import REQUESTS, Request
 from tests.releases.surface.static import probe
+from tests.waiting import eventually
 from trimaran.api.openapi import document as openapi
 from trimaran.api.routes import ROUTES
 
@@ -55,8 +56,9 @@ async def live_surface(source, requests, directory, *, is_release):
             if status < 400 and not (is_release and (request.name or TIMING_DEPENDENT.search(request.line))):
                 for subject in _used(document, request, status, response):
                     surface.setdefault(subject, {"undocumented": True})
-        surface |= await eventually(lambda: _metrics(cluster), "the leader exports metrics of queues")
-        return surface | probe(source, "outputs", directory, TRIMARAN_URL=cluster.nodes[leader].url)
+        surface |= await eventually(lambda: _metrics(cluster), "the leader exports metrics of queues", poll_s=0.2)
+        [outputs] = probe(source, "outputs", directory, TRIMARAN_URL=cluster.nodes[leader].url)
+        return surface | outputs
 
 
 async def _send(cluster, node, request, receipts):

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from time import monotonic
 from typing import Any
 from unittest.mock import Mock
 from weakref import ref
@@ -28,6 +27,7 @@ from tests.storage.harness import (
     remove_chunk,
     tick,
 )
+from tests.waiting import eventually_blocking
 from trimaran.storage.base.background import Pause, no_pause
 from trimaran.storage.base.disk import DirectoryInUseError, UnusableError, set_aside
 from trimaran.storage.block import ROW_BYTES
@@ -174,12 +174,16 @@ def test_dead_entries_release_their_disk_space(monkeypatch: pytest.MonkeyPatch) 
         for index in range(1, 101):
             remove_chunk(store, index)
         store.request_checkpoint()
-    deadline_s = monotonic() + 30
-    while allocated_bytes(directory) > 16 * 512 * 1024:
-        assert monotonic() < deadline_s, "nothing comes back"
+
+    def has_freed_space() -> bool:
+        if allocated_bytes(directory) <= 16 * 512 * 1024:
+            return True
         with tick(store):
             store.keep_from(101)
             store.request_checkpoint()
+        return False
+
+    eventually_blocking(has_freed_space, timeout_s=30, poll_s=0)
     store.close()
     temporary.cleanup()
 
@@ -197,12 +201,16 @@ def test_idle_store_still_releases_disk_space(tmp_path: Path, monkeypatch: pytes
     with tick(store):
         store.set_applied(30, 1)
         store.request_checkpoint()
-    deadline_s = monotonic() + 30
-    while store._log.used_bytes > 6 * 512 * 1024:
-        assert monotonic() < deadline_s, "nothing comes back"
+
+    def has_freed_space() -> bool:
+        if store._log.used_bytes <= 6 * 512 * 1024:
+            return True
         assert store.due_s < inf
         with tick(store):
             store.keep_from(31)
+        return False
+
+    eventually_blocking(has_freed_space, timeout_s=30, poll_s=0)
     store.close()
 
 
@@ -221,11 +229,15 @@ def test_drained_full_disk_accepts_messages_despite_scattered_live_ones(
                 if index % 10 == 0:
                     add_chunk(store, index, 20_000)
             store.set_applied(index, 1)
-    deadline_s = monotonic() + 30
-    while store.available_bytes() < 3 * reserve_bytes // 2:
-        assert monotonic() < deadline_s, "messages are refused for ever"
+
+    def has_freed_space() -> bool:
+        if store.available_bytes() >= 3 * reserve_bytes // 2:
+            return True
         with tick(store):
             store.keep_from(index + 1)
+        return False
+
+    eventually_blocking(has_freed_space, timeout_s=30, poll_s=0)
     store.close()
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import product
 from pathlib import Path
-from time import monotonic
 
 import pytest
 
@@ -26,6 +25,7 @@ from tests.storage.harness import (
     transfer_bodies,
     transfer_snapshot,
 )
+from tests.waiting import eventually_blocking
 from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, LogEntry, StorageFailure, Store
 
@@ -555,11 +555,15 @@ def test_full_store_is_emptied_and_filled_again(kind: str) -> None:
                     store.set_applied(index, 1)
                     store.keep_from(index)
                     store.request_checkpoint()
-        deadline_s = monotonic() + 30
-        while small.store.available_bytes() < 6 * 1024 * 1024:  # some of it comes back in the background
-            assert monotonic() < deadline_s, "there is no room again"
+
+        def has_freed_space() -> bool:
+            if small.store.available_bytes() >= 6 * 1024 * 1024:  # some of it comes back in the background
+                return True
             with tick(small.store) as store:
                 store.request_checkpoint()
+            return False
+
+        eventually_blocking(has_freed_space, timeout_s=30, poll_s=0)
     small.close()
     directory.cleanup()
 

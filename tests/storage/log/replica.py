@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import dataclass, field
 from random import Random
-from time import sleep
 
 from msgspec.structs import replace
 
 from tests.simulation.files import MemoryFiles
+from tests.waiting import eventually_blocking
 from trimaran.storage.base.background import no_pause
 from trimaran.storage.base.cipher import Cipher
 from trimaran.storage.log.body_export import PartialEntry
@@ -218,8 +218,7 @@ class Replica:
                 source.log.start_export(source.live_ranges(), upto, self.random.randrange(1, 200_000)).read(no_pause)
             )
         body_import.finish()
-        while not body_import.is_done:
-            sleep(0)
+        eventually_blocking(lambda: body_import.is_done, poll_s=0)
         index, term = source.checkpoint.index, source.checkpoint.term
         if index <= self.checkpoint.index:
             return
