@@ -86,5 +86,7 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
+    if name.startswith("Async"):
+        import_module("trimaran.client.nodes").preload()
     module = next((module for module, names in _MODULES.items() if name in names), "trimaran.client.errors")
     return getattr(import_module(module), name)

@@ -28,8 +28,11 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
+from trimaran.client.nodes import preload
 from trimaran.client.options import Options
 from trimaran.client.queues import AsyncQueue
+
+preload()
 
 PREFETCH = 20
 """How many tasks a worker fetches ahead while tasks are long. Fetching singly costs a disk write before each task."""

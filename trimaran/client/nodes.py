@@ -9,16 +9,16 @@ import os
 import random
 import re
 import ssl
+import sys
 import time
 import weakref
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import parse_qs, quote, urlsplit
 
-import aiohttp
 import msgspec
 from msgspec.structs import replace
 
@@ -36,10 +36,12 @@ from trimaran.client.transport.attempts import (
     basic,
     interpret,
 )
-from trimaran.client.transport.resolver import Resolver
 from trimaran.client.transport.stream import Stream, StreamBrokenError
 from trimaran.client.transport.streams import Streams, frame_for
 from trimaran.client.transport.temporary_keys import KEY_EXPIRED, TemporaryKeys
+
+if TYPE_CHECKING:
+    import aiohttp
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
 """The addresses of `trimaran local`."""
@@ -350,6 +352,10 @@ class Nodes:
             await self.close()
             self._loop = loop
         if self._http is None:
+            import aiohttp
+
+            from trimaran.client.transport.resolver import Resolver
+
             tls = self.tls_context() if self._ca_file else True
             connector = aiohttp.TCPConnector(limit=0, ssl=tls, resolver=Resolver())
             self._http = aiohttp.ClientSession(headers=self.headers, connector=connector)
@@ -361,6 +367,21 @@ class Nodes:
             )
             self._finalizer.atexit = False
         return self._http
+
+
+def preload() -> None:
+    """Import aiohttp and the modules built on it, which are slow to load and which a blocking send does not need.
+
+    Interfaces for asyncio call this when they are imported, so that their first request does not stall an event loop.
+    """
+    import aiohttp  # noqa: F401
+
+    from trimaran.client.transport import progress, resolver  # noqa: F401
+
+
+if sys.platform != "win32":
+    # A child would wait forever for an import that another thread of its parent had begun.
+    os.register_at_fork(before=preload)
 
 
 async def _send(http: aiohttp.ClientSession, url: str, request: Request, authorization: str = "") -> Any:

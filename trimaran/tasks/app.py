@@ -16,6 +16,7 @@ from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, Conflict, Full, NotFound
+from trimaran.client.nodes import preload
 from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
@@ -31,6 +32,8 @@ from trimaran.tasks.timing import schedule_times
 from trimaran.tasks.unique import Collisions
 from trimaran.tasks.workflows.builder import Member, Workflow
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
+
+preload()
 
 if TYPE_CHECKING:
     from sqlalchemy import URL, Engine

@@ -7,15 +7,15 @@ import errno
 import ssl
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 from urllib.parse import urlsplit
 
-import aiohttp
 import msgspec
 
 from trimaran.client.errors import APIError, Unavailable, api_error, without_password
-from trimaran.client.transport.progress import exchange
+
+if TYPE_CHECKING:
+    import aiohttp
 
 CONNECT_TIMEOUT_S = 2.0
 """A node that does not accept a connection within this time is treated as down."""
@@ -92,8 +92,12 @@ async def attempt_by_http(
     http: aiohttp.ClientSession, url: str, request: Request, authorization: str = ""
 ) -> tuple[aiohttp.ClientResponse, bytes]:
     """Send a request to one node, and return the response with its body. Raises `RetryableError`."""
+    import aiohttp
+
+    from trimaran.client.transport import progress
+
     try:
-        return await exchange(
+        return await progress.exchange(
             *(http, request.method, url + request.path, request.data, request.timeout_s),
             headers=request.headers | {"Authorization": authorization} if authorization else request.headers,
             timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
@@ -132,6 +136,8 @@ def failure(status: int, problem: dict[str, Any], retry_after_s: float | None) -
 
 def describe(error: BaseException, *, is_connecting: bool = False) -> str:
     """Describe a connection error for the user, with a remedy where possible."""
+    import aiohttp
+
     match error:
         case aiohttp.ClientConnectorCertificateError(certificate_error=cause):
             return describe(cause)
@@ -153,6 +159,8 @@ def describe(error: BaseException, *, is_connecting: bool = False) -> str:
 
 def _retry_after_s(retry_after: str) -> float:
     """Parse a Retry-After header, which holds seconds or a date. Returns one second if it is invalid."""
+    from email.utils import parsedate_to_datetime
+
     try:
         if retry_after.isdecimal():
             return float(retry_after)

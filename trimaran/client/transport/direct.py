@@ -10,6 +10,7 @@ import socket
 import ssl
 import time
 import weakref
+from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,7 +19,7 @@ from trimaran.client.errors import AccessDenied
 from trimaran.client.nodes import Nodes
 from trimaran.client.threads import is_gevent_active, native_lock, thread_id
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, Request, RetryableError, describe, interpret
-from trimaran.client.transport.progress import PIECE_BYTES, limit_unsent
+from trimaran.client.transport.pieces import PIECE_BYTES, limit_unsent
 from trimaran.client.transport.temporary_keys import KEY_EXPIRED
 
 IDLE_S = 15.0
@@ -28,7 +29,7 @@ _PLAIN_URL = re.compile(r"[\w.:/\[\]-]+", re.ASCII)
 """A URL without credentials, and without characters that need encoding."""
 
 
-class _UnsupportedResponseError(Exception):
+class UnsupportedResponseError(Exception):
     """The response is not plain HTTP/1.1 with a Content-Length, so only aiohttp can read it."""
 
 
@@ -83,7 +84,7 @@ class DirectConnection:
             if denied.error_type != KEY_EXPIRED:
                 raise
             return LOOP.run(self._nodes.perform(request)).document
-        except _UnsupportedResponseError:
+        except UnsupportedResponseError:
             self._unsupported.add(url)
             return LOOP.run(self._nodes.perform(request, is_repeat=True)).document
         return LOOP.run(self._nodes.perform(request, failed=(url, failure))).document
@@ -107,7 +108,7 @@ class DirectConnection:
                 is_sent = True
             except (ConnectionError, ssl.SSLEOFError):  # A node rejects an oversized request before it has read it.
                 is_sent = False
-            status, fields, body = _read_response(connection)
+            status, fields, body = self._read(connection)
             is_reusable = is_sent and fields.get("connection", "").lower() != "close"
         except (OSError, EOFError) as error:
             raise RetryableError(describe(error), is_unknown=True) from error
@@ -116,6 +117,9 @@ class DirectConnection:
             if not is_reusable:
                 self._disconnect()
         return interpret(url, request.path, status, fields, body)
+
+    def _read(self, connection: socket.socket) -> tuple[int, dict[str, str], bytes]:
+        return read_response(connection.recv)
 
     def _is_usable(self, connection: socket.socket, url: str) -> bool:
         """Whether the open socket leads to `url`, and the node has not closed it."""
@@ -165,27 +169,27 @@ def _owner() -> int | None:
     return thread_id() if is_gevent_active() else None
 
 
-def _read_response(connection: socket.socket) -> tuple[int, dict[str, str], bytes]:
+def read_response(recv: Callable[[int], bytes]) -> tuple[int, dict[str, str], bytes]:
     """Return a response's status, its headers with lower-case names, and its body."""
-    data = connection.recv(65536)
+    data = recv(65536)
     while (end := data.find(b"\r\n\r\n")) < 0:
         if len(data) > HEAD_BYTES_MAX or not b"HTTP/1.1 ".startswith(data[:9]):
-            raise _UnsupportedResponseError
-        data += _read_more(connection)
+            raise UnsupportedResponseError
+        data += _read_more(recv)
     first, *lines = data[:end].decode("latin-1").split("\r\n")
     fields = {name.lower(): value.strip() for name, _, value in [line.partition(":") for line in lines]}
     status = first[9:12]
     length = fields.get("content-length", "")
     is_encoded = "transfer-encoding" in fields or "content-encoding" in fields
     if is_encoded or not (first.startswith("HTTP/1.1 ") and status.isdecimal() and length.isdecimal()):
-        raise _UnsupportedResponseError
+        raise UnsupportedResponseError
     body = data[end + 4 :]
     while len(body) < int(length):
-        body += _read_more(connection)
+        body += _read_more(recv)
     return int(status), fields, body[: int(length)]
 
 
-def _read_more(connection: socket.socket) -> bytes:
-    if data := connection.recv(65536):
+def _read_more(recv: Callable[[int], bytes]) -> bytes:
+    if data := recv(65536):
         return data
     raise EOFError

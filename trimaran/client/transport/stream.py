@@ -8,15 +8,17 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-import aiohttp
 import msgspec
 
 from trimaran.client.errors import AccessDenied, APIError, without_password
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, RESPONSE_TIMEOUT_S, RetryableError, failure
 from trimaran.client.transport.forks import not_inherited
 from trimaran.client.transport.temporary_keys import KEY_EXPIRED, IssuedKey, TemporaryKeys
+
+if TYPE_CHECKING:
+    import aiohttp
 
 SUBPROTOCOL = "trimaran.v1.msgpack"
 REOPEN_AFTER_FAILURE_S = 1.0
@@ -178,6 +180,8 @@ class Stream:
         self._has_frames.set()
 
     async def _run(self, http: aiohttp.ClientSession) -> None:
+        import aiohttp
+
         redirects = aiohttp.TraceConfig()
         redirects.on_request_redirect.append(_refuse_redirect)
         session = aiohttp.ClientSession(
@@ -227,6 +231,8 @@ class Stream:
                 session.detach()
 
     async def _connect(self, session: aiohttp.ClientSession) -> aiohttp.ClientWebSocketResponse:
+        import aiohttp
+
         url = f"{self.url}/v1/stream"
         try:
             return await session.ws_connect(url, protocols=[SUBPROTOCOL], max_msg_size=0, heartbeat=HEARTBEAT_S)
@@ -243,6 +249,8 @@ class Stream:
         raise _RefusedError(f"HTTP {status}")
 
     async def _read_hello(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        import aiohttp
+
         if socket.protocol != SUBPROTOCOL:
             raise _RefusedError("the subprotocol was not accepted")
         message = await socket.receive()
@@ -305,6 +313,8 @@ class Stream:
 
     async def _send_frames(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         """Write the frames of each pass of the event loop in as few WebSocket messages as the limits allow."""
+        import aiohttp
+
         with suppress(aiohttp.ClientError, OSError):  # The reader notices that the connection has ended.
             while True:
                 await self._has_frames.wait()

@@ -8,14 +8,17 @@ import os
 import re
 from collections.abc import Callable
 from functools import lru_cache
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
-import aiohttp
 import msgspec
 
 from trimaran.client.transport.attempts import Request
 from trimaran.client.transport.stream import Stream
 from trimaran.client.transport.temporary_keys import TemporaryKeys
+
+if TYPE_CHECKING:
+    import aiohttp
 
 _ROUTE = re.compile(r"/v1/(queues|topics)/([^/?#]+)/(\w+)")
 _INPUT = re.compile(r"/v1/queues/([^/?#]+)/messages/([0-9]{1,16})/input(\?check_only=true)?")

@@ -12,9 +12,8 @@ import math
 import random
 import time
 from collections.abc import Coroutine
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import aiohttp
 import msgspec
 
 from trimaran.client.credentials import TemporaryKey, no_temporary_key
@@ -29,6 +28,9 @@ from trimaran.client.transport.attempts import (
     basic,
     interpret,
 )
+
+if TYPE_CHECKING:
+    import aiohttp
 
 PATH = "/v1/temporary-keys"
 KEY_EXPIRED = "key-expired"
