@@ -1,0 +1,47 @@
+"""Rule 10: any body may arrive, and one that cannot be decoded fails only its own message."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from tests.client.rules.cluster import Cluster
+from tests.client.rules.consumers import Consumer
+
+JSON = {"content-type": "application/json"}
+
+
+def test_body_of_any_kind_is_delivered_and_an_invalid_one_fails_alone(cluster: Cluster, stream: bool) -> None:
+    for body, attributes in [("", {}), (b"\xff", {}), ("{", JSON), ("null", JSON), ("null", {}), ("[0]", JSON)]:
+        cluster.put(body=body, attributes=attributes)
+    bodies = []
+    Consumer(cluster, cluster.client(stream=stream), prefetch=6, finish=lambda message: bodies.append(message.body))
+    assert bodies == ["", b"\xff", None, "null", [0]]
+    assert (cluster.receipts("nack"), sorted(cluster.receipts("ack"))) == (["r3"], ["r1", "r2", "r4", "r5", "r6"])
+
+
+@pytest.mark.parametrize(
+    ("body_type", "invalid", "valid", "decoded"),
+    [(str, b"x", "x", "x"), (bytes, "x", b"x", b"x"), (list[int], '["x"]', "[1]", [1])],
+)
+def test_body_is_checked_against_its_type_when_it_is_read(
+    cluster: Cluster, body_type: type, invalid: Any, valid: Any, decoded: Any
+) -> None:
+    cluster.put(body=invalid)
+    cluster.put(body=valid)
+    first, second = cluster.blocking_client().queue("q", body_type).receive_batch(2)
+    with pytest.raises(ValueError, match="cannot decode the body"):
+        _ = first.body
+    assert second.body == decoded
+    assert second.body is second.body
+
+
+def test_message_fields_may_be_absent(cluster: Cluster) -> None:
+    cluster.put()
+    cluster.put(key="k", group="g", priority=3, attempt=2, timestamp="2020-01-02T00:00:00Z")
+    messages = cluster.blocking_client().queue("q").receive_batch(2)
+    assert [(each.key, each.group, each.priority, each.attempt) for each in messages] == [
+        ("", "", 0, 1),
+        ("k", "g", 3, 2),
+    ]
+    assert messages[1].sent_at == datetime(2020, 1, 2, tzinfo=UTC)
