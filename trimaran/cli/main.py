@@ -11,7 +11,6 @@ import sys
 import traceback
 from collections.abc import Sequence
 from functools import cache
-from importlib.metadata import PackageNotFoundError, version
 from typing import Annotated
 
 from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
@@ -43,6 +42,8 @@ token; or else the saved key."""
 
 
 def _version() -> str:
+    from importlib.metadata import PackageNotFoundError, version
+
     try:
         return version("trimaran")
     except PackageNotFoundError:
@@ -130,8 +131,9 @@ def _app(is_listed: bool) -> App:
     for heading, commands in COMMANDS.items():
         group = Group.create_ordered(heading)
         for order, (name, (where, line)) in enumerate(commands.items()):
-            listed = App(help=line, group=group, sort_key=order)
-            app.command(listed if is_listed else f"trimaran.cli.{where}", name=name)
+            app.command(
+                App(help=line, group=group, sort_key=order) if is_listed else f"trimaran.cli.{where}", name=name
+            )
     app["--help"].group = app["--version"].group = "Parameters"
 
     @app.meta.default
@@ -162,7 +164,7 @@ def _app(is_listed: bool) -> App:
 
 def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
     """Raise `UsageError` if a mistyped flag would be taken for a message body or a receipt, which may begin with -."""
-    if not TAKE_LEADING_HYPHENS.intersection(tokens[:2]):
+    if not (TAKE_LEADING_HYPHENS.intersection(tokens[:2]) and any(map(_FLAG.fullmatch, tokens))):
         return
     _, bound, _ = app.parse_args(tokens, exit_on_error=False, print_error=False)
     values = [each for value in bound.args for each in (value if isinstance(value, tuple) else (value,))]
@@ -190,6 +192,9 @@ def _print_traceback(_: object, error: BaseException, __: object) -> None:
 
 def run(tokens: Sequence[str]) -> int:
     """Run one command line and return its exit code. Only a bug raises an exception."""
+    if list(tokens) == ["--version"]:  # cyclopts would import a Markdown renderer to print it
+        sys.stdout.write(f"{_version()}\n")
+        return Exit.DONE
     try:
         # The platform is checked here too, because --help imports a command without launching it.
         check_platform(tokens)

@@ -108,7 +108,7 @@ def send(
         FileSender(url, queue, BodyFile(file, encoding, from_line or 1), options, json=json).run()
         return Exit.DONE
     request = {"messages": [as_message(read_body(body or "")) | options]}
-    (sent,) = Client(url).request("POST", path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
+    (sent,) = Client(url).post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
     print_json(sent) if json else print_line(describe_sent(sent, queue))
     return Exit.DONE
 

@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import time
-import urllib.error
-import urllib.request
-from http.client import HTTPException
 from typing import Annotated
 
 from cyclopts import Parameter
 
 from trimaran.api.input.secret_values import hide_secrets
-from trimaran.cli.terminal.ca import tls_context
 from trimaran.cli.terminal.output import DEFAULT_URL, Duration, Exit, UsageError, print_line, printable
+from trimaran.cli.terminal.readiness import why_not_ready
 
 POLL_S = 0.2
-TIMEOUT_S = 2.0
-NOT_APPLIED = "definitions-not-applied"
 
 
 def ready(
@@ -45,7 +39,7 @@ def ready(
     while True:
         lines = []
         for each in urls:
-            if (reason := _why_not_ready(each)) is None:
+            if (reason := why_not_ready(each)) is None:
                 print_line(printable(f"{each} is ready"))
                 return Exit.DONE
             lines.append(f"{each} is not ready: {reason}")
@@ -53,25 +47,3 @@ def ready(
             print_line(hide_secrets("\n".join(map(printable, lines))))
             return Exit.FAILED
         time.sleep(POLL_S)
-
-
-def _why_not_ready(url: str) -> str | None:
-    # This runs every few seconds, and the usual client is slow to import.
-    secure = [urllib.request.HTTPSHandler(context=tls_context())] if url.startswith("https:") else []
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), *secure)
-    try:
-        with opener.open(f"{url}/readyz?verbose=1", timeout=TIMEOUT_S) as response:
-            codes = [problem["code"] for problem in json.load(response)["problems"]]
-    except urllib.error.HTTPError as refusal:
-        try:
-            return "; ".join(json.load(refusal)["troubles"])
-        except (OSError, HTTPException, ValueError, LookupError, TypeError):
-            return f"HTTP {refusal.code}"
-    except (OSError, HTTPException, ValueError) as error:
-        reason = str(getattr(error, "reason", error))
-        if isinstance(error, ConnectionResetError | HTTPException) and not secure:
-            return f"{reason}; if the node has HTTPS, use https://"
-        return reason
-    except (LookupError, TypeError):
-        return "the response is not that of a node"
-    return "a definitions file was not applied; the node's log has the cause" if NOT_APPLIED in codes else None

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
-from typing import Any, TypeVar, overload
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any, TypeVar, cast, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
@@ -76,7 +78,7 @@ class Client:
 
     def __init__(self, urls: str, *, retry_timeout_s: float = 0) -> None:
         """`urls`: one or more, comma-separated. Raises `UsageError`."""
-        # Imported here, because aiohttp is slow to load and --help does not need it.
+        # Imported here, because --help does not need them.
         from trimaran.client.nodes import Nodes
         from trimaran.client.transport.attempts import JSON
 
@@ -108,17 +110,20 @@ class Client:
         `returns` is the response's type in `trimaran.api.responses`, without which mypy lets no field be read. With
         `only_new`, the request fails instead of replacing an existing resource.
         """
-        try:
+        with _command_errors(path):
             return in_background(
                 self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=RESPONSE_TIMEOUT_S)
             ).document
-        except errors.APIError as refused:
-            raise Refused(refused.status, refused.problem, path) from refused
-        except errors.Unavailable as error:
-            reasons = "\n".join(f"{url}: {reason}" for url, reason in error.failures.items())
-            raise Unavailable(reasons, is_unknown=error.outcome == "unknown") from error
-        except errors.Unencodable as error:
-            raise UsageError(str(error)) from error
+
+    def post_single(self, path: str, content: Any, *, returns: type[_R]) -> _R:
+        """Like `request`, but faster for a command's only request, which must not be a long poll."""
+        from trimaran.cli.terminal.quick_connection import QuickConnection
+
+        with _command_errors(path), closing(QuickConnection(self._nodes)) as connection:
+            request = self._nodes.prepare("POST", path, content, response_timeout_s=RESPONSE_TIMEOUT_S)
+            if "/." not in self.urls[0] + path and connection.open():  # only aiohttp resolves dot segments
+                return cast(_R, connection.request(request))
+            return cast(_R, in_background(self._nodes.perform(request)).document)
 
     def pages(self, path: str, key: str, *, returns: type[_R]) -> list[_R]:
         """Fetch all pages of a list, whose entries have the type `returns`. `key` is the field that names an entry."""
@@ -139,6 +144,19 @@ class Client:
     def close(self) -> None:
         """Close the connections."""
         in_background(self._nodes.close())
+
+
+@contextmanager
+def _command_errors(path: str) -> Iterator[None]:
+    try:
+        yield
+    except errors.APIError as refused:
+        raise Refused(refused.status, refused.problem, path) from refused
+    except errors.Unavailable as error:
+        reasons = "\n".join(f"{url}: {reason}" for url, reason in error.failures.items())
+        raise Unavailable(reasons, is_unknown=error.outcome == "unknown") from error
+    except errors.Unencodable as error:
+        raise UsageError(str(error)) from error
 
 
 def path_of(kind: str, name: str, *rest: str) -> str:

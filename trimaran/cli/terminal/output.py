@@ -13,13 +13,13 @@ from cyclopts import Parameter, Token
 from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import BYTE_ORDER_MARK
 from trimaran.api.input.values import parse_duration_ms
+from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
 from trimaran.cluster.runtime.journal import is_journal, with_priority
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
 UNFOLDED_NAME_MAX = 32
 FOLDED_COLUMN_WIDTH = 9
 """A longer name is not folded either if it leaves this width, with padding, to each other column."""
-DEFAULT_URL = "http://127.0.0.1:7700"
 CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
 
