@@ -20,6 +20,7 @@ from typing import Any, Protocol
 
 import structlog
 
+from trimaran.cluster.runtime.forking import UNKNOWN_EXIT, Process, start
 from trimaran.cluster.runtime.process import EXIT_DISK_FAILED, EXIT_FAILED
 
 POLL_S = 0.25
@@ -27,12 +28,10 @@ POLL_S = 0.25
 RESTART_S = (0.5, 30.0)
 """Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
 
-_UNKNOWN_EXIT = 255
-"""asyncio's exit code for a child that had just died when it was signalled."""
 _CRASHES = (
     EXIT_FAILED,
     EXIT_DISK_FAILED,
-    _UNKNOWN_EXIT,
+    UNKNOWN_EXIT,
     -signal.SIGSEGV,
     -signal.SIGBUS,
     -signal.SIGABRT,
@@ -83,7 +82,7 @@ async def supervise(
     stopping = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopping.set)
-    running: dict[str, asyncio.subprocess.Process] = {}
+    running: dict[str, Process] = {}
     keepers: list[asyncio.Task[None]] = []
     restarters: list[asyncio.Task[int]] = []
     failure: asyncio.Future[int] = loop.create_future()
@@ -105,8 +104,8 @@ async def supervise(
     return code
 
 
-async def _start(child: Child) -> asyncio.subprocess.Process:
-    return await asyncio.create_subprocess_exec(*child.argv, pass_fds=child.descriptors, preexec_fn=_ignore_ctrl_c)
+async def _start(child: Child) -> Process:
+    return await start(child.argv, _ignore_ctrl_c, child.descriptors)
 
 
 async def _keep_optional(optional: OptionalChildren, stop_s: float, failure: asyncio.Future[int]) -> None:
@@ -162,9 +161,7 @@ def _ignore_ctrl_c() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-async def _watch(
-    running: dict[str, asyncio.subprocess.Process], failure: asyncio.Future[int], stopping: asyncio.Event
-) -> int:
+async def _watch(running: dict[str, Process], failure: asyncio.Future[int], stopping: asyncio.Event) -> int:
     exits = {asyncio.create_task(process.wait()): name for name, process in running.items()}
     stop_requested = asyncio.create_task(stopping.wait())
     events: list[asyncio.Future[Any]] = [*exits, failure, stop_requested]
@@ -179,7 +176,7 @@ async def _watch(
     return code
 
 
-async def _stop(child: Child, process: asyncio.subprocess.Process, stop_s: float) -> None:
+async def _stop(child: Child, process: Process, stop_s: float) -> None:
     """Stop a child unless it has exited, and leave its crash marker if it did not end well."""
     has_hung = False
     if process.returncode is None:

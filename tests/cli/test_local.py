@@ -133,6 +133,45 @@ async def test_local_restarts_a_killed_node_and_stops_all_on_sigterm(local: Loca
     assert not local.ready(0)
 
 
+def processes(group: int) -> dict[str, int]:
+    """Return a node's processes by the module that their command line names."""
+    arguments = {int(pid): Path(f"/proc/{pid}/cmdline").read_text().split("\0") for pid in members(group)}
+    return {words[4] if words[3].endswith("launcher") else words[3]: pid for pid, words in arguments.items()}
+
+
+def stack_address(pid: int) -> str:
+    """A fork keeps this address, and a new program gets a random one."""
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[25]
+
+
+@pytest.mark.parametrize("local", [1], indirect=True)
+async def test_local_forks_processes_that_have_their_own_names_logs_and_signals(local: Local, tmp_path: Path) -> None:
+    (group,) = await local.started()
+    first = processes(group)
+    assert set(first) == {
+        "trimaran.cli.main",
+        "trimaran.cluster.shard",
+        "trimaran.node.gateway",
+        "trimaran.node.pusher",
+    }
+    assert set(map(stack_address, first.values())) == {stack_address(local.process.pid)}
+    log = tmp_path / "data/n1/log.json"
+
+    async def pusher_starts(count: int) -> bool:
+        return log.read_text().count("pusher started") == count
+
+    await eventually(lambda: pusher_starts(1), "the pusher runs")
+    os.kill(first["trimaran.node.pusher"], signal.SIGKILL)
+    await eventually(lambda: pusher_starts(2), "the pusher is back")
+    os.killpg(local.process.pid, signal.SIGINT)
+    assert await asyncio.to_thread(local.process.wait, 20) == 0
+    assert not members(group)
+    lines = [json.loads(line) for line in log.read_text().splitlines()]
+    assert {line["process"] for line in lines} == {"supervisor", "shard-0", "gateway", "pusher"}
+    assert {"gateway stopped", "pusher stopped"} <= {line["event"] for line in lines}
+    assert [(line["process"], line["code"]) for line in lines if "exited" in line["event"]] == [("pusher", -9)]
+
+
 @pytest.mark.parametrize("local", [1], indirect=True)
 async def test_local_imports_nothing_from_the_current_directory(local: Local) -> None:
     await local.started()

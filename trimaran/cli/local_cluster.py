@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import shlex
 import shutil
@@ -19,6 +20,7 @@ from trimaran.cli.definitions.command import apply_without_loss
 from trimaran.cli.definitions.reader import DefinitionsFile
 from trimaran.cli.shards.local import create_shards, prefix_of
 from trimaran.cli.terminal.output import CommandError, print_line, print_stderr
+from trimaran.cluster.runtime import forking
 from trimaran.cluster.runtime.process import die_with_parent, python
 from trimaran.storage.base.private_files import ensure_private_folder
 
@@ -57,7 +59,7 @@ class LocalNode:
             *(("--peers", peers) if peers else ()),
             *extra,
         )
-        self.process: asyncio.subprocess.Process | None = None
+        self.process: forking.Process | None = None
         self.started_s = 0.0
 
     async def start(self) -> None:
@@ -66,9 +68,13 @@ class LocalNode:
         ensure_private_folder(self.log.parent)
         parent = os.getpid()
         with self.log.open("ab") as log:
-            self.process = await asyncio.create_subprocess_exec(
-                *self._argv, stderr=log, start_new_session=True, preexec_fn=lambda: die_with_parent(parent)
-            )
+
+            def detach() -> None:
+                os.setsid()
+                os.dup2(log.fileno(), 2)
+                die_with_parent(parent)
+
+            self.process = await forking.start(self._argv, detach)
 
     async def stop(self) -> None:
         """Stop the node with SIGTERM, and wait until it has exited."""
@@ -126,6 +132,7 @@ async def run_local(
     stopping = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
+    _preload()
     try:
         for node in cluster:
             await node.start()
@@ -143,6 +150,18 @@ async def run_local(
     finally:
         await asyncio.gather(*(node.stop() for node in cluster))
     return 0
+
+
+def _preload() -> None:
+    """Import the code of the nodes' processes once, so that they can be forked."""
+    gc.disable()  # imports create little garbage
+    try:
+        import trimaran.node.certificates  # noqa: F401
+
+        forking.enable("trimaran.cli.main", "trimaran.cluster.shard", "trimaran.node.gateway", "trimaran.node.pusher")
+        gc.freeze()
+    finally:
+        gc.enable()
 
 
 def local_cluster(nodes: int, data: Path, http_port: int, *flags: str) -> list[LocalNode]:

@@ -126,6 +126,7 @@ def local(
     trimaran local --apply queues.toml
     ```
     """
+    _import_structlog_without_rich()
     from trimaran.cli.local_cluster import SHARDS_MAX, run_local
 
     if nodes not in (1, 3, 5, 6, 7):
