@@ -15,6 +15,11 @@ from trimaran.cluster.replica.scrub import ScrubSettings
 from trimaran.storage.database.disk_store import DiskStore
 
 STORE_BYTES = 64 * 1024 * 1024
+AWAITED_THREADS = {
+    *("store-read", "store-snapshot", "store-install", "store-removal"),
+    *("log-export", "log-import", "log-compaction"),
+}
+"""Background tasks that end before simulated time continues. Otherwise the machine's load would order the events."""
 
 
 class DiskCluster(MemoryCluster):
@@ -52,8 +57,8 @@ class DiskCluster(MemoryCluster):
         lifecycle = self.lifecycles[name]
         change = lifecycle.tick()
         for thread in threading.enumerate():
-            if thread.name.startswith(("store-", "log-giving", "log-taking")):
-                thread.join()  # simulated time does not wait for background threads
+            if thread.name in AWAITED_THREADS:
+                thread.join()
         if change is TickResult.NONE:
             return
         self.replicas[name] = cast(Replica, lifecycle.replica)

@@ -15,6 +15,7 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair
 from trimaran.cluster.replica.known_damage.record import FILE
 from trimaran.cluster.replica.stub import RepairStub
+from trimaran.storage.base.background import BackgroundTask
 from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
@@ -369,6 +370,29 @@ def test_check_that_fails_everywhere_is_reported_until_it_is_fixed_and_causes_no
     restart(cluster)
     scrub(cluster)
     assert (findings(cluster), list(cluster.directory.rglob(FILE))) == ([], [])
+
+
+def test_state_check_that_fails_everywhere_reaches_a_replica_with_a_late_snapshot_in_the_next_pass(
+    cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The snapshot already includes the last marker of the pass, so the repaired replica has nothing left to check."""
+    break_state_check(monkeypatch)
+    restart(cluster)
+    first = cluster.leader
+    is_ready = BackgroundTask.ready.fget
+
+    def is_held(task: BackgroundTask) -> bool:
+        has_passed = any(each.counters.passes for each in cluster.lifecycles.values())
+        return task._thread.name == "log-export" and not has_passed
+
+    with monkeypatch.context() as patch:
+        patch.setattr(BackgroundTask, "ready", property(lambda task: not is_held(task) and is_ready(task)))
+        patch.setattr(cluster.lifecycles[first]._known, "on_shared", lambda node: None)  # or it would stop its resync
+        scrub(cluster)
+    assert (len(findings(cluster)), damages(cluster)[first]) == (2, (1, 1))
+    scrub(cluster)
+    assert (len(findings(cluster)), damages(cluster)[first]) == (3, (2, 1))
+    check_no_further_repairs(cluster)
 
 
 def test_real_damage_is_repaired_while_a_failing_check_is_tolerated(
