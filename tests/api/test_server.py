@@ -146,8 +146,7 @@ async def test_write_timeout_covers_a_small_unread_remainder() -> None:
             silent.sendall(b"GET /v1/queues/jobs/messages HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             async with asyncio.timeout(PATIENCE_S):
                 for expected in (before + 1, before):
-                    while meter.connections != expected:
-                        await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.01)
+                    await eventually(lambda expected=expected: meter.connections == expected)
 
 
 async def test_connection_limit_refuses_and_then_recovers() -> None:

@@ -27,6 +27,7 @@ from taskiq.api import run_receiver_task
 import trimaran.dramatiq
 import trimaran.kombu
 import trimaran.taskiq
+from tests.waiting import eventually_blocking
 from trimaran import AsyncClient, Client
 from trimaran.tasks import App
 from trimaran.tasks.worker import Worker
@@ -156,15 +157,22 @@ class HandlerServer(ThreadingMixIn, SimpleXMLRPCServer):
 
 @contextmanager
 def worker_process(url, handle, concurrency, *, command):
-    """Run a worker's real command, and log its output."""
+    """Run a worker's real command, and log its output.
+
+    The context begins when the worker is up. Its imports take far more CPU time than a test's work, so they must not
+    count against the test's deadlines.
+    """
     with HandlerServer(("127.0.0.1", 0), logRequests=False, allow_none=True) as server:
         server.register_function(handle, "handle")
         variables = {"TRIMARAN_URL": url, "HANDLER_URL": f"http://127.0.0.1:{server.server_address[1]}"}
         variables["DJANGO_SETTINGS_MODULE"] = f"{APPS}.django_settings"
         argv = [sys.executable, "-m", *command.split(), "--concurrency", str(concurrency)]
+        is_up = threading.Event()
 
         def log_output():
             for line in process.stdout:
+                if "worker started" in line:
+                    is_up.set()
                 logging.getLogger("worker").warning(line.rstrip())
 
         with (
@@ -174,6 +182,8 @@ def worker_process(url, handle, concurrency, *, command):
             ) as process,
             in_thread(log_output, process.terminate),
         ):
+            eventually_blocking(lambda: is_up.is_set() or process.poll() is not None, f"`{command}` has started")
+            assert process.poll() is None, f"`{command}` has exited"
             yield
 
 

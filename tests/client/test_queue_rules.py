@@ -8,7 +8,7 @@ import celery
 import kombu
 import pytest
 
-from tests.client.consumers import CONSUMERS, QUEUE
+from tests.client.consumers import CONSUMERS, QUEUE, worker_process
 from tests.waiting import eventually_blocking
 from trimaran import Client
 from trimaran.testing import InMemoryCluster
@@ -59,8 +59,17 @@ class Scene:
                 self.client.advance_time(1)
             return len(self.done) == len(NUMBERS)
 
-        eventually_blocking(is_finished)
+        eventually_blocking(
+            is_finished,
+            "all numbers are handled",
+            state=lambda: f"started {self.started}, done {self.done}, by {self.handlers}: {self.queue.info()}",
+        )
         assert sorted(self.started) == sorted([*NUMBERS, FAILING])
+
+    def waiting_consumers(self):
+        """Return the names of the consumers that have a receive waiting at the leader."""
+        dispatcher = self.client.node.shard._replica.leadership.receives.dispatcher
+        return {request.receive.consumer for queue, request in list(dispatcher._queues.values()) if queue == QUEUE}
 
     def wait_until_idle(self):
         """Wait until nothing is leased, and a receive is waiting at the leader."""
@@ -109,11 +118,18 @@ def test_concurrency_limits_the_running_attempts(scene):
 
 
 def test_single_active_queue_is_handled_by_one_of_two_consumers(scene):
-    scene.fill(single_active=True)
+    scene.fill(single_active=True, paused=True)  # or the first consumer could finish before the second has started
     for name in ("main", "standby"):
         scene.start(name)
+    eventually_blocking(lambda: len(scene.waiting_consumers()) == 2, state=scene.waiting_consumers)
+    scene.queue.resume()
     scene.finish()
     assert len(scene.handlers) == 1
+
+
+def test_worker_process_that_does_not_come_up_fails_at_its_start():
+    with pytest.raises(AssertionError, match="has exited"), worker_process("", print, 1, command="no_such_worker"):
+        pass
 
 
 def test_higher_priorities_start_first(scene):
