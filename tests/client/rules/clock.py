@@ -11,7 +11,7 @@ START_S = 1000.0
 LATE_S = 1e-8
 """Timers fire this much late, so that rounding never wakes a sleeper before its deadline."""
 DURATION_S_MAX = 3600
-ITERATIONS_MAX = 20_000
+ITERATIONS_MAX = 5000
 
 
 class SteppedLoop(asyncio.BaseEventLoop):

@@ -197,6 +197,8 @@ class Cluster:
         self._calls.append(Call(self.now_s, connection.node, "connect", connection.via))
         if failure == "silent":
             await self.loop.create_future()
+        if failure == "plain":
+            raise ssl.SSLError
         if failure == "untrusted":
             error = ssl.SSLCertVerificationError()
             error.verify_code, error.verify_message = 18, "self-signed certificate."

@@ -14,7 +14,7 @@ import pytest
 import trimaran.client
 from tests.client.rules.clock import Clocks
 from tests.client.rules.cluster import Cluster, Sender
-from trimaran.client import background, blocking, nodes
+from trimaran.client import background, nodes
 from trimaran.client.transport import temporary_keys
 
 MODULES = [import_module(each.name) for each in pkgutil.walk_packages(trimaran.client.__path__, "trimaran.client.")]
@@ -30,12 +30,16 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     cluster = Cluster()
     inline = background._Loop()
     inline._loop = cluster.loop
-    replacements = {"time": Clocks(cluster.loop), "LOOP": inline, "start_thread": lambda run, name: False}
+    replacements = {
+        "time": Clocks(cluster.loop),
+        "LOOP": inline,
+        "CLIENTS": set(),
+        "start_thread": lambda run, name: False,
+    }
     for module in MODULES:
         for name in replacements.keys() & vars(module).keys():
             monkeypatch.setattr(module, name, replacements[name])
     monkeypatch.setattr(background, "INLINE_SLICE_S", 100)
-    monkeypatch.setattr(blocking, "CLIENTS", set())
     monkeypatch.setattr(nodes, "_jitter", cluster.uniform)
     monkeypatch.setattr(temporary_keys, "_random", cluster)
     monkeypatch.setattr(aiohttp.connector, "monotonic", cluster.loop.time)

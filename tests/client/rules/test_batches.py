@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.client.rules.cluster import NOT_DONE, OK, Cluster, Reply, problem, results
+from tests.client.rules.cluster import LOST, NOT_DONE, OK, Cluster, Reply, problem, results
 from tests.client.rules.consumers import hold
 from trimaran import AsyncQueue
 from trimaran.client.errors import AccessDenied, Full, LeaseLost, TooLarge, Unavailable, Unencodable
@@ -96,3 +96,13 @@ def test_batch_of_acks_keeps_each_note_and_result(cluster: Cluster) -> None:
 def test_batch_of_acks_is_limited_by_its_notes(cluster: Cluster, characters: int, requests: int) -> None:
     cluster.gather(*[message.ack("€" * characters) for message in hold(cluster, 2)])
     assert len(cluster.calls("ack")) == requests
+
+
+@pytest.mark.xfail(strict=True, reason="the batcher repeats the sends of a rejected batch under new keys")
+def test_batch_that_may_have_taken_effect_is_not_repeated_under_another_key(
+    cluster: Cluster, queue: AsyncQueue
+) -> None:
+    cluster.script("send", LOST, problem(507))
+    errors = cluster.gather(*map(queue.send, "ab"))
+    assert batches(cluster) == ["ab", "ab"]
+    assert [error.outcome for error in errors] == ["unknown"] * 2

@@ -1,8 +1,9 @@
 """Rule 10: any body may arrive, and one that cannot be decoded fails only its own message."""
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, TypedDict
 
+import pydantic
 import pytest
 
 from tests.client.rules.cluster import Cluster
@@ -45,3 +46,43 @@ def test_message_fields_may_be_absent(cluster: Cluster) -> None:
         ("k", "g", 3, 2),
     ]
     assert messages[1].sent_at == datetime(2020, 1, 2, tzinfo=UTC)
+
+
+class Point(TypedDict):
+    x: int
+
+
+class Model(pydantic.BaseModel):
+    x: int = pydantic.Field(alias="X")
+
+
+class Name(str):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("body_type", "body", "text"),
+    [
+        (Point, {"x": 1}, '{"x":1}'),
+        (float, 1, "1"),
+        (Model, Model(X=1), '{"X":1}'),
+        (list[Model], [Model(X=1)], '[{"X":1}]'),
+        (str | None, "x", '"x"'),
+        (None, [Name("x")], '["x"]'),
+        (None, None, "null"),
+    ],
+)
+def test_body_survives_its_encoding(cluster: Cluster, body_type: Any, body: Any, text: str) -> None:
+    queue = cluster.blocking_client().queue("q", body_type)
+    queue.send(body)
+    assert cluster.values("send", "messages") == [[{"body": text} | ({} if body_type else {"attributes": JSON})]]
+    cluster.put(body=text, attributes=JSON)
+    assert queue.receive_batch()[0].body == body
+
+
+@pytest.mark.parametrize(
+    ("body_type", "body", "text"), [(str, 1, "body type is str, not int"), (None, object(), "not JSON serializable")]
+)
+def test_body_of_the_wrong_type_is_not_sent(cluster: Cluster, body_type: Any, body: Any, text: str) -> None:
+    with pytest.raises(TypeError, match=text):
+        cluster.blocking_client().queue("q", body_type).send(body)

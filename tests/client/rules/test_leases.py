@@ -203,3 +203,14 @@ def test_shared_lease_gets_half_its_duration_after_the_loop_was_blocked(
     assert not message.is_lost
     cluster.advance(0.1)
     assert message.is_lost
+
+
+def test_lease_extension_is_given_up_with_its_earliest_lease(cluster: Cluster) -> None:
+    client = cluster.client("a")
+    cluster.delivery_fields = {"lease_remaining_ms": 4100}
+    held = hold(cluster, 1, client)
+    cluster.delivery_fields = {"lease_remaining_ms": 900}
+    held += hold(cluster, 1, client)
+    cluster.script("extend", FROZEN)
+    cluster.advance(2)
+    assert (cluster.route("extend"), [message.is_lost for message in held]) == ("a@0.25 a@1", [False, True])

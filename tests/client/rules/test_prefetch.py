@@ -135,3 +135,17 @@ def test_prefetched_messages_do_not_overtake_a_lost_one_of_their_group(cluster: 
     consumer = Consumer(cluster, prefetch=4, lease=6, work_s=3)
     cluster.advance(7)
     assert (list(consumer.started), cluster.released) == ([1, 2], ["r4"])
+
+
+def test_prefetch_credit_is_withdrawn_from_an_absent_consumer_which_then_starts_slowly(cluster: Cluster) -> None:
+    cluster.put(17)
+    messages = cluster.blocking_client(stream=True).queue("q").receive()
+    for _ in range(17):
+        next(messages).ack()
+    assert cluster.credit == {"q": 1}
+    cluster.advance(0.5)
+    assert cluster.credit == {"q": 0}
+    cluster.put()
+    next(messages).ack()
+    assert cluster.credit == {"q": 0}
+    messages.close()

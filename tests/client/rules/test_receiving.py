@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.client.rules.cluster import UNREACHABLE, Cluster, problem
+from tests.client.rules.cluster import NOT_DONE, UNREACHABLE, Cluster, problem
 from tests.client.rules.consumers import Consumer
 from trimaran.client.errors import APIError, Unencodable
 
@@ -85,3 +85,10 @@ def test_subscription_that_is_refused_is_tried_after_each_long_poll(cluster: Clu
     Consumer(cluster, cluster.client(stream=True))
     cluster.advance(41)
     assert cluster.route("subscribe") == "a@0 a@0 a@20 a@40"
+
+
+@pytest.mark.xfail(strict=True, reason="the receiver polls again at once after a request has given up")
+def test_consumer_pauses_after_a_round_in_which_all_nodes_failed(cluster: Cluster) -> None:
+    cluster.script("receive", *[NOT_DONE] * 3)
+    Consumer(cluster, cluster.client(retry_timeout=0))
+    assert cluster.route() == "a@0 b@0 c@0"

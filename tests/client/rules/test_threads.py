@@ -49,3 +49,22 @@ def test_thread_is_native_under_gevent(monkeypatch: pytest.MonkeyPatch, patched:
     monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)
     assert threads.start_thread(int, "idle")
     assert started == ([] if patched == "time" else [int])
+
+
+def test_event_wakes_a_caller_that_is_already_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    event = threads.Event()
+    lock = threading.Lock()
+    timeouts = []
+
+    def acquire(timeout: float | None = None) -> bool:
+        if timeout is not None:
+            timeouts.append(timeout)
+            event.set()
+        return lock.acquire(blocking=False)
+
+    monkeypatch.setattr(threads, "native_lock", lambda: SimpleNamespace(acquire=acquire, release=lock.release))
+    for timeout_s in (None, 5, -2):
+        event.clear()
+        assert event.wait(timeout_s)
+        lock.release()
+    assert timeouts == [-1, 5, 0]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.client.rules.cluster import OK, STALE, Cluster, Reply, problem
+from tests.client.rules.cluster import FROZEN, OK, STALE, Cluster, Reply, problem
 from tests.client.rules.consumers import Worker
 from trimaran.client.errors import NotFound
 
@@ -148,3 +148,11 @@ def test_worker_that_closes_releases_everything(cluster: Cluster) -> None:
     cluster.run(worker.close())
     worker.limit(None)
     assert (sorted(cluster.released), cluster.credit) == (["r1", "r2"], {})
+
+
+def test_worker_lowers_the_credit_of_its_first_queue_before_it_polls_a_second(cluster: Cluster) -> None:
+    worker = Worker(cluster, 4)
+    cluster.script("receive", FROZEN)
+    cluster.run(worker.add_queue(worker.client.queue("p")))
+    cluster.advance()
+    assert cluster.credit == {"p": 0, "q": 1}
