@@ -26,11 +26,13 @@ class Event(msgspec.Struct, omit_defaults=True):
     value: float = 0.0
 
 
-class Episode(msgspec.Struct):
+class Episode(msgspec.Struct, omit_defaults=True):
     """A period with faults, followed by a fault-free period in which the cluster must recover."""
 
     faults_s: float
     events: list[Event]
+    until: str = ""
+    """A safeguard that must act after the last event and within `faults_s`. The faults end as soon as it has."""
 
 
 class Clients(msgspec.Struct):

@@ -23,7 +23,7 @@ from tests.simulation.filters import FILTERS, PROPERTIES
 from tests.simulation.history import History
 from tests.simulation.machines import STEP_WAIT_S, BrokenError, ClusterError, World
 from tests.simulation.oracle import Oracle, Violation, check_shape
-from tests.simulation.plan import CLOCK_KINDS, Plan
+from tests.simulation.plan import CLOCK_KINDS, Episode, Plan
 from trimaran.cluster.leader import scheduled_work
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.levels import CALENDAR_LEVEL
@@ -79,10 +79,20 @@ class Run:
             for episode in self.plan.episodes:
                 for event in episode.events:
                     self.world.scheduler.later(event.at_s, inject, self.world, event)
-                self.run_for(episode.faults_s)
+                self._run_faults(episode)
                 self.check_recovery()
             self._check_return()
             self.oracle.totals["ms that cluster time lost max"] = self.oracle.time.lost_ms
+
+    def _run_faults(self, episode: Episode) -> None:
+        if not episode.until:
+            self.run_for(episode.faults_s)
+            return
+        last_s = max((event.at_s for event in episode.events), default=0.0)
+        self.run_for(last_s)
+        before = self.oracle.totals.get(episode.until, 0)
+        if not self.run_until(lambda: self.oracle.totals.get(episode.until, 0) > before, episode.faults_s - last_s):
+            self.oracle.violate("the safeguard acts", f"no {episode.until} within {episode.faults_s} s: {self}")
 
     def run_for(self, seconds: float) -> None:
         self.world.scheduler.run(self.now_s + seconds)

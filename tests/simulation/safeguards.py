@@ -1,4 +1,7 @@
-"""The safeguards that a campaign must trigger. One that never runs is not tested, however many seeds pass."""
+"""The safeguards that the simulation must trigger. One that never runs is not tested, however many seeds pass.
+
+Each has a directed scenario in `test_safeguards.py`. A full campaign must also reach each among its random faults.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from typing import Any
 
 from trimaran.cluster.election_log import HANDOVERS
 
-SEEDS_MIN = 40
+SEEDS_MIN = 200
 """The number of seeds with unrestricted faults from which a campaign must trigger every safeguard."""
 
 LOGGED = {
@@ -20,6 +23,7 @@ LOGGED = {
 }
 """The counter for each log event, or for each cause of a handover."""
 COUNTED = ("cluster time resumed", "elections with slow syncs", "copies installed", "entries repaired")
+SAFEGUARDS = (*LOGGED.values(), *COUNTED)
 
 
 def triggered_by(event: Mapping[str, Any]) -> str | None:
@@ -28,4 +32,4 @@ def triggered_by(event: Mapping[str, Any]) -> str | None:
 
 
 def never_triggered(totals: Mapping[str, int]) -> list[str]:
-    return [name for name in (*LOGGED.values(), *COUNTED) if not totals.get(name)]
+    return [name for name in SAFEGUARDS if not totals.get(name)]

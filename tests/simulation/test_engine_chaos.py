@@ -28,4 +28,5 @@ def test_seed_is_deterministic() -> None:
 
 @pytest.mark.parametrize("rule", NOTICED)
 def test_broken_engine_is_detected(rule: str) -> None:
-    assert any(failure_of(seed, **BROKEN[rule]) for seed in range(40))
+    first = {"reads-before-own-term": 32, "commits-unverified": 4}.get(rule, 0)  # the first seed that catches it
+    assert any(failure_of(seed, **BROKEN[rule]) for seed in (*range(first, 40), *range(first)))

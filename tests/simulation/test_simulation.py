@@ -15,7 +15,7 @@ import pytest
 from tests.simulation.__main__ import digest
 from tests.simulation.broken import BROKEN
 from tests.simulation.minimise import Minimiser
-from tests.simulation.plan import EPISODES, Clients, Episode, Event, Plan, make
+from tests.simulation.plan import KINDS, Clients, Episode, Event, Plan, make
 from tests.simulation.run import RunResult, run_plan
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
@@ -54,7 +54,7 @@ def test_invariants_hold_under_random_faults(seed: int) -> None:
     [
         ("never-syncs", ["power_cut"]),
         ("acks-before-sync", ["crash_before_sync"]),
-        pytest.param("admits-immediately", ["wipe_sole_follower"], marks=pytest.mark.extended),
+        ("admits-immediately", ["wipe_sole_follower"]),
         ("accepts-stale-receipts", ["kill"]),
         ("counts-stale-acks", ["reelected_leader"]),
         ("snapshot-drops-log-suffix", ["snapshot_behind_log"]),
@@ -66,7 +66,7 @@ def test_invariants_hold_under_random_faults(seed: int) -> None:
 )
 def test_broken_variant_is_detected(rule: str, faults: list[str]) -> None:
     """Only the variants that are detected quickly are tested here."""
-    first = {"admits-immediately": 1, "snapshot-drops-log-suffix": 2}.get(rule, 0)  # the first seed that catches it
+    first = {"admits-immediately": 5, "snapshot-drops-log-suffix": 6}.get(rule, 0)  # the first seed that catches it
     assert is_detected(rule, faults, range(first, first + 20))
 
 
@@ -126,6 +126,28 @@ def quiet(*events: Event, clients: int = 4, heartbeat_ms: int = 100) -> Plan:
     return plan
 
 
+def many_faults() -> Plan:
+    """Return a plan with each ordinary kind of fault once, aimed at the leader and at a follower in turn."""
+    values = {"kill_at_step": 3, "storage_error": 3, "slow_disk": 20, "slow_link": 0.3, "clock_jump": 60}
+    roles = (["leader", "follower", "other"], ["follower", "leader", "other"])
+    events = [
+        Event(2.0 + 1.2 * number, kind, roles[number % 2], 0.7, values.get(kind, 1.0))
+        for number, kind in enumerate(KINDS)
+    ]
+    plan = quiet(*events)
+    plan.tuning, plan.scrub_ms = "tight", 5000
+    plan.episodes[0].faults_s = events[-1].at_s + 3.0
+    return plan
+
+
+def test_invariants_hold_in_one_short_run_with_many_kinds_of_fault() -> None:
+    outcome = run_plan(many_faults())
+    assert outcome.check is None, describe(run_plan(many_faults(), transcript=True))
+    assert [kind for kind in KINDS if f"fault {kind}" not in outcome.totals] == []
+    assert outcome.totals["elections"] > 3
+    assert outcome.totals["sends acknowledged"] > 20
+
+
 def first_failure_s(outcome: RunResult) -> float:
     """Return when the first request failed, counted from the moment at which a node is cut off at the end of a run."""
     cut_s, failed_s = (
@@ -166,6 +188,10 @@ def test_clock_faults_end_nothing_early_and_dates_follow(variant: str) -> None:
     assert run_plan(plan, BROKEN[variant]).check == expected
 
 
+CHECKED_BY_S = {"slow_syncs": 34.0, "slow_leader": 24.0, "truncated_log": 17.0, "returning_consumer": 8.0}
+"""When each scenario's own checks have ended in an otherwise healthy cluster."""
+
+
 @pytest.mark.parametrize(
     ("scenario", "value", "safeguard", "variant", "check"),
     [
@@ -177,7 +203,7 @@ def test_clock_faults_end_nothing_early_and_dates_follow(variant: str) -> None:
 )
 def test_scenario_triggers_its_safeguard_and_fails_without_it(scenario, value, safeguard, variant, check) -> None:
     plan = quiet(Event(2.0, scenario, ["leader", "follower"], 2.0, value))
-    plan.episodes[0].faults_s = EPISODES[scenario]
+    plan.episodes[0].faults_s = CHECKED_BY_S[scenario]
     outcome = run_plan(plan)
     assert outcome.check is None, describe(outcome)
     assert outcome.totals[safeguard] > 0
