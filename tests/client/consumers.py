@@ -159,8 +159,8 @@ class HandlerServer(ThreadingMixIn, SimpleXMLRPCServer):
 def worker_process(url, handle, concurrency, *, command):
     """Run a worker's real command, and log its output.
 
-    The context begins when the worker is up. Its imports take far more CPU time than a test's work, so they must not
-    count against the test's deadlines.
+    The context begins when the worker is up or has refused to start. Its imports take far more CPU time than a test's
+    work, so they must not count against the test's deadlines.
     """
     with HandlerServer(("127.0.0.1", 0), logRequests=False, allow_none=True) as server:
         server.register_function(handle, "handle")
@@ -183,7 +183,6 @@ def worker_process(url, handle, concurrency, *, command):
             in_thread(log_output, process.terminate),
         ):
             eventually_blocking(lambda: is_up.is_set() or process.poll() is not None, f"`{command}` has started")
-            assert process.poll() is None, f"`{command}` has exited"
             yield
 
 

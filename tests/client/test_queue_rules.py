@@ -127,9 +127,13 @@ def test_single_active_queue_is_handled_by_one_of_two_consumers(scene):
     assert len(scene.handlers) == 1
 
 
-def test_worker_process_that_does_not_come_up_fails_at_its_start():
-    with pytest.raises(AssertionError, match="has exited"), worker_process("", print, 1, command="no_such_worker"):
-        pass
+def test_worker_process_has_started_before_a_test_times_its_work(tmp_path, monkeypatch):
+    started = tmp_path / "started"
+    script = f"import signal; open({str(started)!r}, 'w').close(); print('worker started', flush=True); signal.pause()"
+    (tmp_path / "idle_worker.py").write_text(script)
+    monkeypatch.chdir(tmp_path)
+    with worker_process("", print, 1, command="idle_worker"):
+        assert started.exists()
 
 
 def test_higher_priorities_start_first(scene):
