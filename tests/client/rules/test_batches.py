@@ -1,8 +1,10 @@
 """Concurrent sends and acks share requests, and each caller still gets its own result."""
 
+import asyncio
+
 import pytest
 
-from tests.client.rules.cluster import LOST, NOT_DONE, OK, Cluster, Reply, problem, results
+from tests.client.rules.cluster import FROZEN, LOST, NOT_DONE, OK, Cluster, Reply, problem, results
 from tests.client.rules.consumers import hold
 from trimaran import AsyncQueue
 from trimaran.client.errors import AccessDenied, Full, LeaseLost, TooLarge, Unavailable, Unencodable
@@ -106,3 +108,25 @@ def test_batch_that_may_have_taken_effect_is_not_repeated_under_another_key(
     errors = cluster.gather(*map(queue.send, "ab"))
     assert batches(cluster) == ["ab", "ab"]
     assert [error.outcome for error in errors] == ["unknown"] * 2
+
+
+def test_batch_failure_reaches_the_sends_behind_a_cancelled_one(cluster: Cluster, queue: AsyncQueue) -> None:
+    cluster.fail_all(FROZEN)
+    first, second = (cluster.start(queue.send(body)) for body in "ab")
+    cluster.loop.call_later(1, first.cancel)
+    with pytest.raises(Unavailable):
+        cluster.run(second)
+
+
+def test_batch_whose_task_is_cancelled_cancels_its_sends_and_starts_no_other(
+    cluster: Cluster, queue: AsyncQueue
+) -> None:
+    cluster.fail_all(FROZEN)
+    sends = []
+    for body in "abc":
+        sends.append(cluster.start(queue.send(body)))
+        cluster.advance()
+    for task in asyncio.all_tasks(cluster.loop).difference(sends):
+        task.cancel()
+    cluster.advance()
+    assert (sends[0].cancelled(), batches(cluster)) == (True, ["a", "b"])

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.client.rules.cluster import NOT_DONE, STALE, UNKNOWN, Cluster, Reply, problem
-from tests.client.rules.consumers import Consumer
+from tests.client.rules.consumers import Consumer, Worker
 
 
 def warmed_up(cluster: Cluster, status: int = 426, **options: Any) -> Consumer:
@@ -75,3 +75,23 @@ def test_carried_acks_pause_when_the_stream_is_due_to_be_tried_again(cluster: Cl
     cluster.put()
     cluster.advance()
     assert (acks(cluster), cluster.route("stream")) == (["receive", "ack"], "a@0 a@65")
+
+
+def test_carried_acks_are_not_used_before_a_stream_was_tried_or_while_one_is_open(cluster: Cluster) -> None:
+    client = cluster.client(stream=True)
+    cluster.run(client.queue("q").info())
+    assert not client.nodes.accepts_carried_acks()
+    cluster.run(client.nodes.stream())
+    assert not client.nodes.accepts_carried_acks()
+
+
+def test_carried_ack_does_not_wait_for_a_poll_that_is_already_open(cluster: Cluster) -> None:
+    cluster.always["stream"] = problem(426)
+    cluster.put()
+    worker = Worker(cluster, 2)
+    worker.take("r1")
+    worker.limit(2)
+    cluster.advance(21)
+    worker.limit(9)
+    worker.ack("r1")
+    assert cluster.route("ack") == "a@21"

@@ -214,3 +214,12 @@ def test_lease_extension_is_given_up_with_its_earliest_lease(cluster: Cluster) -
     cluster.script("extend", FROZEN)
     cluster.advance(2)
     assert (cluster.route("extend"), [message.is_lost for message in held]) == ("a@0.25 a@1", [False, True])
+
+
+def test_lease_that_is_rechecked_is_extended_again(cluster: Cluster) -> None:
+    (message,) = hold(cluster)
+    leases = message.queue.client.leases
+    leases.untrack(message)
+    cluster.loop.call_later(10, leases.recheck, message)
+    cluster.advance(11)
+    assert cluster.route("extend") == "a@10"

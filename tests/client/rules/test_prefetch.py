@@ -149,3 +149,15 @@ def test_prefetch_credit_is_withdrawn_from_an_absent_consumer_which_then_starts_
     next(messages).ack()
     assert cluster.credit == {"q": 0}
     messages.close()
+
+
+@pytest.mark.parametrize(("earlier", "credit"), [(15, 0), (16, 2)])
+def test_prefetch_keeps_its_unused_credit_after_sixteen_short_works(
+    cluster: Cluster, earlier: int, credit: int
+) -> None:
+    cluster.put(earlier)
+    consumer = Consumer(cluster, cluster.client(stream=True), prefetch=3)
+    consumer.work_s = 1
+    cluster.put()
+    cluster.advance()
+    assert cluster.credit == {"q": credit}

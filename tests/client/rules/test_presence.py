@@ -86,3 +86,12 @@ def test_grace_period_does_not_apply(cluster: Cluster, monkeypatch: pytest.Monke
     cluster.advance(0.8)
     assert not running.is_lost
     assert ("return_after_ms" in cluster.bodies("subscribe")[0]) == (cause in ("unsubscribed", "closed"))
+
+
+def test_grace_period_leaves_a_settled_message_alone(cluster: Cluster) -> None:
+    cluster.put()
+    message = Worker(cluster, 1, can_stop=lambda message: True).take("r1")
+    cluster.run(message.ack())
+    disconnect(cluster)
+    cluster.advance(3)
+    assert (message.is_lost, cluster.released) == (False, [])

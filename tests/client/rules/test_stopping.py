@@ -107,3 +107,11 @@ def test_closing_happens_when_a_client_is_dropped(cluster: Cluster) -> None:
     cluster.clients.clear()
     cluster.advance()
     assert [each.is_open for each in cluster.connections] == [False]
+
+
+def test_closing_stops_a_subscription_that_has_not_started_yet(cluster: Cluster) -> None:
+    client = cluster.client()
+    receiving = cluster.start(anext(client.queue("q").receive()))
+    cluster.run(client.close())
+    cluster.put()
+    assert cluster.run(receiving).id == 1

@@ -175,3 +175,11 @@ def test_stream_packs_frames_within_the_limits_of_the_node(cluster: Cluster, lim
     queue = connected(cluster)
     assert cluster.gather(*[queue.send_batch(["x" * 20]) for _ in range(7)]) == [[each] for each in range(1, 8)]
     assert [len(batch) for batch in cluster.streams[0].batches] == lengths
+
+
+def test_stream_that_has_ended_does_not_make_later_outcomes_unknown(cluster: Cluster) -> None:
+    queue = connected(cluster, "a")
+    cluster.streams[0].close()
+    cluster.advance()
+    cluster.script("send", problem(403))
+    assert cluster.gather(queue.send("x"))[0].outcome == "not_done"

@@ -215,3 +215,9 @@ def test_renewals_do_not_keep_an_idle_stream_open(cluster: Cluster) -> None:
     Consumer(cluster, cluster.client(key=KEY, stream=True)).stop()
     cluster.advance(200)
     assert (cluster.streams, cluster.route(EXCHANGE)) == ([], "a@0 a@39 a@78 a@117")
+
+
+def test_stream_that_is_not_provided_costs_no_key(cluster: Cluster) -> None:
+    cluster.script("stream", problem(404))
+    Consumer(cluster, cluster.client(key=KEY, stream=True))
+    assert keys_used(cluster, "receive") == "k1 k1"
