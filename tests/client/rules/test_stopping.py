@@ -111,7 +111,9 @@ def test_closing_happens_when_a_client_is_dropped(cluster: Cluster) -> None:
 
 def test_closing_stops_a_subscription_that_has_not_started_yet(cluster: Cluster) -> None:
     client = cluster.client()
-    receiving = cluster.start(anext(client.queue("q").receive()))
+    messages = client.queue("q").receive()
+    receiving = cluster.start(anext(messages))
     cluster.run(client.close())
     cluster.put()
     assert cluster.run(receiving).id == 1
+    cluster.run(messages.aclose())
