@@ -123,13 +123,22 @@ class MemoryCluster:
         self._blocked.clear()
 
     def run(self, seconds: float) -> None:
-        """Advance time in steps of `STEP_S`, ticking every replica."""
+        """Advance time in steps of `STEP_S`, in which every replica ticks once, and again while it has work."""
         for _ in range(round(seconds / STEP_S)):
             self.now_s += STEP_S
-            for _ in range(4):  # enough for a round trip and its consequences
-                for name in list(self.replicas):
+            for turn in range(4):  # enough for a round trip and its consequences
+                busy = [name for name in self.replicas if turn == 0 or not self._is_idle(name)]
+                if not busy and not self._mail:
+                    break
+                for name in busy:
                     self._tick(name)
                 self._deliver()
+
+    def _is_idle(self, name: str) -> bool:
+        replica = self.replicas[name]
+        if not isinstance(replica, Replica):  # the stub of a replica that is being repaired
+            return False
+        return not replica._inbox and not replica.has_work and replica.next_wakeup() > self.now_s
 
     def _tick(self, name: str) -> None:
         self.replicas[name].tick()
