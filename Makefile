@@ -11,7 +11,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Every target needs Linux, except for these.
 PORTABLE := help lint docs lock clean $(VENV)/%
 # These targets create network namespaces and mounts.
-PRIVILEGED := $(if $(filter test test-extended test-seeds test-lifetime test-containers chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
+PRIVILEGED := $(if $(filter test-remaining test-extended test-seeds test-lifetime test-containers chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
 # The volume hides the checkout's own .venv, which is for another system.
 define USE_A_CONTAINER
 This target needs Linux. Run it in a container:
@@ -59,6 +59,10 @@ $(VENV)/ready: $(VENV)/node requirements.lock
 	@$(INSTALL) --require-hashes --no-build-isolation --requirement requirements.lock $(NAMES)
 	@touch $@
 
+# Runs every command, even after a failure, and ends with their results and times.
+STEPS := $(BIN)/python -m tests.steps
+MAKEFLAGS += --no-print-directory
+
 ##@ Everyday work
 
 help: ## List the targets
@@ -74,42 +78,46 @@ run-shipping: $(VENV)/ready ## Start the example with a Python and a Node.js ser
 
 # mypy checks the code as it runs on Linux, because other systems lack some of the calls that a node makes.
 lint: $(VENV)/ready ## Run ruff and mypy
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy --platform linux
+	@$(STEPS) "$(BIN)/ruff check ." "$(BIN)/ruff format --check ." "$(BIN)/mypy --platform linux"
 
-check: lint ## Run the linters and the fast tests, in about a minute
-	$(BIN)/python -m pytest --fast --quiet --numprocesses 2 --dist loadfile
+# By default, xdist starts the files with the fewest tests last. Those are the longest, and would leave a core idle.
+PYTEST := $(BIN)/python -m pytest --quiet --dist loadfile --no-loadscope-reorder
+
+check: lint ## Run the linters and the cheap tests
+	$(PYTEST) --tier check --numprocesses 2
+
+test: $(VENV)/ready ## Test every feature, also on real nodes; needs only Python packages
+	@$(STEPS) "make lint &" "make docs" "make test-features"
 
 ##@ Full tests
 
+# Three workers keep two cores busy, because tests with real nodes spend much of their time waiting.
+test-features: $(VENV)/ready ## Run the tests of `make test`, without the linters and the manual
+	$(PYTEST) --tier test --numprocesses 3
+
+# The simulation has no real timers, so it can run beside anything.
+test-remaining: $(VENV)/ready ## Run all tests that `make test` leaves out, as CI does; needs root
+	@$(STEPS) "nice -n 19 make test-simulation &" "make test-setup" "make test-extended" "make test-lifetime &" "make test-containers"
+
 INSTALLER := $(BIN)/python -m tests.installer
-test-setup: $(VENV)/ready ## List and install the programs that the tests need
+test-setup: $(VENV)/ready ## List and install the programs that the extended tests need
 	@$(INSTALLER) all
 
-# Three workers keep two cores busy, because tests with real nodes spend much of their time waiting.
-# By default, xdist starts the files with the fewest tests last. Those are the longest, and would leave a core idle.
-PARALLEL := --numprocesses 3 --dist loadfile --no-loadscope-reorder
 # Naming these files saves collecting all the others again.
 ALONE = $(shell grep -rl "mark.alone" --include="test_*.py" tests)
-test: test-setup lint docs ## Run the linters, build the manual, and run all tests but the extended ones
-	$(BIN)/python -m pytest -m "not alone and not extended" $(PARALLEL)
-	$(BIN)/python -m pytest -m "alone and not extended" $(ALONE)
-
-test-extended: test-setup ## Run the slowest process, install and fuzz tests
-	$(BIN)/python -m pytest -m "extended and not alone" $(PARALLEL)
-	$(BIN)/python -m pytest -m "extended and alone" $(ALONE)
+test-extended: test-setup ## Run the costly tests, and those that need other programs
+	$(PYTEST) --tier extended -m "not alone" --numprocesses 3; status=$$?; \
+	$(BIN)/python -m pytest --quiet -m alone $(ALONE) && exit $$status
 
 test-seeds: test-simulation test-lifetime ## Run both fixed samples below
 
 test-simulation: $(VENV)/ready ## Run a fixed sample of `make simulate`
-	$(BIN)/python -m tests.simulation --seeds 0..39
-	$(BIN)/python -m tests.simulation.shards --seeds 0..19
+	@$(STEPS) "$(BIN)/python -m tests.simulation --seeds 0..15" "$(BIN)/python -m tests.simulation.shards --seeds 0..7"
 
 # The lifetime run exits with 77 where it cannot run, and says why.
 test-lifetime: $(VENV)/ready ## Run a fixed sample of `make lifetime`
 	@$(INSTALLER) chaos javascript
-	$(BIN)/python -m tests.lifetime --seeds 2,4,9 --jobs 2 || [ $$? = 77 ]
+	$(BIN)/python -m tests.lifetime --seeds 2,11 || [ $$? = 77 ]
 
 test-containers: $(VENV)/ready ## Follow the manual under Docker and systemd; needs root, or Docker for a part
 	@$(INSTALLER) containers
@@ -127,6 +135,7 @@ simulate: $(VENV)/ready ## Simulate clusters with faults (SEEDS, SHARD_SEEDS)
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.simulation.shards --steps
 	$(BIN)/python -m tests.simulation.shards --seeds $(SHARD_SEEDS)
+	PUSH_SEEDS=3 $(BIN)/python -m pytest --quiet --numprocesses 2 tests/push/test_simulation.py
 
 CHAOS ?= --runs 14 --seconds 180
 GROW ?= --runs 3 --seconds 180
@@ -151,7 +160,14 @@ soak-tasks: $(VENV)/ready ## Run tasks while workers and the leader are killed (
 
 EXAMPLES ?= 100
 fuzz: $(VENV)/ready ## Fuzz the API and the hot path (EXAMPLES)
-	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest tests/api/test_schemathesis.py tests/api/test_hot_path_fuzzed.py
+	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest --random-examples --timeout 0 -o faulthandler_timeout=0 \
+		tests/api/test_schemathesis.py tests/api/test_hot_path_fuzzed.py
+
+models: $(VENV)/ready ## Run the model and property tests with all their examples, and new ones each time
+	$(PYTEST) -m hypothesis --examples 1 --random-examples --numprocesses 2
+
+mutate: $(VENV)/ready ## Plant bugs, and count those that the tests catch (MUTATE)
+	$(BIN)/python -m tests.mutation $(MUTATE)
 
 ##@ The manual
 

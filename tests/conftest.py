@@ -12,14 +12,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
 
 from tests import programs
-from tests.fast import pytest_addoption, pytest_collection_modifyitems, pytest_ignore_collect
-from tests.processes.fork_server import ForkServers
 from tests.scratch import prefer_memory
 
-__all__ = ["pytest_addoption", "pytest_collection_modifyitems", "pytest_ignore_collect"]
+pytest_plugins = ["tests.forking.plugin", "tests.tiers.examples", "tests.tiers.plugin", "tests.timeouts"]
 
 prefer_memory()
 
@@ -29,18 +26,12 @@ os.environ["SSL_CERT_FILE"] = os.devnull
 # A shell starts background jobs with Ctrl-C ignored, and the programs that tests interrupt would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# The time that generating inputs takes depends on machine load, and says nothing about correctness.
-settings.register_profile("any-machine", suppress_health_check=[HealthCheck.too_slow], deadline=None)
-settings.load_profile("any-machine")
 
-
-def pytest_configure(config: pytest.Config) -> None:
-    """Make nodes start sooner: fork them, and give them a smaller store, which preallocates smaller log files."""
+def pytest_configure() -> None:
+    """Make nodes start sooner: give them a smaller store, which preallocates smaller log files."""
     from tests.processes.nodes import Node  # imports aiohttp, so SSL_CERT_FILE must be set by now
 
     Node.default_environment["TRIMARAN_STORE_BYTES_MAX"] = "1GiB"
-    Node.fork_servers = ForkServers()
-    config.add_cleanup(Node.fork_servers.close)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -29,7 +29,7 @@ from tests.terraform import tools as terraform
 LOCK = Path(__file__).parents[1] / "requirements.lock"
 COMMAND_TIMEOUT_S = 900
 EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", "sqlalchemy", *suites.FILES)
-"""The names of all that `make test` and `make test-extended` need."""
+"""The names of all that `make test-extended` needs."""
 COMPILED_PACKAGE = re.compile(r"^Inst (\S+) .*\[(?!all\])\w+\]\)", re.MULTILINE)
 """Matches a package in apt's plan, unless it is for all processors. Those hold service scripts and web pages."""
 LAUNCHER = """\

@@ -58,6 +58,15 @@ SYSTEM = CHAOS | {
 }
 """Programs from Debian packages that are installed system-wide, because scripts or the programs expect them there."""
 
+allowed = True
+"""False in `make check` and `make test`."""
+
+
+def declare_need(name: str) -> None:
+    """Fail a test of `make test` that needs more than Python packages, even on a machine that has everything."""
+    if not allowed:
+        pytest.fail(f"this test needs {name}, which `make test` may lack: mark it `needs` or `extended`", pytrace=False)
+
 
 def folder(package: str) -> Path:
     """Return the folder in which a package is unpacked."""
@@ -84,6 +93,7 @@ def find(program: str) -> str | None:
 
 def need(program: str) -> str:
     """Return the path of a program, or end the test. The marker `needs` does this before the fixtures start."""
+    declare_need(program)
     found = find(program)
     if found is None and program in CONDA and platform.machine() != CONDA_PROCESSOR:
         pytest.skip(f"{program} is missing, and `make test-setup` may not find it for {platform.machine()}")
@@ -92,6 +102,7 @@ def need(program: str) -> str:
 
 def report_missing(name: str, remedy: str = "run `make test-setup`") -> NoReturn:
     """End a test that lacks a program or a download: fail it in CI, and skip it elsewhere."""
+    declare_need(name)
     reason = f"{name} is missing: {remedy}"
     if os.environ.get(REQUIRE_VARIABLE, "") not in ("", "0"):
         pytest.fail(reason, pytrace=False)

@@ -16,6 +16,12 @@ PACKAGE_MANAGERS = ("apt", "apt-get", "conda", "dpkg", "dpkg-deb", "micromamba",
 MANAGER_OR_INSTALLER = re.compile(rf"""["' ]({"|".join(PACKAGE_MANAGERS)})["' ]|\binstaller\b""")
 
 
+@pytest.fixture(autouse=True)
+def _programs_allowed(monkeypatch):
+    """These tests need no program, but ask for some."""
+    monkeypatch.setattr(programs, "allowed", True)
+
+
 def installs(source: str) -> bool:
     """Whether Python code imports the installer, or has a package manager as the first word of an argument."""
     if not MANAGER_OR_INSTALLER.search(source):  # parsing every file would take seconds
@@ -87,6 +93,13 @@ def test_missing_program_skips_a_test_but_fails_it_in_ci(program, processor, req
     with pytest.raises((pytest.skip.Exception, pytest.fail.Exception), match="make test-setup") as raised:
         programs.need(program)
     assert raised.type is outcome
+
+
+def test_needing_an_installed_program_fails_a_test_of_the_lower_tiers(monkeypatch):
+    assert programs.need("sh")
+    monkeypatch.setattr(programs, "allowed", False)
+    with pytest.raises(pytest.fail.Exception, match="needs sh.*mark it"):
+        programs.need("sh")
 
 
 def test_ci_requires_the_programs():

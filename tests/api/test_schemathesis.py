@@ -1,7 +1,6 @@
 """Sends a live node valid and invalid requests generated from its OpenAPI description, and checks the responses.
 
-The seed is fixed, but Hypothesis also draws constants from our source, so the cases change with it.
-`make fuzz EXAMPLES=200` generates more, and different ones each time.
+The seed is fixed. `make fuzz EXAMPLES=200` generates more requests, and different ones each time.
 """
 
 from __future__ import annotations

@@ -54,6 +54,7 @@ def obstacle() -> str | None:
 
 def need_sandbox() -> None:
     """End the calling test unless it can create a sandbox. Without root the tools are of no use, so it is skipped."""
+    programs.declare_need("root")
     if os.geteuid() == 0:
         for tool in programs.CHAOS:
             programs.need(tool)

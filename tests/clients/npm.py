@@ -30,6 +30,7 @@ def has_node() -> bool:
 
 def need() -> None:
     """End the calling test unless Node.js and the packages in the lockfile are installed."""
+    programs.declare_need("Node.js")
     if not has_node():
         programs.report_missing(f"Node.js {NODE_MIN} or newer")
     if not all(map(is_installed, PROJECTS)):

@@ -107,14 +107,14 @@ def test_make_run_says_that_nodes_need_linux_before_it_installs(uname, variables
 
 
 @each_other_system
-@pytest.mark.parametrize("target", ["check", "test", "test-setup", "chaos", "simulate SEEDS=1..2"])
+@pytest.mark.parametrize("target", ["check", "test", "test-setup", "test-remaining", "chaos", "simulate SEEDS=1..2"])
 def test_make_gives_a_container_command_for_tests_before_it_installs(target, uname, variables, tmp_path):
     done = dry_run(target, uname, variables, tmp_path)
     assert (done.returncode, done.stdout) == (2, "")
     (command,) = [shlex.split(line) for line in done.stderr.splitlines() if line.startswith("docker run ")]
     assert f"{ROOT.resolve()}:/src" in command
     assert command[-1].endswith(f"&& make {target}")
-    assert ("--privileged" in command) == (target in ("test", "chaos"))
+    assert ("--privileged" in command) == (target in ("test-remaining", "chaos"))
 
 
 def test_make_lint_works_on_macos(tmp_path):

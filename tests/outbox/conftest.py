@@ -11,7 +11,7 @@ def postgres(tmp_path_factory):
         yield server
 
 
-@pytest.fixture(params=["postgresql", "sqlite"])
+@pytest.fixture(params=[pytest.param("postgresql", marks=pytest.mark.needs("postgres")), "sqlite"])
 def database_url(request, tmp_path):
     """The URL of an empty database."""
     if request.param == "sqlite":

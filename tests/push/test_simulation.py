@@ -1,5 +1,6 @@
 """Fairness between messages and between targets, in a seeded simulation of endpoints. All times are simulated."""
 
+import os
 from collections import Counter
 
 import pytest
@@ -11,7 +12,11 @@ from trimaran.storage.settings import Backoff, QueueSettings
 FAILURES = [404, 429, 500, 502, 503]
 
 
-@pytest.fixture(params=[0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (1, 2))])
+SEEDS = int(os.environ.get("PUSH_SEEDS", "1"))
+"""`make simulate` runs more."""
+
+
+@pytest.fixture(params=range(SEEDS))
 def run(request, tmp_path):
     return lambda story: simulate(story, f"{request.node.name} {request.param}", tmp_path)
 

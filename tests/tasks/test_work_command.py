@@ -65,7 +65,8 @@ class Work:
 
 
 @pytest.fixture
-async def work(tmp_path):
+async def work(tmp_path, monkeypatch):
+    monkeypatch.setattr("trimaran.api.stream.departures.STOP_WAIT_S", 0)  # the cluster ends with the killed workers
     async with InMemoryCluster() as client:
         unruly.app.connect(client.url)
         work = Work(tmp_path, client)
@@ -192,6 +193,7 @@ async def test_timeout_that_another_task_caused_is_not_counted(work):
 @pytest.mark.parametrize(
     "how", ["gil", *(pytest.param(how, marks=extended) for how in ("lock", "socket", "subprocess"))]
 )
+@pytest.mark.no_fork  # the real start of a worker and its task process
 async def test_timeout_kills_a_function_and_frees_its_slot(work, how):
     healthy, hanging = await unruly.waits.aenqueue("end"), await unruly.hangs.aenqueue(how)
     after = await unruly.quick.aenqueue()

@@ -1,0 +1,69 @@
+"""`python -m tests.steps COMMAND…` runs every command, even after a failure, and ends with their results and times.
+
+A command that ends with `&` runs beside the following ones, and its output is printed at the end.
+If a command runs steps of its own, the summary lists them below it.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+SUMMARY_VARIABLE = "TRIMARAN_TEST_STEPS"
+"""Names the file to which nested steps add their summary."""
+
+
+@dataclass
+class Result:
+    passed: bool
+    summary: str
+    output: str
+
+
+def run(command: str, *, in_background: bool) -> Result:
+    heading = f"==> {command}\n"
+    _print("" if in_background else heading)
+    started_s = time.monotonic()
+    # A pipe would stay open for as long as any process that the command has left behind.
+    with tempfile.NamedTemporaryFile("r") as nested, tempfile.TemporaryFile("w+", errors="replace") as log:
+        output, environment = log if in_background else None, os.environ | {SUMMARY_VARIABLE: nested.name}
+        code = subprocess.call(shlex.split(command), env=environment, stdout=output, stderr=output)
+        minutes, seconds = divmod(round(time.monotonic() - started_s), 60)
+        result = f"{'FAILED' if code else 'passed'} {minutes:3}:{seconds:02}  "
+        below = "".join(f"{line[: len(result)]}  {line[len(result) :]}" for line in nested)
+        log.seek(0)
+        return Result(code == 0, f"{result}{command}\n{below}", heading + log.read() if in_background else "")
+
+
+def _print(text: str) -> None:
+    sys.stdout.write(text)
+    sys.stdout.flush()
+
+
+def main(commands: list[str]) -> int:
+    with ThreadPoolExecutor(len(commands)) as pool:
+        steps = []
+        for command in commands:
+            steps.append(pool.submit(run, command.rstrip(" &"), in_background=command.endswith("&")))
+            if not command.endswith("&"):
+                steps[-1].result()
+    results = [step.result() for step in steps]
+    summary = "".join(result.summary for result in results)
+    _print("".join(result.output for result in results))
+    if outer := os.environ.get(SUMMARY_VARIABLE):
+        with Path(outer).open("a") as file:
+            file.write(summary)
+    else:
+        _print(f"\n{summary}")
+    return 0 if all(result.passed for result in results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
