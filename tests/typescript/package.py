@@ -15,6 +15,7 @@ from tests.client.pages import read_page
 from tests.clients import npm
 
 TOOLS = npm.CLIENT / "node_modules"
+INSTALLED = "node_modules/trimaran"
 COMPILE = (TOOLS / ".bin/tsc", "--strict", "--module", "nodenext", "--target", "es2022", "--types", "node")
 
 
@@ -46,7 +47,7 @@ def application() -> Path:
     (project / "package.json").write_text(json.dumps({"type": "module"}))
     run(project, "npm", "install", "--offline", "--no-audit", "--no-fund", tarball)
     traced = project / "traced" / "node_modules"
-    shutil.copytree(project / "node_modules/trimaran", traced / "trimaran")
+    shutil.copytree(project / INSTALLED, traced / "trimaran")
     (traced / "@opentelemetry").symlink_to(TOOLS / "@opentelemetry")
     samples = re.findall(r"```ts\n(.*?)```", read_page("typescript.md"), re.DOTALL)
     (project / "manual.ts").write_text("\n".join(samples))

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import re
+import shutil
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,9 +16,11 @@ import pytest_asyncio
 
 from tests.identity.issuer import AUDIENCE, SUBJECT, FakeIssuer, running_issuer
 from tests.processes.deployed import Deployed, deployed
-from tests.processes.nodes import WAIT_TIMEOUT_S
+from tests.releases.surface.compare import differences
 from tests.scenarios.driver import command_of, running
-from tests.typescript.package import application
+from tests.typescript.package import INSTALLED, application
+from tests.typescript.release import frozen
+from tests.waiting import WAIT_TIMEOUT_S
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 KEY_LIFETIME_MS = 3000
@@ -37,9 +40,11 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory, issuer: FakeIssuer) 
         yield started
 
 
-async def node(cluster: Deployed, *arguments: str, meanwhile=None, timeout_s: float = WAIT_TIMEOUT_S) -> str:
-    """Run a program with the admin's key until it exits by itself, and return its output."""
-    variables = os.environ | cluster.environment() | {"TRIMARAN_KEY": cluster.admin_key}
+async def node(
+    cluster: Deployed, *arguments: str, meanwhile=None, timeout_s: float = WAIT_TIMEOUT_S, **environment: str
+) -> str:
+    """Run a program until it exits by itself, by default with the admin's key, and return its output."""
+    variables = os.environ | cluster.environment() | {"TRIMARAN_KEY": cluster.admin_key} | environment
     process = await asyncio.create_subprocess_exec(
         "node", *arguments, cwd=application(), env=variables, stdout=asyncio.subprocess.PIPE
     )
@@ -58,6 +63,37 @@ async def node(cluster: Deployed, *arguments: str, meanwhile=None, timeout_s: fl
 async def test_api(cluster: Deployed) -> None:
     output = await node(cluster, "--test-reporter=tap", "client.test.js", timeout_s=3 * WAIT_TIMEOUT_S)
     assert int(re.search(r"^# pass (\d+)", output, re.MULTILINE)[1]) > 10
+
+
+async def tell_story(cluster: Deployed, project: Path, **environment: str) -> None:
+    assert await node(cluster, str(project / "story.js"), **environment) == "done\n"
+
+
+@pytest.mark.parametrize("version", frozen.VERSIONS)
+async def test_frozen_client_works_with_this_server(cluster, issuer, version: str, tmp_path: Path) -> None:
+    await tell_story(cluster, frozen.unpack(version, tmp_path))
+    trusts = [{"issuer": "k8s", "claim": "sub", "value": SUBJECT}]
+    key = await cluster.admin.request("POST", "/v1/keys", {"roles": ["admin"], "trusts": trusts})
+    (token := tmp_path / "token").write_text(issuer.token())
+    await tell_story(cluster, tmp_path, TRIMARAN_KEY="", TRIMARAN_KEY_ID=key["id"], TRIMARAN_TOKEN_FILE=str(token))
+
+
+@pytest.mark.parametrize("version", frozen.VERSIONS)
+async def test_frozen_story_works_with_this_client(cluster: Deployed, version: str, tmp_path: Path) -> None:
+    shutil.rmtree(frozen.unpack(version, tmp_path) / INSTALLED)
+    (tmp_path / INSTALLED).symlink_to(application() / INSTALLED)
+    await tell_story(cluster, tmp_path)
+
+
+async def test_story_can_be_frozen_for_the_next_release(cluster: Deployed) -> None:
+    await tell_story(cluster, application())
+
+
+async def test_public_api_of_every_frozen_client_is_kept(tmp_path: Path) -> None:
+    today, *old = frozen.surfaces(application(), *(frozen.unpack(each, tmp_path / each) for each in frozen.VERSIONS))
+    assert old
+    for version, surface in zip(frozen.VERSIONS, old, strict=True):
+        assert differences(surface, today) == {}, f"programs written for {version} would break"
 
 
 async def test_samples_of_the_manual_run_and_end_on_sigterm(cluster: Deployed) -> None:

@@ -1,0 +1,33 @@
+"""The comparison of TypeScript APIs finds each break that is planted in a copy of a release, and allows additions."""
+
+import pytest
+
+from tests.releases.surface.compare import differences
+from tests.typescript.package import INSTALLED
+from tests.typescript.release import frozen
+
+# A module of release 0.4.0, a text in its declarations, the replacement, and the difference that this must cause.
+CHANGES = [
+    ("index", "Handler, ", "", "Handler"),
+    ("index", "export { Client }", "export type { Client }", "typeof Client"),
+    ("client", "close(", "shutDown(", "Client.close"),
+    ("client", "method: string", 'method: "GET"', "Client.request argument 1: types"),
+    ("client", "topic<T = unknown>(name: string", "topic<T = unknown>(name: string, x: 1", "Client.topic: requires"),
+    ("consumer", "leaseMs?", "lease?", "Queue.consume argument 2.leaseMs"),
+    ("queue", "routingKey?: string;", "routingKey?: string; region: string;", "Topic.publish argument 2: requires"),
+    ("queue", "Promise<R>", "Promise<string>", "Queue.request result[Promise 0]: returns"),
+    ("message", "attempt:", "attempt?:", "Queue.consume argument 1 argument 1.attempt: returns"),
+    ("errors", "NoReply extends TrimaranError", "NoReply extends Error", "NoReply: provides"),
+    ("consumer", "concurrency?: number;", 'concurrency?: number | "auto"; prefetch?: number;', None),
+    ("message", "readonly id: number;", "readonly id: number; readonly queue: string;", None),
+]
+
+
+@pytest.mark.extended
+def test_surface_check_finds_exactly_the_planted_breaks(tmp_path):
+    release, copy = (frozen.unpack("0.4.0", tmp_path / name) for name in ("release", "copy"))
+    for module, text, replacement, _ in CHANGES:
+        path = copy / INSTALLED / f"dist/{module}.d.ts"
+        assert text in path.read_text()
+        path.write_text(path.read_text().replace(text, replacement, 1))
+    assert sorted(differences(*frozen.surfaces(release, copy))) == sorted(name for *_, name in CHANGES if name)
