@@ -18,7 +18,7 @@ LEVEL_MIN = 7
 LEVEL_MAX = 10
 """The highest level that this release implements."""
 
-RELEASED_LEVEL = 9
+RELEASED_LEVEL = 10
 """The highest level that has been released. Levels up to this one never change; a higher one may until its release."""
 
 # --- level 8: release 0.2.0 -------------------------------------------------------------------------------------------
@@ -100,7 +100,7 @@ SEQUENCE_NUMBERS_LEVEL = 9
 RETROACTIVE_DELAY_LEVEL = 9
 """A queue's changed delay can apply to its waiting messages (`storage.rules.reordering`)."""
 
-# --- level 10 ---------------------------------------------------------------------------------------------------------
+# --- level 10: release 0.4.0 ------------------------------------------------------------------------------------------
 
 CALENDAR_LEVEL = 10
 """The calendar can differ from cluster time, and follows steps of the wall clocks (`storage.dates`)."""

@@ -144,9 +144,8 @@ def test_compose_first_use_and_a_killed_node(terminal):
 
 def test_compose_upgrade_encryption_backup_and_restore(terminal):
     terminal.check_out(PREVIOUS_RELEASE.commit)
-    released = (terminal.folder / PAGE).read_text()
-    created = terminal.type("\n".join(re.findall(r"^docker compose .*", released, re.MULTILINE)))
-    terminal.type(f"export {re.findall(r'TRIMARAN_KEY=[A-Za-z0-9:]+', created)[0]}")
+    released = str(terminal.folder / PAGE)
+    terminal.type(block(released, "Containers", "export") + block(released, "Docker Compose", "up --build"))
     bodies = [f"readable message {number}" for number in range(200)]
     (terminal.folder.parent / "bodies.txt").write_text("\n".join(bodies))
     terminal.type("trimaran queues create orders; trimaran send orders --file ../bodies.txt")

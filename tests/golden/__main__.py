@@ -11,7 +11,8 @@ import msgspec
 from tests.golden import capture, directed, directory, logs, schema, selection, symbols
 from tests.golden.logs import Script
 
-COLLECTED_ENTRIES = 4000
+COLLECTED_COST = 11_000_000
+"""The lines that the collected logs may execute. `make check` replays them."""
 QUERIED_ENTRIES_MIN = 12
 
 
@@ -32,8 +33,7 @@ def main(argv: list[str] | None = None) -> None:
     scripts = [directed.with_queries(with_raise(script, level)) for script in directed.scripts()]
     written = [schema.path_of(level), logs.path_of(level)]
     if arguments.release:
-        candidates = [with_raise(script, level) for script in capture.from_tests() + capture.from_simulation()]
-        for script in selection.choose(candidates, COLLECTED_ENTRIES):
+        for script in selection.choose(map(selection.trace, candidates(level)), COLLECTED_COST):
             scripts.append(directed.with_queries(script) if len(script.payloads) >= QUERIED_ENTRIES_MIN else script)
         asyncio.run(directory.record(level))
         written.append(directory.path_of(level))
@@ -44,13 +44,23 @@ def main(argv: list[str] | None = None) -> None:
     sys.stdout.writelines(f"Wrote {path}\n" for path in written)
 
 
+def candidates(level: int) -> list[Script]:
+    """Scripts of the tests, of the simulation, and of the previous level."""
+    earlier = [
+        Script(f"level {level - 1}, {script.name}", script.limits, script.payloads, script.records)
+        for script in (log.script for log in logs.read(level - 1))
+        if not script.name.startswith("directed")
+    ]
+    return [with_raise(script, level) for script in capture.from_tests() + capture.from_simulation() + earlier]
+
+
 def with_raise(script: Script, level: int) -> Script:
     """The script with a raise to `level`: after its first quarter, or else just before the first entry that needs it.
 
     The raise joins an existing entry, so that all entries keep their indexes. A script's own raise to `level` suffices.
     """
     entry, raise_level = symbols.entry, symbols.RaiseLevel(level)
-    if raise_level in logs.requests_in(script):
+    if script.records.get(symbols.keys.LEVEL_KEY) == symbols.keys.u32(level) or raise_level in logs.requests_in(script):
         return script
     payloads = list(script.payloads)
     at = len(payloads) // 4

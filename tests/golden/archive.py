@@ -7,8 +7,10 @@ import time
 from pathlib import Path
 
 SITECUSTOMIZE = """
+import gc
 import time
 
+gc.set_threshold(200_000)  # for a faster start
 time.time_ns = lambda real=time.time_ns: real() - {age_ns}
 """
 """The cluster clock reads `time_ns`. Certificates, which nodes make at their start, keep the real time."""

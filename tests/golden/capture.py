@@ -12,17 +12,15 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from hypothesis import settings
 
 from tests.golden import symbols
 from tests.golden.logs import Script, limit_bindings
 from tests.simulation.plan import make
 from tests.simulation.run import Run
 
-RULE_TESTS = (
-    *("access_keys", "fifo", "filter_indexes", "indexing_budget", "idempotency", "late_receipts", "limits"),
-    *("machine", "notes", "quotas", "delivery_order", "redrive", "requeueing", "schedules"),
-    *("filter_indexes_model", "machine_model", "redrive_model", "rules_model", "topics_model"),
-)
+RULE_TESTS = ("test_*.py", "push", "shards", "workflows", "filters/test_dotted_keys.py")
+MODEL_EXAMPLES = 15
 SIMULATION_SEEDS = range(4)
 SIMULATION_ENTRIES = 400
 
@@ -33,19 +31,21 @@ class Collector:
     def __init__(self) -> None:
         self.scripts: list[Script] = []
         self._test = ""
-        self._store: object = None
+        self._of_store: dict[object, Script] = {}
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         self._test = f"{item.path.stem}: {item.name}"[:100]
+        self._of_store.clear()
+        if isinstance(getattr(item.cls, "settings", None), settings):
+            item.cls.settings = settings(item.cls.settings, max_examples=MODEL_EXAMPLES)
         self._bindings = [(vars(module), name, symbols.limits()[name]) for module, name in limit_bindings()]
 
-    def applied(self, store: object, _index: int, payload: bytes) -> None:
-        if not isinstance(store, symbols.MemoryStore):
+    def applied(self, store: object, index: int, payload: bytes) -> None:
+        if index == 1 and isinstance(store, symbols.MemoryStore):
+            self._of_store[store] = Script(f"{self._test} #{len(self.scripts)}", {}, [], dict(store.scan(b"")))
+            self.scripts.append(self._of_store[store])
+        if (script := self._of_store.get(store)) is None:
             return
-        if store is not self._store:
-            self._store = store
-            self.scripts.append(Script(f"{self._test} #{len(self.scripts)}", {}, []))
-        script = self.scripts[-1]
         script.payloads.append(payload)
         script.limits.update({name: names[name] for names, name, usual in self._bindings if names[name] != usual})
 
@@ -62,11 +62,12 @@ def _observed(applied) -> Iterator[None]:
         yield
 
 
-def from_tests(names: tuple[str, ...] = RULE_TESTS) -> list[Script]:
+def from_tests() -> list[Script]:
     """The scripts of the tests in `tests/storage/`."""
     collector, folder = Collector(), Path(__file__).parent.parent / "storage"
+    paths = [str(path) for pattern in RULE_TESTS for path in sorted(folder.glob(pattern))]
     with _observed(collector.applied):
-        status = pytest.main(["-q", *(str(folder / f"test_{name}.py") for name in names)], [collector])
+        status = pytest.main(["-q", "-m", "not extended", *paths], [collector])
     if status != pytest.ExitCode.OK:
         raise SystemExit("The tests of the rules fail. Fix them before you record their behaviour.")
     return collector.scripts

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import lzma
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import ModuleType
@@ -88,7 +88,7 @@ def limit_bindings(names: set[str] | None = None) -> list[tuple[ModuleType, str]
 def lowered(limits: dict[str, int]) -> Iterator[None]:
     values = {symbols.RENAMED.get(name, name): value for name, value in limits.items()}
     with ExitStack() as stack:
-        for module, name in limit_bindings(set(values)):
+        for module, name in limit_bindings(set(values)) if values else ():
             stack.enter_context(patch.object(module, name, values[name]))
         yield
 
@@ -108,14 +108,29 @@ def steps(script: Script) -> Iterator[Step]:
         yield Step(index, store, applied)
 
 
-def replay(script: Script) -> Log:
+class _Digests(dict[tuple[bytes, bytes], bytes]):
+    """Computes the product's `digest_of` after every entry, and encodes each unchanged record only once."""
+
+    def __missing__(self, record: tuple[bytes, bytes]) -> bytes:
+        encoded = self[record] = b"".join(len(part).to_bytes(4) + part for part in record)
+        return encoded
+
+    def of(self, store: Any) -> str:
+        return hashlib.blake2b(b"".join(map(self.__getitem__, symbols.records_in(store))), digest_size=16).hexdigest()
+
+
+def replay(script: Script, observe: Callable[[Step], None] = lambda _: None) -> Log:
     """The results of a script under the rules of this process."""
     log = Log(script, [], [], [])
+    digests = _Digests()
     with lowered(script.limits):
         try:
-            for index, store, applied in steps(script):
+            for step in steps(script):
+                observe(step)
+                index, store, applied = step
                 log.outcomes.append(hash_of([each.encoded for each in applied]))
-                log.states.append(bytes.fromhex(symbols.digest_of(store))[:HASH_BYTES])
+                digest_of = symbols.digest_of if index == len(script.payloads) else digests.of
+                log.states.append(bytes.fromhex(digest_of(store))[:HASH_BYTES])
                 if index == script.queries_at:
                     for query in map(_query, script.queries):
                         outcome, block = symbols.answer(store, query)
@@ -149,10 +164,10 @@ def different_answers(expected: Log, found: Log) -> list[str]:
     ]
 
 
-def check(level: int, logs: list[Log]) -> None:
+def check(level: int, logs: list[Log], observe: Callable[[Step], None] = lambda _: None) -> None:
     """Replay logs of a level. Raises `AssertionError` at the first entry that differs."""
     for log in logs:
-        found = replay(log.script)
+        found = replay(log.script, observe)
         differs = difference(log, found)
         assert differs is None, f"{differs}\n{advice(level)}"
         answers = different_answers(log, found)
@@ -162,22 +177,29 @@ def check(level: int, logs: list[Log]) -> None:
         )
 
 
-def reached(script: Script) -> set[tuple[str, Any]]:
-    """The operations, queries, timer kinds and refusals in a script. The cause that stops a redrive is a refusal."""
-    found: set[tuple[str, Any]] = {("query", tag_of(_query(query))) for query in script.queries}
-    timers = {key for key in script.records if key.startswith(symbols.TIMER_PREFIXES)}
-    with lowered(script.limits):
-        for _, store, applied in steps(script):
-            before, timers = timers, {key for each in symbols.TIMER_PREFIXES for key, _ in store.scan(each)}
-            for each in applied:
-                refused = isinstance(each.outcome, symbols.refusals.Refused)
-                found.add(("refusal", each.outcome.code) if refused else ("operation", tag_of(each.item.operation)))
-            for _, value in store.scan(symbols.REDRIVE_PREFIX):
-                found.add(("refusal", symbols.redrive_cause(value)))
-            # Only an entry of timers alone shows that a timer ran: other operations cancel timers.
-            if all(isinstance(each.item.operation, symbols.entry.RunTimers) for each in applied):
-                found |= {("timer", symbols.keys.read_timer(key)[1].hex()) for key in before - timers}
-    return found
+class Reach:
+    """Observes the replay of a script."""
+
+    def __init__(self, script: Script) -> None:
+        self.found: set[tuple[str, Any]] = {("query", tag_of(_query(query))) for query in script.queries}
+        """The operations, queries, timer kinds and refusals. The cause that stops a redrive is a refusal."""
+        self.levels: list[int] = []
+        """The level after each entry."""
+        self._timers = {key for key in script.records if key.startswith(symbols.TIMER_PREFIXES)}
+
+    def observe(self, step: Step) -> None:
+        _, store, applied = step
+        self.levels.append(symbols.read_level(store))
+        for each in applied:
+            refused = isinstance(each.outcome, symbols.refusals.Refused)
+            self.found.add(("refusal", each.outcome.code) if refused else ("operation", tag_of(each.item.operation)))
+        for _, value in store.scan(symbols.REDRIVE_PREFIX):
+            self.found.add(("refusal", symbols.redrive_cause(value)))
+        timers = {key for each in symbols.TIMER_PREFIXES for key, _ in store.scan(each)}
+        # Only an entry of timers alone shows that a timer ran: other operations cancel timers.
+        if all(isinstance(each.item.operation, symbols.entry.RunTimers) for each in applied):
+            self.found |= {("timer", symbols.keys.read_timer(key)[1].hex()) for key in self._timers - timers}
+        self._timers = timers
 
 
 def requests_in(script: Script) -> Iterator[Any]:

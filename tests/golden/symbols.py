@@ -6,6 +6,7 @@ leave the golden files as they are. The labels in quotes must stay.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 from trimaran.cluster import metrics
@@ -168,6 +169,11 @@ REDRIVE_PREFIX = keys.redrive_prefix(0)[:1]
 
 def redrive_cause(record: bytes) -> str:
     return records.decode_redrive(record).cause
+
+
+def records_in(store: MemoryStore) -> Iterator[tuple[bytes, bytes]]:
+    """The same as `store.scan(b"")`, without any Python code for each record."""
+    return zip(store._keys, map(store._state.values.__getitem__, store._keys), strict=True)
 
 
 def open_store(node_directory: Path, **options) -> DiskStore:

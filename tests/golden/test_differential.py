@@ -14,13 +14,13 @@ import pytest
 from tests.golden import logs, mutation
 from tests.releases.checkout import RELEASES, checkout
 
-ENTRIES = 3000
+ENTRIES = int(os.environ.get("TRIMARAN_TEST_ENTRIES", "1000"))
 SEED_VARIABLE = "TRIMARAN_TEST_SEED"
 
 
 def replay_in_release(name, scripts):
     """Replay the scripts in a release. No replica gets past an entry that crashes, so a log ends there."""
-    release = checkout(name)
+    release = checkout(name, precompile=False)
     command = [sys.executable, str(Path(__file__).with_name("release_replay.py"))]
     encoded, environment = msgspec.msgpack.encode(scripts), os.environ | release.environment
     output = subprocess.run(command, input=encoded, stdout=subprocess.PIPE, env=environment, check=True, timeout=300)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import functools
-
 import pytest
 
 from tests.golden import logs, schema, symbols
@@ -23,24 +21,27 @@ NOT_FROM_RULES = {
 """Refusals that no rule can give, so no log can reach them."""
 
 
-@functools.cache
-def reached_at(level):
-    return set().union(*(logs.reached(log.script) for log in logs.read(level)))
+def reachable_at(level):
+    if level not in LEVELS:
+        return set()
+    known = schema.read(level)
+    found = {(label, tag) for label in symbols.REQUESTS for tag in schema.tags(known, label)}
+    found |= {("timer", kind) for kind in known["constants"]["timer kinds"].values()}
+    return found | {("refusal", code) for code in known["constants"]["refusal codes"] if code not in NOT_FROM_RULES}
 
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_golden_logs_replay_with_the_recorded_outcomes_states_and_answers(level):
-    logs.check(level, logs.read(level))
-
-
-@pytest.mark.parametrize("level", LEVELS)
-def test_golden_logs_reach_every_operation_query_timer_and_refusal(level):
-    known = schema.read(level)
-    wanted = {(label, tag) for label in symbols.REQUESTS for tag in schema.tags(known, label)}
-    wanted |= {("timer", kind) for kind in known["constants"]["timer kinds"].values()}
-    wanted |= {("refusal", code) for code in known["constants"]["refusal codes"] if code not in NOT_FROM_RULES}
-    for each in range(symbols.LEVEL_MIN, level + 1):
-        wanted -= reached_at(each)
+    """The same replay shows that the logs cross the raise, and reach everything that the level has added."""
+    wanted = reachable_at(level) - reachable_at(level - 1)
+    first_levels = set()
+    for log in logs.read(level):
+        reach = logs.Reach(log.script)
+        logs.check(level, [log], reach.observe)
+        assert reach.levels[-1] == level, log.script.name
+        first_levels.add(reach.levels[0])
+        wanted -= reach.found
+    assert symbols.LEVEL_MIN in first_levels
     assert not wanted, (
         "Add entries that reach these to tests/golden/directed.py, and run `python -m tests.golden`. "
         "A refusal that no rule gives belongs in NOT_FROM_RULES."
@@ -52,14 +53,3 @@ def test_level_of_admits_every_request_in_the_logs_of_a_level(level):
     requests = (request for log in logs.read(level) for request in logs.requests_in(log.script))
     refused = [request for request in requests if symbols.level_of(request) > level]
     assert not refused[:3], f"A cluster at level {level} accepts these, so `level_of` must not ask for more."
-
-
-@pytest.mark.parametrize("level", LEVELS[1:])
-def test_golden_logs_of_a_later_level_cross_the_raise(level):
-    crossing = 0
-    for log in logs.read(level):
-        with logs.lowered(log.script.limits):
-            levels = [symbols.read_level(step.store) for step in logs.steps(log.script)]
-        assert levels[-1] == level, log.script.name
-        crossing += levels[0] == symbols.LEVEL_MIN
-    assert crossing

@@ -111,7 +111,7 @@ class Computer:
         inside = str(Path(__file__).parent / "inside") if is_under_test else ""
         variables = {
             # The first folder's module runs those of the others, in order. The last one's finder has precedence.
-            "PYTHONPATH": ":".join(filter(None, (str(CHAOS_INSIDE), release.environment["PYTHONPATH"], inside))),
+            "PYTHONPATH": ":".join(filter(None, (str(CHAOS_INSIDE), release.environment.get("PYTHONPATH"), inside))),
             "PYTHONSAFEPATH": "1",
             "TRIMARAN_CHAOS_CLOCK": str(self.home / ".clock"),
             "TRIMARAN_LIFETIME_MACHINE": str(self.home),

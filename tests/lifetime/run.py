@@ -26,6 +26,7 @@ from tests.lifetime.site import Site
 from tests.lifetime.traffic import Traffic
 from tests.lifetime.violation import Violation, until_none
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
+from trimaran.storage.levels import LEVEL_MAX
 
 FIRST_SHARDED_LEVEL = 8
 OPENINGS = (
@@ -67,7 +68,8 @@ class Plan(msgspec.Struct, frozen=True):
         drawn = ""
         if earlier and rng.random() < 0.5:  # always of three, so that a new release changes few plans
             later = earlier[1:] or earlier
-            drawn = rng.choice((earlier[0], later[seed % len(later)], earlier[-1]))
+            with_raise = [name for name in earlier if RELEASES[name].level != LEVEL_MAX]
+            drawn = rng.choice((earlier[0], later[seed % len(later)], with_raise[-1]))
         first = drawn if first is None else first
         predates_https = bool(first) and not RELEASES[first].rolling_upgrade
         https = rng.random() < 0.5 and not predates_https

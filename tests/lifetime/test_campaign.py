@@ -5,6 +5,7 @@ from tests.lifetime.procedures import PROCEDURES
 from tests.lifetime.run import OPENINGS, Plan, Verdict
 from tests.lifetime.safeguards import SAFEGUARDS
 from tests.releases.checkout import RELEASES
+from trimaran.storage.levels import LEVEL_MAX
 
 
 def test_lifetime_campaign_begins_a_run_with_the_trigger_of_each_safeguard():
@@ -23,4 +24,5 @@ def test_lifetime_campaign_starts_on_every_release_and_has_a_large_run():
     plans = {seed: Plan.draw(seed, 6) for seed in range(1, 21)}
     assert {plan.first_release for plan in plans.values()} == {"", *RELEASES}
     assert [seed for seed, plan in plans.items() if plan.large] == [10]
-    assert [plans[seed].first_release for seed in (2, 4, 9)] == [next(iter(RELEASES)), [*RELEASES][-1], ""]
+    *_, last_with_raise = (name for name, release in RELEASES.items() if release.level != LEVEL_MAX)
+    assert [plans[seed].first_release for seed in (2, 4, 9)] == [next(iter(RELEASES)), last_with_raise, ""]

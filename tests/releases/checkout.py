@@ -62,13 +62,18 @@ class Checkout:
 
     @property
     def environment(self) -> dict[str, str]:
-        """Variables to add to the environment. Child processes inherit them, and so run the same code."""
-        return {"PYTHONPATH": "" if self.tree == REPOSITORY else str(self.tree), "PYTHONSAFEPATH": "1"}
+        """Variables to add to the environment. Child processes inherit them, and so run the same code.
+
+        The working tree has none, so that its processes can be forked from a preloaded one.
+        """
+        return {} if self.tree == REPOSITORY else {"PYTHONPATH": str(self.tree), "PYTHONSAFEPATH": "1"}
 
     def install(self, *nodes: Node) -> None:
         """Make the nodes run this code from their next start on."""
         for node in nodes:
             node.argv[: node.argv.index("serve")] = self.command
+            for name in ("PYTHONPATH", "PYTHONSAFEPATH"):
+                node.environment.pop(name, None)
             node.environment |= self.environment
 
 
@@ -76,13 +81,16 @@ WORKING_TREE = Checkout("the working tree", REPOSITORY, "trimaran.cli.main")
 
 
 @functools.cache
-def checkout(name: str) -> Checkout:
-    """The checkout of a release, extracted on first use. Skips the calling test if git does not have the commit."""
+def checkout(name: str, *, precompile: bool = True) -> Checkout:
+    """The checkout of a release, extracted on first use. Skips the calling test if git does not have the commit.
+
+    `precompile` pays off for nodes, whose processes would all compile the same modules at once.
+    """
     release = RELEASES[name]
     guard = (HERE / "import_guard.py").read_bytes()
     tree = CACHE / f"{release.commit}-{zlib.crc32(guard):08x}"
     CACHE.mkdir(exist_ok=True)
-    with (CACHE / "lock").open("w") as lock:
+    with (CACHE / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         complete = tree / "complete"
         if not complete.exists():
@@ -92,8 +100,10 @@ def checkout(name: str) -> Checkout:
             shutil.rmtree(tree, ignore_errors=True)
             _extract(release, tree)
             (tree / "sitecustomize.py").write_bytes(guard)
-            subprocess.run([sys.executable, "-m", "compileall", "-q", tree], check=True)
             complete.touch()
+        if precompile and not (compiled := tree / "compiled").exists():
+            subprocess.run([sys.executable, "-m", "compileall", "-q", tree], check=True)
+            compiled.touch()
     return Checkout(name, tree, release.module)
 
 

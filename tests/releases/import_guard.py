@@ -4,6 +4,8 @@ The virtual environment also has the working tree installed. Without this guard,
 be imported from there, and a test would run a mixture of both.
 """
 
+import atexit
+import gc
 import sys
 from importlib.machinery import PathFinder
 from os.path import dirname
@@ -26,3 +28,6 @@ class CheckoutFinder:
 
 
 sys.meta_path.insert(0, CheckoutFinder)
+# Scanning the objects of its imports would take up to a fifth of each process's start.
+gc.set_threshold(200_000)
+atexit.register(gc.freeze)

@@ -13,10 +13,12 @@ from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, missing_hi
 PRODUCT_FILE = re.compile(r"# code object from '?(/[^\s'#]*/(?:api|cluster|storage)/[^\s'#]*)")
 """Python writes the line break separately, so the lines of a node's processes can run together."""
 """How Python reports, under PYTHONVERBOSE, that it has loaded a module of the server."""
+LAYOUTS = {release.module: name for name, release in RELEASES.items()}
+"""The newest release with each layout of packages."""
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("name", RELEASES)
+@pytest.mark.parametrize("name", LAYOUTS.values())
 @pytest.mark.extended
 async def test_checkout_supplies_the_code_of_every_process_of_a_node(name, tmp_path):
     old = checkout(name)
@@ -40,7 +42,7 @@ def test_checkout_does_not_borrow_a_missing_module_from_the_working_tree():
         return subprocess.run(command, env=os.environ | source.environment, capture_output=True).returncode == 0
 
     assert imports_the_client(WORKING_TREE)
-    assert not imports_the_client(checkout("4dba0a8"))
+    assert not imports_the_client(checkout("4dba0a8", precompile=False))
 
 
 @pytest.mark.needs("git")

@@ -9,20 +9,26 @@ from tests.releases.checkout import RELEASES, checkout
 from tests.releases.data import access, messages, routing, upgrade
 from tests.releases.data.aws import Aws
 from tests.releases.data.session import Session
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL
 
 pytestmark = pytest.mark.processes
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
-QUICK = (next(iter(RELEASES)), [*RELEASES][-1])
-"""The oldest and the newest release. Those in between are extended tests."""
 UPGRADES = [
-    *(pytest.param(name, False, id=name, marks=() if name in QUICK else pytest.mark.extended) for name in RELEASES),
+    *(
+        pytest.param(name, False, id=name, marks=pytest.mark.extended if release.level == LEVEL_MIN else ())
+        for name, release in RELEASES.items()
+        if release.level in (None, LEVEL_MIN, RELEASED_LEVEL)
+    ),
     *(
         pytest.param(name, True, id=f"{name}-finished", marks=pytest.mark.extended)
         for name, release in RELEASES.items()
-        if release.level
+        if release.level and release.level < LEVEL_MAX
     ),
 ]
-"""A release with a level is checked at that level and, separately, after the operator has raised it."""
+"""Each release's data is read at its own level, and read and used after the operator has raised that.
+
+Use without a raise is tested at the lowest and the highest released level: both sides of each gate.
+"""
 
 
 def cluster_of(release, directory):
@@ -72,6 +78,7 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         if level := RELEASES[release].level:
             assert (await api("GET /v1/cluster"))["level"] == level
         if finish:
+            assert losses(before, await read_everything(api, aws)) == []
             await upgrade.finish(api)
         assert losses(before, await read_everything(api, aws)) == []
         await upgrade.check_load(api, acknowledged)

@@ -2,15 +2,24 @@
 
 import pytest
 
-from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
+from tests.releases.checkout import RELEASES, WORKING_TREE
 from tests.releases.surface.check import differences_in
 from tests.releases.surface.intended import PARTS, complaint, intended
 
+pytestmark = pytest.mark.processes
 
-@pytest.mark.processes
-@pytest.mark.parametrize("part", PARTS)
+
+async def check(part, releases, directory):
+    found = await differences_in(part, releases, WORKING_TREE, directory)
+    if texts := [text for name in releases if (text := complaint(name, found[name], intended(name, part)))]:
+        pytest.fail("\n\n".join(texts), pytrace=False)
+
+
+@pytest.mark.parametrize("part", [part for part in PARTS if part != "http"])
+async def test_public_surface_of_every_release_is_kept(part, tmp_path):
+    await check(part, [*reversed(RELEASES)], tmp_path)  # the newest one's cases include most of the others'
+
+
 @pytest.mark.parametrize("release", RELEASES)
-async def test_public_surface_of_a_release_is_kept(release, part, tmp_path):
-    found = await differences_in(part, checkout(release), WORKING_TREE, tmp_path)
-    if text := complaint(release, found, intended(release, part)):
-        pytest.fail(text, pytrace=False)
+async def test_http_surface_of_a_release_is_kept(release, tmp_path):
+    await check("http", [release], tmp_path)

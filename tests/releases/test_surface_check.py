@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from tests.releases.checkout import Checkout, checkout
+from tests.releases.surface import recorded
 from tests.releases.surface.check import differences_in
 from tests.releases.surface.intended import complaint
 
@@ -89,8 +90,15 @@ async def test_surface_check_finds_exactly_the_planted_breaks(part, tmp_path):
         source = (copy.tree / file).read_text()
         assert text in source
         (copy.tree / file).write_text(source.replace(text, replacement, 1))
-    found = await differences_in(part, release, copy, tmp_path)
+    [found] = (await differences_in(part, [release.name], copy, tmp_path)).values()
     assert sorted(found) == sorted(name for *_, names in BREAKS[part] for name in names)
+
+
+def test_recorded_surface_is_refused_after_its_probe_has_changed(monkeypatch):
+    assert recorded.read("1ee666e", "errors")
+    monkeypatch.setitem(recorded.SOURCES, "errors", ["probes/settings.py"])
+    with pytest.raises(AssertionError, match="not recorded with today's probe"):
+        recorded.read("1ee666e", "errors")
 
 
 def test_complaint_names_breaks_and_stale_entries_and_says_what_to_do():

@@ -10,16 +10,16 @@ from pathlib import Path
 PROBES = Path(__file__).parent / "probes"
 
 
-def probe(source, name, directory, release_surface=None, **variables):
-    """Run a script of `probes/` on a source tree, and return the surface that it prints.
+def probe(source, name, directory, releases=({},), **variables):
+    """Run a script of `probes/` on a source tree, and return the surfaces that it prints.
 
-    A probe lists the subjects of a release by itself. Given the surface of a release, it tries those subjects instead,
-    which finds aliases that no listing shows.
+    A probe prints one surface for each in `releases`. For an empty one, it lists the subjects by itself. Otherwise it
+    tries that release's subjects, which finds aliases that no listing shows.
     """
     environment = {key: value for key, value in os.environ.items() if not key.startswith("TRIMARAN_")}
     done = subprocess.run(
         [sys.executable, PROBES / f"{name}.py", source.module],
-        input=json.dumps(release_surface),
+        input=json.dumps(releases),
         env=environment | source.environment | {"XDG_CONFIG_HOME": str(directory)} | variables,
         cwd=directory,
         capture_output=True,

@@ -12,6 +12,8 @@ import cyclopts
 
 cli = importlib.import_module(sys.argv[1])
 parse_args = cyclopts.App.parse_args
+accepted_lines = set()
+"""The cases that have parsed. Most are the same in all releases."""
 
 
 class Parsed(BaseException):
@@ -89,16 +91,16 @@ def accepted(cases):
     for subject, (line, added, number) in cases.items():
         batches.setdefault((tuple(line), number), {})[subject] = added
     for (line, _), batch in batches.items():
-        is_whole = is_accepted([*line, *itertools.chain(*batch.values())])
-        yield from (subject for subject, added in batch.items() if is_whole or is_accepted([*line, *added]))
+        is_whole = all((*line, *added) in accepted_lines for added in batch.values())
+        is_whole = is_whole or is_accepted([*line, *itertools.chain(*batch.values())])
+        for subject, added in batch.items():
+            if is_whole or is_accepted([*line, *added]):
+                accepted_lines.add((*line, *added))
+                yield subject
 
 
-def main():
-    cyclopts.App.parse_args = parse_without_running
-    root = parse(["serve"])[0]
-    found = list(commands(root, []))
-    global_options = root.meta.assemble_argument_collection() if root.meta.default_command else ()
-    if release := json.load(sys.stdin):
+def surface_for(release, found, global_options):
+    if release:
         cases = {subject: aspects["case"] for subject, aspects in release.items() if "case" in aspects}
     else:
         cases = dict(case for path, arguments in found for case in cases_of(path, arguments))
@@ -108,7 +110,15 @@ def main():
     for path, arguments in [*found, ([], global_options)]:
         for variable in (name for argument in arguments for name in argument.parameter.env_var or ()):
             surface[" ".join(["trimaran", *path, f"${variable}"])] = {}
-    json.dump(surface, sys.stdout)
+    return surface
+
+
+def main():
+    cyclopts.App.parse_args = parse_without_running
+    root = parse(["serve"])[0]
+    found = list(commands(root, []))
+    global_options = root.meta.assemble_argument_collection() if root.meta.default_command else ()
+    json.dump([surface_for(release, found, global_options) for release in json.load(sys.stdin)], sys.stdout)
 
 
 main()

@@ -16,4 +16,5 @@ for path in root.rglob("*.py"):
     errors |= {
         (name, int(status)) for status, name in re.findall(r'Problem\(\s*(\d+),\s*"([a-z-]+)"', path.read_text())
     }
-json.dump({f"error type {name} ({status})": {} for name, status in sorted(errors)}, sys.stdout)
+surface = {f"error type {name} ({status})": {} for name, status in sorted(errors)}
+json.dump([surface for _ in json.load(sys.stdin)], sys.stdout)

@@ -52,4 +52,4 @@ line = "serve --data unused --storage-key missing.key"
 surface[f"trimaran {line}"] = {"exit code": cli.run(line.split())}
 os.environ["TRIMARAN_KEY"] = "malformed"  # It is refused only if it is read.
 surface["$TRIMARAN_KEY"] = {"exit code": cli.run(["keys", "list"])}
-json.dump(surface, sys.stdout)
+json.dump([surface], sys.stdout)

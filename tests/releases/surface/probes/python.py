@@ -14,7 +14,7 @@ PRIVATE_MODULES = ("api", "cluster", "storage", "cli", "node", "client", "adapte
 """`trimaran.client` is public only through the names that `trimaran` exports."""
 PUBLIC_NAME = re.compile(r"[a-zA-Z]\w*|__(init|call|a?enter|a?exit|a?iter|a?next|await)__")
 
-RELEASE = json.load(sys.stdin) or {}
+RELEASE = {}
 """The surface of the release that this source tree is compared with; empty when a release itself is probed."""
 
 
@@ -106,7 +106,9 @@ def describe(name, thing, known):
         yield name, {}
 
 
-def main():
+def surface_for(release):
+    RELEASE.clear()
+    RELEASE.update(release)
     things = {}
     for module in public_modules():
         things[module.__name__] = None
@@ -115,7 +117,7 @@ def main():
             if hasattr(module, name):
                 things[f"{module.__name__}.{name}"] = getattr(module, name)
     known = {thing for thing in things.values() if inspect.isclass(thing)}
-    json.dump(dict(item for name, thing in things.items() for item in describe(name, thing, known)), sys.stdout)
+    return dict(item for name, thing in things.items() for item in describe(name, thing, known))
 
 
-main()
+json.dump([surface_for(release) for release in json.load(sys.stdin)], sys.stdout)

@@ -11,6 +11,7 @@ import msgspec
 
 package = sys.argv[1].partition(".cli")[0]  # `api` or `trimaran.api` in the first releases
 config = importlib.import_module("trimaran.node.config" if package == "trimaran" else f"{package}.config")
+check = config.check
 
 COMBINATIONS = (
     {"http": "0.0.0.0:7700"},
@@ -45,9 +46,9 @@ def load(settings, source):
         return None
 
 
-def main():
+def surface_for(release):
+    config.check = check
     defaults, fields = config.load({}), msgspec.structs.fields(config.Config)
-    release = json.load(sys.stdin) or {}
     # A setting that has become an alias has no default of its own.
     surface = {subject: {"undocumented": True} for subject in release if subject.startswith("default of ")}
     surface |= {f"default of {field.name}": {"value": str(getattr(defaults, field.name))} for field in fields}
@@ -64,7 +65,7 @@ def main():
         if loaded := load({name: value}, source):
             aspects = {"case": [name, value, source]} | ({"has an effect": True} if loaded != defaults else {})
             surface[f"setting {name} = {value} ({source})"] = aspects
-    json.dump(surface, sys.stdout)
+    return surface
 
 
-main()
+json.dump([surface_for(release) for release in json.load(sys.stdin)], sys.stdout)
