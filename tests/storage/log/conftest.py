@@ -1,0 +1,10 @@
+from __future__ import annotations
+
+import pytest
+
+from tests.storage.log.builders import Disk
+
+
+@pytest.fixture
+def disk() -> Disk:
+    return Disk()
