@@ -1,0 +1,36 @@
+"""A node whose access checks run on a stepped clock."""
+
+from datetime import datetime
+from types import SimpleNamespace
+
+import pytest
+
+from tests.access.fakes import Clock, Node
+from trimaran.api.access import (
+    audit,
+    authentication,
+    first_key,
+    key_cache,
+    key_usage,
+    reset,
+    rights,
+    sign_ins,
+    signing_keys,
+)
+from trimaran.api.gateway import submitter
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = Clock()
+    for module in (audit, first_key, key_cache, key_usage, reset, rights, sign_ins, signing_keys, submitter):
+        monkeypatch.setattr(module, "time", clock)
+        monkeypatch.setattr(module, "asyncio", clock, raising=False)
+    calendar = SimpleNamespace(now=lambda zone: datetime.fromtimestamp(clock.time(), zone))
+    monkeypatch.setattr(authentication, "datetime", calendar)
+    return clock
+
+
+@pytest.fixture
+def node(clock, tmp_path):
+    return Node(tmp_path)
