@@ -123,6 +123,19 @@ async def test_timeout_after_sending_has_an_unknown_outcome(shard: FakeShard, cl
     assert raised.value.outcome == "unknown"
 
 
+async def test_refusal_from_a_former_leader_is_ignored(shard: FakeShard, client: ShardClient) -> None:
+    """The copy that the current leader has may still take effect."""
+
+    def refuse_on_another_connection(connection: Connection, item: Item) -> None:
+        refusal = encode_outcome(Refused(UPGRADE_NOT_FINISHED))
+        frame = ITEM_HEADER.pack(item.session, item.seq, len(refusal), 0) + refusal
+        client._on_outcomes(memoryview(frame), object())
+        shard.done(connection, item)
+
+    shard.on_operation = refuse_on_another_connection
+    assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
+
+
 async def test_timeout_before_sending_is_not_done(tmp_path: Path) -> None:
     client = ShardClient("n1", f"unix:{tmp_path / 'nobody'}")
     client.start()
