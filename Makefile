@@ -95,9 +95,10 @@ test: $(VENV)/ready ## Test every feature, also on real nodes; needs only Python
 test-features: $(VENV)/ready ## Run the tests of `make test`, without the linters and the manual
 	$(PYTEST) --tier test --numprocesses 3
 
-# The simulation has no real timers, so it can run beside anything.
+# A step that ends with & runs beside the next ones, each of which would leave a core idle.
 test-remaining: $(VENV)/ready ## Run all tests that `make test` leaves out, as CI does; needs root
-	@$(STEPS) "nice -n 19 make test-simulation &" "make test-setup" "make test-extended" "make test-lifetime &" "make test-containers"
+	@$(STEPS) "make test-simulation &" "make test-setup" "$(INSTALLER) containers &" "make test-extended" \
+		"make test-lifetime &" "make test-containers"
 
 INSTALLER := $(BIN)/python -m tests.installer
 test-setup: $(VENV)/ready ## List and install the programs that the extended tests need
@@ -165,6 +166,7 @@ fuzz: $(VENV)/ready ## Fuzz the API and the hot path (EXAMPLES)
 
 models: $(VENV)/ready ## Run the model and property tests with all their examples, and new ones each time
 	$(PYTEST) -m hypothesis --examples 1 --random-examples --numprocesses 2
+	TRIMARAN_TEST_ENTRIES=3000 $(BIN)/python -m pytest --quiet --random-examples tests/golden/test_differential.py
 
 mutate: $(VENV)/ready ## Plant bugs, and count those that the tests catch (MUTATE)
 	$(BIN)/python -m tests.mutation $(MUTATE)

@@ -37,10 +37,11 @@ def replay_in_release(name, scripts):
     ]
 
 
+@pytest.mark.needs("git")
 @pytest.mark.parametrize("name", [name for name, release in RELEASES.items() if release.level is not None])
-def test_random_logs_give_the_same_outcomes_and_states_in_a_release_and_today(name):
+def test_random_logs_give_the_same_outcomes_and_states_in_a_release_and_today(name, pytestconfig):
     level = RELEASES[name].level
-    seed = int(os.environ.get(SEED_VARIABLE) or random.getrandbits(32))
+    seed = int(os.environ.get(SEED_VARIABLE) or random.getrandbits(32) * pytestconfig.getoption("random_examples"))
     scripts = mutation.random_scripts([log.script for log in logs.read(level)], seed, ENTRIES)
     expected = replay_in_release(name, scripts)
     assert sum(len(log.states) for log in expected) > ENTRIES // 2, f"seed {seed}: the release crashed on most logs"

@@ -9,7 +9,6 @@ WORKING_TREE.install(node)                  # and now today's code again
 from __future__ import annotations
 
 import fcntl
-import functools
 import io
 import shutil
 import subprocess
@@ -80,12 +79,12 @@ class Checkout:
 WORKING_TREE = Checkout("the working tree", REPOSITORY, "trimaran.cli.main")
 
 
-@functools.cache
 def checkout(name: str, *, precompile: bool = True) -> Checkout:
     """The checkout of a release, extracted on first use. Skips the calling test if git does not have the commit.
 
     `precompile` pays off for nodes, whose processes would all compile the same modules at once.
     """
+    programs.declare_need("git's history")
     release = RELEASES[name]
     guard = (HERE / "import_guard.py").read_bytes()
     tree = CACHE / f"{release.commit}-{zlib.crc32(guard):08x}"

@@ -13,12 +13,10 @@ from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, missing_hi
 PRODUCT_FILE = re.compile(r"# code object from '?(/[^\s'#]*/(?:api|cluster|storage)/[^\s'#]*)")
 """Python writes the line break separately, so the lines of a node's processes can run together."""
 """How Python reports, under PYTHONVERBOSE, that it has loaded a module of the server."""
-LAYOUTS = {release.module: name for name, release in RELEASES.items()}
-"""The newest release with each layout of packages."""
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("name", LAYOUTS.values())
+@pytest.mark.parametrize("name", RELEASES)
 @pytest.mark.extended
 async def test_checkout_supplies_the_code_of_every_process_of_a_node(name, tmp_path):
     old = checkout(name)

@@ -35,10 +35,7 @@ DiskSnapshotInstaller.checked = property(lambda install: not os.path.exists({fla
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize(
-    "release",
-    [pytest.param(each, id=each.name, marks=() if each is ROLLING[-1] else pytest.mark.extended) for each in ROLLING],
-)
+@pytest.mark.parametrize("release", ROLLING, ids=lambda release: release.name)
 async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(release, tmp_path):
     """A release with today's level has no upgrade to finish, and its nodes can always come back."""
     old = checkout(release.name)
@@ -207,7 +204,7 @@ async def local_cluster(code, directory, port):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("release", [ROLLING[0], ROLLING[-1]], ids=lambda release: release.name)
+@pytest.mark.parametrize("release", ROLLING, ids=lambda release: release.name)
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):
     async with local_cluster(checkout(release.name), tmp_path, port := first_port(3)) as request:
         request("PUT", "/v1/queues/q", {})

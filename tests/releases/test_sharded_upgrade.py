@@ -20,7 +20,7 @@ from trimaran.storage.levels import LEVEL_MAX, read_level
 pytestmark = [pytest.mark.processes, pytest.mark.extended, pytest.mark.alone]
 
 
-@pytest.mark.parametrize("name", [WITH_SHARDS[0], WITH_SHARDS[-1]])
+@pytest.mark.parametrize("name", WITH_SHARDS)
 async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them_last(name, tmp_path):
     """n4 has no replica of a data shard and is upgraded last, so its old gateway uses shards that are all upgraded."""
     old, holders = checkout(name), ["n1", "n2", "n3"]

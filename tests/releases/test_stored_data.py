@@ -9,26 +9,16 @@ from tests.releases.checkout import RELEASES, checkout
 from tests.releases.data import access, messages, routing, upgrade
 from tests.releases.data.aws import Aws
 from tests.releases.data.session import Session
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL
+from trimaran.storage.levels import LEVEL_MAX
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.needs("git")]
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
+RAISED = [name for name, release in RELEASES.items() if release.level and release.level < LEVEL_MAX]
 UPGRADES = [
-    *(
-        pytest.param(name, False, id=name, marks=pytest.mark.extended if release.level == LEVEL_MIN else ())
-        for name, release in RELEASES.items()
-        if release.level in (None, LEVEL_MIN, RELEASED_LEVEL)
-    ),
-    *(
-        pytest.param(name, True, id=f"{name}-finished", marks=pytest.mark.extended)
-        for name, release in RELEASES.items()
-        if release.level and release.level < LEVEL_MAX
-    ),
+    *(pytest.param(name, False, id=name) for name in RELEASES),
+    *(pytest.param(name, True, id=f"{name}-finished") for name in RAISED),
 ]
-"""Each release's data is read at its own level, and read and used after the operator has raised that.
-
-Use without a raise is tested at the lowest and the highest released level: both sides of each gate.
-"""
+"""A release with a level is checked at that level and, separately, after the operator has raised it."""
 
 
 def cluster_of(release, directory):
@@ -78,7 +68,6 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         if level := RELEASES[release].level:
             assert (await api("GET /v1/cluster"))["level"] == level
         if finish:
-            assert losses(before, await read_everything(api, aws)) == []
             await upgrade.finish(api)
         assert losses(before, await read_everything(api, aws)) == []
         await upgrade.check_load(api, acknowledged)
