@@ -19,7 +19,9 @@ def events(monkeypatch):
     found = []
 
     def record(name, kind):
-        def call(descriptor, *arguments, real=getattr(os, name)):
+        real = getattr(os, name)
+
+        def call(descriptor, *arguments):
             found.append((kind, Path(f"/proc/self/fd/{descriptor}").readlink()))
             return real(descriptor, *arguments)
 
