@@ -24,7 +24,7 @@ from trimaran.storage.base.seal_file import KEY_BYTES, encode
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys
 from trimaran.storage.operations.command import level_of
-from trimaran.storage.operations.refusals import MALFORMED, Refused
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.queries.answer import answer
 
 NOW_S = START_MS // 1000
@@ -109,7 +109,7 @@ class Node(FakeClient):
         self.timeouts.append(timeout_ms)
         reply = await super().submit(operation, block, timeout_ms=timeout_ms)
         if level_of(operation) > read_level(self.store):
-            reply = Reply(Refused(MALFORMED), reply.block)
+            reply = Reply(Refused(UPGRADE_NOT_FINISHED), reply.block)
         number = len(self.asked)
         await asyncio.sleep(0)
         self.after.pop(number, lambda: None)()

@@ -69,6 +69,7 @@ async def test_audit_records_are_merged_and_sent_after_each_interval(node, clock
         record(node, "q")
         assert len(clock.timers) == 1
         clock.advance(FLUSH_INTERVAL_S)
+        assert node.app[AUDIT]._tasks, "the event loop holds a task only weakly"
         await asyncio.sleep(0)
         assert node.audited == [ChangeRecord(NOW_S * 1000, "", ADMIN, "", "change", "q", 200, times=2)] * count
     await asyncio.sleep(0)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.access.fakes import ADMIN, DOWN, NEW, NOW_S, SECRET, SHOP, TIMEOUT_MS, A, B
 from trimaran.api.access import first_key
-from trimaran.api.access.key_cache import NO_KEYS, REFETCH_INTERVAL_S, UnknownKeysError, consume_exception
+from trimaran.api.access.key_cache import NO_KEYS, REFETCH_INTERVAL_S, UnknownKeysError
 from trimaran.api.access.key_usage import FLUSH_INTERVAL_S, RESOLUTION_S
 from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.access.sealing import SealFile
@@ -75,9 +75,11 @@ async def test_key_cache_trusts_local_keys_unless_they_may_be_outdated(node, is_
     assert ([*found.keys], type(found.error), found.error.outcome) == ([ADMIN], error, "not_done")
 
 
-async def test_key_cache_keeps_the_counts_of_rate_quotas_while_nothing_changes(node):
+@pytest.mark.parametrize("nodes", [1, 3])
+async def test_key_cache_divides_rate_quotas_among_the_nodes_and_keeps_their_counts(node, nodes):
+    node.status = lambda: SimpleNamespace(nodes=range(nodes))
     node.change(PutQuota(Quota("q*", queues=1)))
-    node.change(PutQuota(quota := Quota("q", requests_per_s=2)))
+    node.change(PutQuota(quota := Quota("q", requests_per_s=2 * nodes)))
     throttle = (await node.cache.current()).throttle
     throttle._monotonic = lambda: 0
     assert [throttle.excess("", {"q"}) for _ in range(3)] == [None, None, (quota, 1)]
@@ -117,14 +119,22 @@ async def test_key_cache_finds_temporary_keys_only_of_a_key_with_a_trust(node):
     assert [await node.cache.find(key.presented_id, NO_KEYS) for key in keys] == [None, keys[1]]
 
 
-async def test_key_cache_leaves_no_error_for_asyncio_to_log(caplog):
-    failed, cancelled = asyncio.Future(), asyncio.Future()
-    failed.set_exception(DOWN)
-    cancelled.cancel()
-    consume_exception(failed)
-    consume_exception(cancelled)
-    del failed
-    assert not caplog.records
+@pytest.mark.parametrize("step", ["fetch", "refetch", "first key"])
+@pytest.mark.parametrize("error", [OSError, asyncio.CancelledError])
+async def test_key_cache_leaves_no_error_for_asyncio_to_log_if_its_caller_is_gone(node, first, caplog, step, error):
+    async def fail(*_, **__):
+        shared.append(asyncio.current_task())
+        caller.cancel()
+        await asyncio.wait([caller])
+        raise error
+
+    node.submit, node.has_leader, shared = fail, step != "fetch", []
+    caller = asyncio.create_task(first.refetch() if step == "refetch" else first.current())
+    await asyncio.wait([caller])
+    await asyncio.wait(shared)
+    shared[0].__del__()  # logs an unretrieved error, without the cost of a garbage collection
+    assert "never retrieved" not in caplog.text
+    assert "Exception in callback" not in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -159,6 +169,7 @@ async def test_key_usage_is_reported_in_batches_once_a_minute(node, clock):
     uses, reports = node.cache.uses, []
     node.report_key_uses = reports.append
     uses.note(ADMIN)
+    assert len(clock.timers) == 2
     uses.note(SHOP)
     assert len(clock.timers) == 2
     for pause_s in (FLUSH_INTERVAL_S, RESOLUTION_S - FLUSH_INTERVAL_S, FLUSH_INTERVAL_S):

@@ -113,6 +113,8 @@ def test_signature_of_a_native_request_must_cover_the_headers_with_a_meaning(nam
         (request_of({}, "/?X-Amz-Signature=a"), "Unsupported"),
         (request_of({"Authorization": signed()["Authorization"]}), "'Date' header"),
         (request_of(signed() | {"X-Amz-Target": "a"}), "'x-amz-target' must be"),
+        (request_of(signed() | {"Authorization": ALGORITHM}), "requires 'Credential'"),
+        (request_of(signed() | {"Authorization": "Other"}), "Unsupported"),
         (presigned(SignedHeaders="accept"), "'host' must be"),
         *((presigned(Credential=f"{key_id}/{SCOPE}"), "exactly 5") for key_id in ("", "é", "a/b")),
         (presigned(Credential=f"a/{SCOPE}s"), "valid terminator"),

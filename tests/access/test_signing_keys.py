@@ -50,10 +50,11 @@ def test_signing_certificate_verifies_both_versions_and_never_expires(monkeypatc
 
 @pytest.mark.parametrize("drop_old", [False, True])
 async def test_signing_key_rotation_takes_effect_at_the_next_refresh(node, keys, clock, drop_old):
+    assert await keys.certificate(FIRST_PATH) is None
     signer = await keys.signer()
     clock.advance(REFRESH_S)
     assert await keys.signer() is signer
-    assert node.timeouts == [TIMEOUT_MS] * 3 + [REFRESH_TIMEOUT_MS]
+    assert node.timeouts == [TIMEOUT_MS] * 4 + [REFRESH_TIMEOUT_MS]
     node.change(await keys.prepare_rotation(drop_old=drop_old))
     assert await keys.signer() == FIRST
     assert await keys.certificate(FIRST_PATH) == (None if drop_old else b"1")
@@ -87,6 +88,16 @@ async def test_signing_times_out_behind_another_callers_failed_read(node, keys, 
     node.after[1] = time_out
     results = await asyncio.gather(keys.signer(), keys.signer(), return_exceptions=True)
     assert [*map(type, results)] == [ClusterError, expected]
+
+
+async def test_signing_with_a_cached_key_does_not_time_out_behind_a_slow_refresh(node, keys, clock):
+    await keys.signer()
+    clock.advance(REFRESH_S)
+    node.after[len(node.asked) + 1] = lambda: clock.advance(TIMEOUT_MS / 1000 + 1)
+    earlier = asyncio.create_task(keys.signer())
+    await asyncio.sleep(0)
+    clock.advance(REFRESH_S)
+    assert (await keys.signer(), await earlier) == (FIRST, FIRST)
 
 
 @pytest.mark.parametrize(
