@@ -104,3 +104,9 @@ def test_spares_are_recycled_durably_and_the_excess_is_removed_later(disk: Disk,
     assert not pool.is_filled
     pool.fill(pause)
     assert pool.is_filled, "the other recycled file has been written before"
+
+
+def test_spare_is_zeroed_from_start_to_end(disk: Disk) -> None:
+    disk.open = Mock()
+    filled(disk, 3)
+    disk.open.return_value.write_zeros.assert_called_once_with(SIZE, 0)
