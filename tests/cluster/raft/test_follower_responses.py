@@ -5,9 +5,10 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from tests.cluster.raft.exact import ExactHarness, follower, leader, open_store, trusted_store
+from tests.cluster.raft.exact import TUNING, ExactHarness, follower, leader, open_store, trusted_store
 from tests.cluster.raft.harness import payload
 from trimaran.cluster.raft import messages
+from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.enrollment import stored_data_id
 from trimaran.cluster.raft.entry_parts import EntryAssembler
 from trimaran.cluster.raft.journal import ConflictError
@@ -241,3 +242,32 @@ def test_quorum_of_a_follower_is_a_live_leader_or_a_connected_majority():
     assert not node.engine.has_quorum
     node.connect("c")
     assert node.engine.has_quorum
+
+
+def test_part_of_the_last_entry_is_acknowledged_as_that_entry():
+    assert response(follower(), prev_index=1, prev_term=0, part=EntryPart(1, 2, 0, b"\0")) == (True, 2, 0)
+
+
+def fetching():
+    node, installer = follower(), Mock(bodies_upto=10, min_snapshot_index=0, is_busy=False, checked=False)
+    node.store.start_install = lambda: installer
+    node.tick(("b", NEEDED))
+    return node, installer
+
+
+def test_snapshot_bodies_are_compared_with_the_leaders_commit_index():
+    node, installer = fetching()
+    for is_discarded in (False, True):
+        node.deliver(("b", replace(NEEDED, last_index=20)))
+        assert installer.forget.called is is_discarded
+        node.wait(11)
+
+
+def test_snapshot_verification_is_polled_by_full_ticks_and_ends_the_engine():
+    node, installer = fetching()
+    (request,) = node.got(messages.SnapshotRequest)
+    node.tick(("c", messages.SnapshotChunk(1, request.number, messages.StateHeader(1, 10, 1, 1), 0, b"s")))
+    assert (node.engine.continues_log("b", HEARTBEAT), node.due_in_s) == (False, TUNING.snapshot_poll_s)
+    installer.checked = True
+    with pytest.raises(SnapshotInstalledError):
+        node.tick()

@@ -144,3 +144,14 @@ def test_compaction_releases_entries_after_the_retention_time():
         found.append(stored.compact(after_s=1))
     assert found == [1] * 8 + [3, 4, 5, 6]
     assert stored.compact(after_s=8) == 13
+
+
+def test_journal_finds_the_terms_of_uncached_entries_in_any_order():
+    journal = Stored([]).journal
+    for index in range(2, 6):
+        journal.append(index, index - 1, ENTRY)
+    assert [journal.term(index) for index in (4, 3, 3, 2, 4)] == [3, 2, 2, 1, 3]
+
+
+def test_journal_caches_the_last_entry_whatever_its_size():
+    assert Stored(cache_bytes=0).journal.cached_index == 5

@@ -7,8 +7,9 @@ import pytest
 from tests.cluster.raft.exact import MOMENT_S, ExactHarness, follower, leader
 from trimaran.cluster.raft.handover import Handover
 from trimaran.cluster.raft.leader import NotLeaderError
-from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.cluster.raft.membership import ChangeRefusedError, encode_membership
 from trimaran.cluster.raft.messages import Admit, AppendEntries, SnapshotNeeded, SnapshotProgress, TimeoutNow, Vote
+from trimaran.cluster.raft.sync_times import HANDOVER_BACKOFF_S
 
 
 def with_learner(name="z", members="abc"):
@@ -240,3 +241,26 @@ def test_slow_leader_hands_over_only_to_a_suitable_follower(obstacle):
     node.wait(1 if obstacle == "silent" else 0)
     node.tick(*node.acks("c"))
     assert node.engine.handovers["slow_disk"] == (obstacle in ("", "handover"))
+
+
+def test_slow_leader_tries_again_after_the_backoff():
+    node = leader()
+    node.engine.syncs.slow_s = 0.5
+    for waited_s, attempts in ((0, 1), (2, 1), (HANDOVER_BACKOFF_S - 3, 1), (1, 2)):
+        node.wait(waited_s)
+        node.tick(*node.acks("b", commit_us=1))
+        assert node.engine.handovers == {"slow_disk": attempts}
+
+
+def test_reelected_leader_counts_no_response_of_its_earlier_term():
+    node = leader("abcd")
+    node.tick(propose=("x", "y"))
+    node.tick(*node.acks("d"))
+    removal = encode_membership(node.engine.membership.without("d"))
+    node.tick(("b", AppendEntries(2, 2, 1, [(2, removal)], 3, 0, 0.0)), ("b", TimeoutNow(2)))
+    node.tick(("b", Vote(3)))
+    assert (node.engine.match_index("a"), node.engine.can_commit()) == (4, False)
+
+
+def test_leader_reports_its_name_as_a_plain_string():
+    assert type(leader().engine.leader) is str

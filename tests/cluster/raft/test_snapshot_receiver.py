@@ -235,3 +235,12 @@ def test_snapshot_bodies_ahead_of_the_leader(prepare, commits, discards):
 def test_snapshot_requests_grow_on_a_fast_link(size, growth):
     each = Receiver(4 * MIB).feed(BodiesHeader(size, 2, 5, 0, False), 0, bytes(size))
     assert (each.poll(), each.request.size) == (("b", "bodies", 5, 0), MIB + growth)
+
+
+def test_snapshot_failure_is_logged_only_when_its_cause_changes(monkeypatch):
+    monkeypatch.setattr("trimaran.cluster.raft.snapshot_receiver._log", log := Mock())
+    each = Receiver()
+    each.peers.remove("c")
+    for cause in ("busy", "busy", "damaged"):
+        each.feed(refusal=cause).poll(600)
+    assert [line.kwargs["cause"] for line in log.error.mock_calls] == ["busy", "damaged"]

@@ -40,10 +40,10 @@ class Store:
 
 
 class Sender(SnapshotSender):
-    def __init__(self):
+    def __init__(self, **options):
         self.store, self.sent, self.now_s = Store(), [], 100
         tuning = Tuning(snapshot_chunk_bytes=2, snapshot_tick_bytes=4, snapshot_poll_s=0.5)
-        super().__init__(self.store, tuning, lambda _, chunk: self.sent.append(chunk))
+        super().__init__(self.store, tuning, lambda _, chunk: self.sent.append(chunk), **options)
 
     def poll(self, after_s=0.5, refusal=""):
         self.sent = []
@@ -122,3 +122,21 @@ def test_snapshot_transfers_expire_independently():
     sender.on_rejected("b")
     sender.on_connected()
     assert sender.next_s == inf
+
+
+def test_snapshot_source_sends_a_newer_copy_without_restarting_at_each_tick():
+    sender = Sender()
+    assert [chunk.offset for chunk in sender.ask("state", 25, size=7) + sender.poll()] == [0, 2, 4, 6]
+
+
+def test_snapshot_source_reads_each_batch_once():
+    sender = Sender()
+    sender.ask("bodies", 0)
+    sender.store.start_body_read = None
+    assert [chunk.data for chunk in sender.ask("bodies", 0, 2)] == [b"cd"]
+
+
+def test_snapshot_request_that_is_held_renews_the_transfer():
+    sender = Sender(connected=())
+    for expires_s in (110, 116):
+        assert (sender.ask("state", 30, after_s=6), sender.next_s) == ([], expires_s)
