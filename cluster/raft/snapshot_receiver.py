@@ -365,6 +365,8 @@ class SnapshotReceiver:
         """Start verifying the complete snapshot in the background."""
         try:
             installer.check((state.index, state.index_term))
+        except SnapshotError as error:
+            self._fail_disk_full(error, now_s)
         except ValueError as error:
             self._reject(str(error), term, now_s)
         else:

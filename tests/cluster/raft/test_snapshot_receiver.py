@@ -191,7 +191,7 @@ def test_snapshot_that_fails_verification_is_reported_to_its_source_and_the_lead
     assert each.poll() == ("c", "bodies", 10, 0)
 
 
-@pytest.mark.parametrize("step", ["is_busy", "write", "checked"])
+@pytest.mark.parametrize("step", ["is_busy", "write", "check", "checked"])
 def test_snapshot_backs_off_on_a_full_disk(step):
     each = Receiver().in_state()
     setattr(type(each.installer), step, PropertyMock(side_effect=SnapshotError("full")))
