@@ -129,7 +129,7 @@ def recover_log(files: Files, checkpoint: Checkpoint, witnessed: int = 0) -> Rec
         (int(fragments[1]), fragments[2], name) for name in sizes if (fragments := _NAME_FORMAT.fullmatch(name))
     )
     snapshot_number = 0 if checkpoint.snapshot is None else checkpoint.snapshot.number  # no file may have this number
-    found = RecoveredLog(count(max(names[-1][0] + 1 if names else 1, snapshot_number)))
+    found = RecoveredLog(count(max(names[-1][0] if names else 0, snapshot_number) + 1))
     found.unused = [(name, sizes[name]) for _, kind, name in names if kind == SPARE_SUFFIX]
     _open_compacted_files(files, sizes, names, IMPORTED_SUFFIX, found.imported.append, found)
     numbers = [number for number, kind, _ in names if kind == SEGMENT_SUFFIX]

@@ -46,7 +46,7 @@ def test_recovery_sorts_files_by_kind_and_never_reuses_a_number(disk: Disk) -> N
     assert dict(found.unused) == {"00000007.spare": PAGE, "00000002.log": 10 * PAGE}
     assert sorted(found.unreadable) == ["00000003.kept", "00000004.taken"]
     assert (found.loss, found.can_append, found.next_index, next(found.numbers)) == ("", False, 2, 8)
-    assert next(recover_log(disk, Checkpoint(snapshot=InstalledSnapshot(20, 0, 0))).numbers) == 20
+    assert next(recover_log(disk, Checkpoint(snapshot=InstalledSnapshot(20, 0, 0))).numbers) == 21
 
 
 @pytest.mark.parametrize(
