@@ -82,6 +82,7 @@ lint: $(VENV)/ready ## Run ruff and mypy
 
 # By default, xdist starts the files with the fewest tests last. Those are the longest, and would leave a core idle.
 PYTEST := $(BIN)/python -m pytest --quiet --dist loadfile --no-loadscope-reorder
+NO_TIMEOUT := --timeout 0 -o faulthandler_timeout=0
 
 check: lint ## Run the linters and the cheap tests
 	$(PYTEST) --tier check --numprocesses 2
@@ -122,11 +123,11 @@ test-lifetime: $(VENV)/ready ## Run a fixed sample of `make lifetime`
 
 test-containers: $(VENV)/ready ## Follow the manual under Docker and systemd; needs root, or Docker for a part
 	@$(INSTALLER) containers
-	$(BIN)/python -m pytest tests/containers/check_*.py
+	$(BIN)/python -m pytest --timeout 1200 tests/containers/check_*.py
 
 test-terraform: $(VENV)/ready ## Run OpenTofu with the AWS provider against a node
 	@$(INSTALLER) terraform
-	$(BIN)/python -m pytest --capture=no tests/terraform/check_lifecycle.py
+	$(BIN)/python -m pytest --capture=no $(NO_TIMEOUT) tests/terraform/check_lifecycle.py
 
 ##@ Long runs
 
@@ -136,7 +137,6 @@ simulate: $(VENV)/ready ## Simulate clusters with faults (SEEDS, SHARD_SEEDS)
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS)
 	$(BIN)/python -m tests.simulation.shards --steps
 	$(BIN)/python -m tests.simulation.shards --seeds $(SHARD_SEEDS)
-	PUSH_SEEDS=3 $(BIN)/python -m pytest --quiet --numprocesses 2 tests/push/test_simulation.py
 
 CHAOS ?= --runs 14 --seconds 180
 GROW ?= --runs 3 --seconds 180
@@ -161,11 +161,11 @@ soak-tasks: $(VENV)/ready ## Run tasks while workers and the leader are killed (
 
 EXAMPLES ?= 100
 fuzz: $(VENV)/ready ## Fuzz the API and the hot path (EXAMPLES)
-	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest --random-examples --timeout 0 -o faulthandler_timeout=0 \
+	FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest --random-examples $(NO_TIMEOUT) \
 		tests/api/test_schemathesis.py tests/api/test_hot_path_fuzzed.py
 
 models: $(VENV)/ready ## Run the model and property tests with all their examples, and new ones each time
-	$(PYTEST) -m hypothesis --examples 1 --random-examples --numprocesses 2
+	$(PYTEST) -m "hypothesis or seeds" --examples 1 --random-examples --numprocesses 2
 	TRIMARAN_TEST_ENTRIES=3000 $(BIN)/python -m pytest --quiet --random-examples tests/golden/test_differential.py
 
 mutate: $(VENV)/ready ## Plant bugs, and count those that the tests catch (MUTATE)
@@ -196,7 +196,7 @@ bench: $(VENV)/ready ## Measure throughput and latency (BENCH)
 	$(BIN)/python -m benchmarks.local $(BENCH)
 
 bench-checks: $(VENV)/ready ## Run the checks of time and memory
-	$(BIN)/python -m pytest benchmarks/checks
+	$(BIN)/python -m pytest $(NO_TIMEOUT) benchmarks/checks
 
 bench-sizes: $(VENV)/ready ## Measure real nodes at large sizes (SIZES)
 	$(BIN)/python -m benchmarks.sizes $(SIZES)

@@ -137,7 +137,7 @@ PRODUCERS = {
     **{f"sns raw={raw} attributes before headers": sns(OTHER, W3C, raw=raw) for raw in ("true", "false")},
 }
 SAMPLE = {"stream send", "blocking publish", f"{SEND} x-ray", "sqs w3c through a balancer", "sns raw=true x-ray"}
-"""The producers that `make test` runs. The others are extended tests."""
+"""The producers that `make test` may run. The others are extended tests."""
 
 
 def expected_of(producer):

@@ -1,6 +1,5 @@
 """Fairness between messages and between targets, in a seeded simulation of endpoints. All times are simulated."""
 
-import os
 from collections import Counter
 
 import pytest
@@ -12,13 +11,12 @@ from trimaran.storage.settings import Backoff, QueueSettings
 FAILURES = [404, 429, 500, 502, 503]
 
 
-SEEDS = int(os.environ.get("PUSH_SEEDS", "1"))
-"""`make simulate` runs more."""
+pytestmark = pytest.mark.seeds(3)
 
 
-@pytest.fixture(params=range(SEEDS))
-def run(request, tmp_path):
-    return lambda story: simulate(story, f"{request.node.name} {request.param}", tmp_path)
+@pytest.fixture
+def run(request, seed, tmp_path):
+    return lambda story: simulate(story, f"{request.node.name} {seed}", tmp_path)
 
 
 def fails_bad(status):

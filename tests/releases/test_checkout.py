@@ -34,6 +34,7 @@ async def test_checkout_supplies_the_code_of_every_process_of_a_node(name, tmp_p
     assert [path for path in loaded if not path.startswith(str(old.tree))] == []
 
 
+@pytest.mark.needs("git")
 def test_checkout_does_not_borrow_a_missing_module_from_the_working_tree():
     def imports_the_client(source):
         command = [sys.executable, "-c", "import trimaran.client"]

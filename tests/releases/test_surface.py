@@ -20,6 +20,7 @@ async def test_public_surface_of_every_release_is_kept(part, tmp_path):
     await check(part, [*reversed(RELEASES)], tmp_path)  # the newest one's cases include most of the others'
 
 
+@pytest.mark.needs("git")
 @pytest.mark.parametrize("release", RELEASES)
 async def test_http_surface_of_a_release_is_kept(release, tmp_path):
     await check("http", [release], tmp_path)

@@ -193,7 +193,6 @@ async def test_timeout_that_another_task_caused_is_not_counted(work):
 @pytest.mark.parametrize(
     "how", ["gil", *(pytest.param(how, marks=extended) for how in ("lock", "socket", "subprocess"))]
 )
-@pytest.mark.no_fork  # the real start of a worker and its task process
 async def test_timeout_kills_a_function_and_frees_its_slot(work, how):
     healthy, hanging = await unruly.waits.aenqueue("end"), await unruly.hangs.aenqueue(how)
     after = await unruly.quick.aenqueue()
@@ -221,6 +220,7 @@ async def test_timeout_kills_a_coroutine_that_blocks_the_event_loop(work):
 
 
 @extended
+@pytest.mark.no_fork  # the real start of a worker and its task process
 async def test_task_process_is_reused_and_runs_hooks_and_stops_at_cancellation(work):
     work.start("--concurrency", "1", "--lease", "3s")
     first = await result(await unruly.reports.aenqueue(1))

@@ -1,4 +1,4 @@
-"""The pytest plugin that makes Hypothesis repeatable, and sets the number of examples that it generates."""
+"""The pytest plugin that makes Hypothesis repeatable, and sets the number of examples and seeds."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         type=float,
         default=SHARE_DEFAULT,
         metavar="SHARE",
-        help=f"generate this share of each test's `max_examples` (default: {SHARE_DEFAULT})",
+        help=f"run this share of each test's `max_examples` or `seeds` (default: {SHARE_DEFAULT})",
     )
     parser.addoption("--random-examples", action="store_true", help="generate other examples in each run")
     parser.addoption("--no-shrinking", action="store_true", help="report the first failing example as it is")
@@ -41,6 +41,12 @@ def pytest_configure(config: pytest.Config) -> None:
         patch, none = pytest.MonkeyPatch(), providers._local_constants
         patch.setattr(providers, "_get_local_constants", lambda: none)
         config.add_cleanup(patch.undo)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if (marker := metafunc.definition.get_closest_marker("seeds")) and "seed" in metafunc.fixturenames:
+        metafunc.parametrize("seed", range(math.ceil(marker.args[0] * metafunc.config.getoption("examples"))))
 
 
 @pytest.hookimpl(tryfirst=True)

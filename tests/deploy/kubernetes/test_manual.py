@@ -34,6 +34,7 @@ def documented(heading: str, language: str = "sh") -> list[str]:
     return blocks
 
 
+@pytest.mark.timeout(1260)
 def test_kubernetes_manual_installs_upgrades_scales_and_recovers(tmp_path):
     for program in ("helm", "kubectl", "etcd", "kube-apiserver", "kube-controller-manager"):
         need(program)

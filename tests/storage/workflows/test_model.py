@@ -311,9 +311,7 @@ def _preceded(function, spy):
     return call
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(10, 200))]
-)
+@pytest.mark.seeds(300)
 def test_workflows_agree_with_the_model(seed, monkeypatch):
     comparison = Comparison(seed, monkeypatch)
     for _ in range(500):
