@@ -73,6 +73,13 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[object], request: pytest.
     return value
 
 
+def pytest_runtest_teardown() -> None:
+    """aiohttp's cache would keep a thousand finished gateways alive, and each full collection would take a second."""
+    from aiohttp import web_app
+
+    web_app._cached_build_middleware.cache_clear()
+
+
 async def _stop_in_memory_shards() -> int:
     """Cancel the timers of the in-memory shards on this event loop, and return how many were ticking."""
     loop, shard = asyncio.get_running_loop(), sys.modules["trimaran.testing.node"]._Shard

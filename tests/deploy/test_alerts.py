@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 from cyclopts import MissingArgumentError
 
@@ -41,6 +42,7 @@ def test_alerts_never_combine_the_clusters_of_two_namespaces() -> None:
             assert labels.startswith("job, namespace"), name
 
 
+@pytest.mark.needs("promtool")
 def test_alerts_fire_as_their_scenarios_expect(tmp_path: Path) -> None:
     tool = programs.need("promtool")
     subprocess.run([tool, "check", "rules", RULES], capture_output=True, check=True)

@@ -90,6 +90,7 @@ async def sharded() -> list[Sample]:
         return [each for family in text_string_to_metric_families(await answer.text()) for each in family.samples]
 
 
+@pytest.mark.needs("promtool")
 def test_dashboards_add_up_the_shards(sharded: list[Sample], tmp_path: Path) -> None:
     series = {}
     for sample in sharded:
@@ -124,6 +125,7 @@ def test_dashboards_use_only_existing_metrics_and_labels(scraped: list[Sample], 
             assert set(values.split("|")) <= {sample.labels.get(label) for sample in scraped}, query
 
 
+@pytest.mark.needs("promtool")
 def test_dashboard_queries_all_match_a_nodes_metrics(scraped: list[Sample], tmp_path: Path) -> None:
     series = {'up{job="trimaran",instance="a"}': "1x10"}
     for sample in scraped:
@@ -133,6 +135,7 @@ def test_dashboard_queries_all_match_a_nodes_metrics(scraped: list[Sample], tmp_
     evaluate(tmp_path, series, [(f"group({query})", "10m", None if query == draining else 1) for _, query in QUERIES])
 
 
+@pytest.mark.needs("promtool")
 def test_dashboard_values_stay_correct_while_two_nodes_report_the_same_queue(tmp_path: Path) -> None:
     """Node a leads until minute 10, then b. Each second 10 messages arrive and the backlog shrinks by one."""
     series = {}
@@ -149,12 +152,14 @@ def test_dashboard_values_stay_correct_while_two_nodes_report_the_same_queue(tmp
     evaluate(tmp_path, series, expected)
 
 
+@pytest.mark.needs("promtool")
 def test_dashboard_does_not_show_a_down_cluster_as_healthy(tmp_path: Path) -> None:
     series = {f'up{{job="trimaran",instance="{node}"}}': "0x5" for node in "abc"}
     shown = {"Nodes down": 3, "Problems": None, "Leader": None}
     evaluate(tmp_path, series, [(query_of(OVERVIEW, title), "5m", value) for title, value in shown.items()])
 
 
+@pytest.mark.needs("promtool")
 def test_dashboard_counts_a_pending_pod_as_down_and_ignores_other_namespaces(tmp_path: Path) -> None:
     series = {'trimaran_ready{job="trimaran",namespace="staging",instance="c"}': "1x5"}
     for node, peer in ("ab", "ac", "ba", "bc"):

@@ -53,6 +53,8 @@ EVERYTHING = {
     "tolerations": [{"key": "queues", "operator": "Exists"}],
 }
 
+pytestmark = pytest.mark.needs("helm")
+
 
 @pytest.fixture(scope="module")
 def objects():

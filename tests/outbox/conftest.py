@@ -1,7 +1,7 @@
 import pytest
 
 from tests.outbox.postgres import Postgres
-from tests.outbox.shop import Shop
+from tests.outbox.shop import POSTGRES, Shop
 from trimaran.testing import InMemoryCluster
 
 
@@ -11,7 +11,7 @@ def postgres(tmp_path_factory):
         yield server
 
 
-@pytest.fixture(params=[pytest.param("postgresql", marks=pytest.mark.needs("postgres")), "sqlite"])
+@pytest.fixture(params=[POSTGRES, "sqlite"])
 def database_url(request, tmp_path):
     """The URL of an empty database."""
     if request.param == "sqlite":

@@ -11,7 +11,8 @@ from sqlalchemy import MetaData, create_engine, text
 from tests.waiting import eventually
 from trimaran.outbox.sqlalchemy import Outbox, outbox_table
 
-only_postgres = pytest.mark.parametrize("database_url", ["postgresql"], indirect=True)
+POSTGRES = pytest.param("postgresql", marks=pytest.mark.needs("postgres"))
+only_postgres = pytest.mark.parametrize("database_url", [POSTGRES], indirect=True)
 only_sqlite = pytest.mark.parametrize("database_url", ["sqlite"], indirect=True)
 TRIMARAN = (sys.executable, "-m", "trimaran.cli.main")
 

@@ -296,6 +296,7 @@ def traced(directory: Path, *options: str) -> tuple[str, list[str]]:
     return ended.stdout, log.read_text().splitlines()
 
 
+@pytest.mark.needs("strace")
 def test_commit_syncs_its_frame_before_the_checkpoint_and_before_returning(tmp_path: Path) -> None:
     """The state's pages are synced before its meta page, which is written through an O_DSYNC descriptor."""
     reported, calls = traced(tmp_path)
@@ -327,6 +328,7 @@ def test_checkpoint_follows_an_entry_that_changes_no_record(store: DiskStore) ->
 
 
 @pytest.mark.parametrize("call", ["fdatasync", "pwritev,pwritev2", "pwrite64"])
+@pytest.mark.needs("strace")
 def test_first_disk_error_stops_the_store(tmp_path: Path, call: str) -> None:
     """Only one call fails here. The kernel and LMDB would let all later ones succeed."""
     _, calls = traced(tmp_path)
