@@ -95,6 +95,6 @@ def no_cluster_left_running() -> Iterator[None]:
     """Fail a module that leaves an `InMemoryCluster` ticking in the background thread, which outlives the module."""
     yield
     background = sys.modules.get("trimaran.client.background")
-    if "trimaran.testing.node" in sys.modules and background.LOOP._has_thread:
+    if "trimaran.testing.node" in sys.modules and background.LOOP.has_thread:
         running = background.in_background(_stop_in_memory_shards())
         assert not running, f"this module left {running} InMemoryCluster running: leave each one's `with` block"

@@ -87,6 +87,6 @@ def __getattr__(name: str) -> object:
     from importlib import import_module
 
     if name.startswith("Async"):
-        import_module("trimaran.client.nodes").preload()
+        import_module("trimaran.client.preloading").preload()
     module = next((module for module, names in _MODULES.items() if name in names), "trimaran.client.errors")
     return getattr(import_module(module), name)

@@ -28,8 +28,8 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
-from trimaran.client.nodes import preload
 from trimaran.client.options import Options
+from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
 
 preload()

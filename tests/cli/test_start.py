@@ -25,6 +25,7 @@ RESPONSES = {
     "unavailable": b"HTTP/1.0 503 Unavailable\r\n" + SIZED,
     "closed": b"",
 }
+NOT_ROOT = "import os; os.geteuid = lambda: 1000\n"
 COMMAND = "from trimaran.cli.start import main; main()"
 WITHOUT_HURRY = "from trimaran.cli.terminal import quick_connection; quick_connection.OPEN_S = 60; "
 
@@ -52,7 +53,7 @@ def server(response):
 
 def run(url, program, *arguments):
     """Run a program in a new interpreter. Return its exit code, its output, and the modules that it imported."""
-    argv = [sys.executable, "-X", "importtime", "-c", program, *arguments]
+    argv = [sys.executable, "-X", "importtime", "-c", NOT_ROOT + program, *arguments]
     done = subprocess.run(argv, env=os.environ | {"TRIMARAN_URL": url}, capture_output=True, text=True, timeout=60)
     modules = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
     assert "trimaran" in modules
@@ -77,13 +78,26 @@ def test_start_avoids_slow_imports(program, output, avoided):
     assert not modules & {"aiohttp", "rich", avoided}
 
 
+FORK = "from trimaran import Client; import os; os.fork() or os._exit(0)"
+START_LOOP = "import asyncio; from trimaran.client.background import LOOP; LOOP.run(asyncio.sleep(0)); "
+DESCRIBE = "from trimaran.client.transport.attempts import describe; describe(EOFError())"
+
+
 @pytest.mark.parametrize(
-    "program",
-    ["from trimaran import AsyncClient", "from trimaran import Client; import os; os.fork() or os._exit(0)"],
-    ids=["asyncio", "fork"],
+    ("program", "is_imported"),
+    [("from trimaran import AsyncClient", True), (START_LOOP + FORK, True), (FORK, False), (DESCRIBE, False)],
+    ids=["asyncio", "fork beside the loop", "other fork", "failed send"],
 )
-def test_start_imports_aiohttp_early_where_a_late_import_would_block(program):
-    assert "aiohttp" in run("", program)[2]
+def test_start_imports_aiohttp_in_the_callers_thread_only_where_a_late_import_would_block(program, is_imported):
+    code, _, modules = run("", program)
+    assert (code, "aiohttp" in modules) == (0, is_imported)
+
+
+@pytest.mark.parametrize(("user", "is_imported"), [(0, True), (1000, False)])
+def test_start_imports_aiohttp_early_if_root_could_lose_access_to_it(user, is_imported, tmp_path):
+    tmp_path.chmod(0o700)
+    program = f"import sys; os.geteuid = lambda: {user}; sys.base_prefix = '{tmp_path}'; from trimaran import Client"
+    assert ("aiohttp" in run("", program)[2]) == is_imported
 
 
 def test_ready_asks_a_node_that_is_not_ready_only_once():

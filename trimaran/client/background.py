@@ -74,14 +74,14 @@ class _Loop:
         self._start_lock = native_lock()
         self._inline_lock = native_lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._has_thread = False
+        self.has_thread = False
         self._running_thread: int | None = None
         self._process = os.getpid()
 
     def start(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Schedule a coroutine on the loop, starting the thread if necessary. Cancelling the future cancels it."""
         self.check_fork()
-        loop = self._loop if self._has_thread and self._loop is not None else self._start_loop()
+        loop = self._loop if self.has_thread and self._loop is not None else self._start_loop()
         result: _Result[T] = _Result(self)
         loop.call_soon_threadsafe(_start_task, loop, coroutine, result)
         return result
@@ -103,12 +103,12 @@ class _Loop:
 
     def wait(self, event: Event, timeout_s: float | None) -> None:
         """Wait for an event that the loop will set. Without a background thread, run the loop meanwhile."""
-        if self._has_thread or self._loop is None:
+        if self.has_thread or self._loop is None:
             event.wait(timeout_s)
             return
         until_s = None if timeout_s is None else self._loop.time() + timeout_s
         while not event.is_set() and (until_s is None or self._loop.time() < until_s):
-            if not self._has_thread and self._inline_lock.acquire(blocking=False):
+            if not self.has_thread and self._inline_lock.acquire(blocking=False):
                 try:
                     self._run_slice(self._loop)
                 finally:
@@ -154,12 +154,12 @@ class _Loop:
 
     def _start_loop(self) -> asyncio.AbstractEventLoop:
         with self._start_lock:
-            if not self._has_thread:
+            if not self.has_thread:
                 is_ready = native_lock()
                 is_ready.acquire()
                 if start_thread(lambda: self._run_thread(is_ready), "trimaran"):
                     is_ready.acquire()
-                    self._has_thread = True
+                    self.has_thread = True
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
             return self._loop
@@ -188,7 +188,7 @@ class _Loop:
 
     def on_finished(self) -> None:
         """End the current slice, if a waiting thread is running the loop."""
-        if not self._has_thread and self._loop is not None:
+        if not self.has_thread and self._loop is not None:
             self._loop.stop()
 
     async def _close_connections(self) -> None:

@@ -13,11 +13,14 @@ from trimaran.client.base_client import BaseClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
+from trimaran.client.preloading import preload_if_private
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.schedules import AsyncSchedule
 from trimaran.client.topics import AsyncTopic
 from trimaran.client.tracing import current_trace
 from trimaran.client.transport.streams import is_enabled
+
+preload_if_private()
 
 T = TypeVar("T")
 RETRY_TIMEOUT_S = 60.0

@@ -9,7 +9,6 @@ import os
 import random
 import re
 import ssl
-import sys
 import time
 import weakref
 from contextlib import suppress
@@ -367,21 +366,6 @@ class Nodes:
             )
             self._finalizer.atexit = False
         return self._http
-
-
-def preload() -> None:
-    """Import aiohttp and the modules built on it, which are slow to load and which a blocking send does not need.
-
-    Interfaces for asyncio call this when they are imported, so that their first request does not stall an event loop.
-    """
-    import aiohttp  # noqa: F401
-
-    from trimaran.client.transport import progress, resolver  # noqa: F401
-
-
-if sys.platform != "win32":
-    # A child would wait forever for an import that another thread of its parent had begun.
-    os.register_at_fork(before=preload)
 
 
 async def _send(http: aiohttp.ClientSession, url: str, request: Request, authorization: str = "") -> Any:

@@ -16,8 +16,8 @@ from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, Conflict, Full, NotFound
-from trimaran.client.nodes import preload
 from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
+from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook

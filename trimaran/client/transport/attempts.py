@@ -104,9 +104,12 @@ async def attempt_by_http(
             allow_redirects=False,
         )
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+        cause = error.certificate_error if isinstance(error, aiohttp.ClientConnectorCertificateError) else error
         raise RetryableError(
-            describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
+            describe(cause, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
         ) from error
+    except aiohttp.ServerDisconnectedError as error:
+        raise RetryableError(describe(EOFError()), is_unknown=True) from error
     except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
         raise RetryableError(describe(error), is_unknown=True) from error
 
@@ -135,12 +138,11 @@ def failure(status: int, problem: dict[str, Any], retry_after_s: float | None) -
 
 
 def describe(error: BaseException, *, is_connecting: bool = False) -> str:
-    """Describe a connection error for the user, with a remedy where possible."""
-    import aiohttp
+    """Describe a connection error for the user, with a remedy where possible.
 
+    A blocking send calls this in the caller's thread, where a signal handler could interrupt an import of aiohttp.
+    """
     match error:
-        case aiohttp.ClientConnectorCertificateError(certificate_error=cause):
-            return describe(cause)
         case ssl.SSLCertVerificationError():
             remedy = "pass the CA certificate with --ca or TRIMARAN_CA (in Python: ca=)"
             if error.verify_code in _HOSTNAME_MISMATCH:
@@ -150,7 +152,7 @@ def describe(error: BaseException, *, is_connecting: bool = False) -> str:
             return "TLS handshake failed: if the node serves plain HTTP, use http://"
         case OSError(errno=errno.ECONNREFUSED):
             return "connection refused"
-        case aiohttp.ServerDisconnectedError() | EOFError():
+        case EOFError():
             return "connection closed without a response: if the node serves HTTPS, use https://"
         case TimeoutError():
             return "timed out"
