@@ -1,13 +1,12 @@
-"""`python -m tests.steps COMMAND…` runs every command, even after a failure, and ends with their results and times.
+"""`python -m tests.steps COMMAND…` runs each shell command, even after a failure, and lists their results and times.
 
-A command that ends with `&` runs beside the following ones, and its output is printed at the end.
+A command that ends with `&` runs beside the following ones, and its output is printed when it ends.
 If a command runs steps of its own, the summary lists them below it.
 """
 
 from __future__ import annotations
 
 import os
-import shlex
 import subprocess
 import sys
 import tempfile
@@ -24,7 +23,6 @@ SUMMARY_VARIABLE = "TRIMARAN_TEST_STEPS"
 class Result:
     passed: bool
     summary: str
-    output: str
 
 
 def run(command: str, *, in_background: bool) -> Result:
@@ -34,12 +32,13 @@ def run(command: str, *, in_background: bool) -> Result:
     # A pipe would stay open for as long as any process that the command has left behind.
     with tempfile.NamedTemporaryFile("r") as nested, tempfile.TemporaryFile("w+", errors="replace") as log:
         output, environment = log if in_background else None, os.environ | {SUMMARY_VARIABLE: nested.name}
-        code = subprocess.call(shlex.split(command), env=environment, stdout=output, stderr=output)
+        code = subprocess.call(command, shell=True, env=environment, stdout=output, stderr=output)
         minutes, seconds = divmod(round(time.monotonic() - started_s), 60)
         result = f"{'FAILED' if code else 'passed'} {minutes:3}:{seconds:02}  "
         below = "".join(f"{line[: len(result)]}  {line[len(result) :]}" for line in nested)
         log.seek(0)
-        return Result(code == 0, f"{result}{command}\n{below}", heading + log.read() if in_background else "")
+        _print(f"\n{heading}{log.read()}" if in_background else "")
+        return Result(code == 0, f"{result}{command}\n{below}")
 
 
 def _print(text: str) -> None:
@@ -56,7 +55,6 @@ def main(commands: list[str]) -> int:
                 steps[-1].result()
     results = [step.result() for step in steps]
     summary = "".join(result.summary for result in results)
-    _print("".join(result.output for result in results))
     if outer := os.environ.get(SUMMARY_VARIABLE):
         with Path(outer).open("a") as file:
             file.write(summary)

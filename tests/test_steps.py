@@ -17,13 +17,15 @@ def summary(output):
     return re.findall(r"^(passed|FAILED) +\d+:\d\d  (.*)", output, re.MULTILINE)
 
 
-@pytest.mark.parametrize(("first", "result", "code"), [("true", "passed", 0), ("false", "FAILED", 1)])
+@pytest.mark.parametrize(
+    ("first", "result", "code"), [("true", "passed", 0), ("false", "FAILED", 1), ("./missing", "FAILED", 1)]
+)
 @pytest.mark.parametrize("suffix", ["", " &"])
 def test_steps_all_run_and_any_failure_fails_the_run(first, result, code, suffix, capfd):
-    assert steps.main([first + suffix, "expr 6 * 7"]) == code
+    assert steps.main([first + suffix, "expr 40 + 2"]) == code
     output = capfd.readouterr().out
-    assert "\n42\n" in output
-    assert summary(output) == [(result, first), ("passed", "expr 6 * 7")]
+    assert "42" in output.splitlines()
+    assert summary(output) == [(result, first), ("passed", "expr 40 + 2")]
 
 
 def test_steps_in_the_background_run_beside_the_next_and_keep_their_output(tmp_path, capfd):

@@ -1,4 +1,4 @@
-"""A forked program cannot be told from a new interpreter, except by its imports."""
+"""A forked program differs from a new interpreter only in its imports."""
 
 import json
 import os

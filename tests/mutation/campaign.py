@@ -94,6 +94,8 @@ class Campaign:
         }
 
     def _judge(self, bug: Bug) -> Verdict:
+        if block_at(bug.file, bug.line) not in self.reach.bits:
+            return Verdict(None, "no test ran, because this code is newer than the recorded reach: add --refresh")
         names = self.reach.tests_at(bug.file, bug.line)
         reaching, passed = [item for item in self.items if item.nodeid in names], 0
         for tier in TIERS:

@@ -70,7 +70,7 @@ class Reach:
         partial.replace(path)
 
     def tests_at(self, file: str, line: int) -> set[str]:
-        bit = 1 << self.bits.get(block_at(file, line), len(self.bits))
+        bit = 1 << self.bits[block_at(file, line)]
         return {name for name, measurement in self.tests.items() if measurement.blocks & bit}
 
     def insert_probes(self) -> None:

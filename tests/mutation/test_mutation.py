@@ -1,4 +1,4 @@
-"""The planted bugs are valid, and a campaign tells a caught bug from a survivor."""
+"""The planted bugs are valid, and a campaign distinguishes a caught bug from a survivor."""
 
 import os
 import re

@@ -71,7 +71,7 @@ def test_costs_are_written_without_deleted_tests(request, tmp_path):
     assert costs.read(tmp_path / "costs") == {request.node.nodeid: 0.25}
 
 
-def test_cpu_clock_counts_a_process_that_nobody_waits_for():
+def test_cpu_clock_counts_an_orphaned_process():
     try:
         clock = CpuClock()
     except OSError as error:
