@@ -1,11 +1,13 @@
 """A campaign of lifetime runs tests every safeguard and every release, and CI's seeds stay small."""
 
+import re
+from pathlib import Path
+
 from tests.lifetime.__main__ import CAMPAIGN_SEEDS, untriggered
 from tests.lifetime.procedures import PROCEDURES
 from tests.lifetime.run import OPENINGS, Plan, Verdict
 from tests.lifetime.safeguards import SAFEGUARDS
 from tests.releases.checkout import RELEASES
-from trimaran.storage.levels import LEVEL_MAX
 
 
 def test_lifetime_campaign_begins_a_run_with_the_trigger_of_each_safeguard():
@@ -24,5 +26,6 @@ def test_lifetime_campaign_starts_on_every_release_and_has_a_large_run():
     plans = {seed: Plan.draw(seed, 6) for seed in range(1, 21)}
     assert {plan.first_release for plan in plans.values()} == {"", *RELEASES}
     assert [seed for seed, plan in plans.items() if plan.large] == [10]
-    *_, last_with_raise = (name for name, release in RELEASES.items() if release.level != LEVEL_MAX)
-    assert [plans[seed].first_release for seed in (2, 4, 9)] == [next(iter(RELEASES)), last_with_raise, ""]
+    in_ci = re.search(r"tests.lifetime --seeds ([\d,]+)", Path(__file__).parents[2].joinpath("Makefile").read_text())[1]
+    oldest, *_, newest = RELEASES
+    assert [plans[int(seed)].first_release for seed in in_ci.split(",")] == [oldest, newest]
