@@ -31,7 +31,7 @@ def test_temporary_key_is_recomputed_from_an_id_of_any_length():
     assert recompute(STORED, key.presented_id + "!") is None
 
 
-def test_temporary_id_is_told_from_a_stored_one_by_prefix_and_length():
+def test_temporary_id_differs_from_a_stored_one_by_prefix_and_length():
     others = ["TRS".ljust(32, "A"), "TRS".ljust(129, "A"), "TRI".ljust(50, "A")]
     assert [*map(stored_id, others)] == others
 

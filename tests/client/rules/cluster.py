@@ -1,4 +1,4 @@
-"""Three scripted nodes, named a, b and c. They record every request, and succeed at once unless told otherwise."""
+"""Three scripted nodes, named a, b and c. They record every request, and succeed at once by default."""
 
 from __future__ import annotations
 

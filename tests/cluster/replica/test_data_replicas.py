@@ -82,7 +82,7 @@ def test_assignment_needs_a_layout_with_the_replica_and_its_node(tmp_path, layou
         assigned(tmp_path, layout)
 
 
-def test_layout_tells_the_replicas_of_a_founded_shard_from_the_copies_of_a_split(tmp_path):
+def test_layout_distinguishes_the_replicas_of_a_founded_shard_from_the_copies_of_a_split(tmp_path):
     layout = Layout("id", NODES, ShardMap(shards={1: DataShard(PORTS)}, change=Change(3, Task("split", 0, 2), {})))
     for name in NAME, "a.2.3":
         directory_of(tmp_path, name).mkdir()

@@ -140,7 +140,7 @@ def test_body_import_is_busy_while_its_queue_is_full(disk: Disk, tasks: Tasks) -
 
 
 @pytest.mark.parametrize(("free_bytes", "error"), [(0, SnapshotError), (PAGE, OSError)], ids=["full", "broken"])
-def test_body_import_tells_a_full_disk_from_a_broken_one(
+def test_body_import_distinguishes_a_full_disk_from_a_broken_one(
     disk: Disk, tasks: Tasks, free_bytes: int, error: type[Exception]
 ) -> None:
     bodies = BodyImport(disk, count(1), [], PAGE, Mock())

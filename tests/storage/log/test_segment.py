@@ -153,7 +153,7 @@ def test_segment_attributes_damage_to_entries(disk: Disk) -> None:
         ),
     ],
 )
-def test_scan_tells_torn_frames_from_damage(
+def test_scan_distinguishes_torn_frames_from_damage(
     disk: Disk, frames: list[int], flips: list[int], durable: int, findings: dict[str, object]
 ) -> None:
     segment = disk.segment(1, 5, frames)
