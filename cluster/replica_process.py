@@ -47,7 +47,7 @@ from trimaran.cluster.runtime.process import (
     fail,
     forever,
 )
-from trimaran.storage.base.disk import UnusableError, free_bytes
+from trimaran.storage.base.disk import WrongSettingError, free_bytes
 from trimaran.storage.base.key_file import read_keys
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.disk_store import DiskStore
@@ -221,7 +221,7 @@ class ReplicaProcess:
     def _check_members(self) -> None:
         """Compare the cluster's membership with the configuration.
 
-        If they differ, a membership change in the log takes precedence. Without one, raises `UnusableError`.
+        If they differ, a membership change in the log takes precedence. Without one, raises `WrongSettingError`.
         """
         config = self._config
         engine = self._replica.engine
@@ -229,7 +229,7 @@ class ReplicaProcess:
             return
         members = {name: address for name, address in engine.membership.members.items() if not shard_of(name)}
         if not config.listen and len(members) > 1:
-            raise UnusableError(f"the cluster has the members {', '.join(members)}, but {_NO_RAFT_PORT}")
+            raise WrongSettingError(f"the cluster has the members {', '.join(members)}, but {_NO_RAFT_PORT}")
         if engine.memberships.is_changed:
             if members != config.peers:
                 _log.warning(
@@ -238,7 +238,7 @@ class ReplicaProcess:
                     configured=config.peers,
                 )
         elif config.founders != sorted(config.peers):
-            raise UnusableError(
+            raise WrongSettingError(
                 f"{config.directory} belongs to a cluster of {', '.join(config.founders)}, "
                 f"but --peers lists {', '.join(sorted(config.peers))}: to change the members, use "
                 "trimaran cluster add and remove"

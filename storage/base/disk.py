@@ -32,6 +32,10 @@ class UnusableError(Exception):
     """The directory cannot be used in its current condition. The message tells the operator what to do."""
 
 
+class WrongSettingError(UnusableError):
+    """A setting of the node contradicts the directory's contents or the machine's limits. A restart will not help."""
+
+
 class DirectoryInUseError(UnusableError):
     """Another process has the directory open."""
 

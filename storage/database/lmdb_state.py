@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from trimaran.storage.base.background import Pause, no_pause
-from trimaran.storage.base.disk import Resident, UnusableError, free_bytes, sync_directory
+from trimaran.storage.base.disk import Resident, WrongSettingError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.database.checksums import PLAIN, ValueCodec
 from trimaran.storage.database.formats import format_of
@@ -93,14 +93,14 @@ class LmdbState:
     """The state, stored in its own folder. It must not be used after an error."""
 
     def __init__(self, folder: Path, map_bytes: int, values: ValueCodec = PLAIN) -> None:
-        """Open the state. Raises `DamageError`, `UnusableError` or an LMDB error."""
+        """Open the state. Raises `DamageError`, `WrongSettingError` or an LMDB error."""
         self.path = folder / FILE
         # The lock file holds the reader table of a process that has exited.
         (folder / "lock.mdb").unlink(missing_ok=True)
         try:
             self.tables = open_tables(folder, map_bytes, shared=True, values=values)
         except NoMemoryError as error:
-            raise UnusableError(
+            raise WrongSettingError(
                 f"this process cannot map {map_bytes} bytes of address space (twice --store-bytes-max): lower "
                 "that setting (TRIMARAN_STORE_BYTES_MAX) or raise `ulimit -v`. The data is intact"
             ) from error

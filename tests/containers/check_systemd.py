@@ -114,14 +114,16 @@ def test_systemd_restarts_a_killed_node_and_shows_a_crash_as_an_error(cluster):
     assert received(cluster, "kills --url https://10.0.0.2:7700") == ["before"]
 
 
-def test_systemd_does_not_restart_a_node_without_its_storage_key(cluster):
-    cluster.on("n3", "mv /etc/trimaran/storage.key .")
+def test_systemd_gives_up_on_an_invalid_storage_key_and_waits_for_a_missing_one(cluster):
+    cluster.on("n3", "cp -p /etc/trimaran/storage.key .; echo nonsense >/etc/trimaran/storage.key")
     try:
         assert cluster.attempt("n3", "systemctl restart trimaran").code != 0
         assert (cluster.unit("n3", "ActiveState"), cluster.unit("n3", "ExecMainStatus")) == ("failed", "2")
+        cluster.on("n3", "rm /etc/trimaran/storage.key; systemctl start --no-block trimaran")
         wait_for_line(cluster, "n3", "cannot read the storage key", "--unit trimaran --priority err")
     finally:
         cluster.on("n3", "mv storage.key /etc/trimaran/")
+    wait_until_ready(cluster)
 
 
 def test_backup_unit_writes_to_s3(cluster):

@@ -57,11 +57,13 @@ def assert_exit(result: tuple[int, str], code: int, text: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["storage.key", "node.key", "node.crt", "ca.crt"])
-def test_start_with_an_unusable_key_or_certificate_exits_with_2(serve, tmp_path, name):
+def test_start_exits_with_2_for_an_invalid_key_or_certificate_and_with_1_for_a_late_one(serve, tmp_path, name):
     (tmp_path / "certs/n1" / name).write_text("nonsense")
     assert_exit(serve(), 2, name)
+    (tmp_path / "certs/n1" / name).write_text("")
+    assert_exit(serve(), 1, name)
     (tmp_path / "certs/n1" / name).unlink()
-    assert_exit(serve(), 2, name)
+    assert_exit(serve(), 1, name)
 
 
 def test_start_with_the_data_of_another_node_exits_with_2(serve, tmp_path):
@@ -73,17 +75,17 @@ def test_start_without_the_address_space_for_the_store_exits_with_2(serve):
     assert_exit(serve(prefix=("prlimit", f"--as={16 * 2**30}")), 2, "--store-bytes-max")
 
 
-async def test_start_with_other_peers_or_without_the_seal_key_exits_with_2(tmp_path):
+async def test_start_with_other_peers_exits_with_2_and_without_the_seal_key_with_1(tmp_path):
     async with Cluster(tmp_path, 2) as cluster:
         node = cluster.nodes["n1"]
-    for flag, suffix, text in (
-        ("--peers", ",n3=127.0.0.3:7800", "change the members"),
-        ("--seal-key", "x", "no seal key"),
+    for flag, suffix, code, text in (
+        ("--peers", ",n3=127.0.0.3:7800", 2, "change the members"),
+        ("--seal-key", "x", 1, "no seal key"),
     ):
         node.argv[node.argv.index(flag) + 1] += suffix
         node.start()
         try:
-            assert_exit((await asyncio.to_thread(node.process.wait, WAIT_TIMEOUT_S), node.log.read_text()), 2, text)
+            assert_exit((await asyncio.to_thread(node.process.wait, WAIT_TIMEOUT_S), node.log.read_text()), code, text)
         finally:
             node.kill()
 
@@ -96,14 +98,15 @@ def test_start_exits_with_1_if_a_restart_may_help(serve, tmp_path):
     assert_exit(serve("--data=restored"), 1, "has not finished")
 
 
-def test_start_exits_with_1_if_the_clock_is_before_the_certificate(serve, tmp_path):
-    path, tomorrow = tmp_path / "certs/n1/node.crt", datetime.now(UTC) + timedelta(days=1)
+@pytest.mark.parametrize(("days", "text"), [(1, "not yet valid"), (-2, "expired")])
+def test_start_exits_with_1_outside_the_validity_of_the_certificate(serve, tmp_path, days, text):
+    path, start = tmp_path / "certs/n1/node.crt", datetime.now(UTC) + timedelta(days=days)
     old = x509.load_pem_x509_certificate(path.read_bytes())
     authority = serialization.load_pem_private_key((tmp_path / "certs/ca.key").read_bytes(), None)
-    fields = (old.issuer, old.subject, old.public_key(), 1, tomorrow, old.not_valid_after_utc, list(old.extensions))
+    fields = (old.issuer, old.subject, old.public_key(), 1, start, start + timedelta(days=1), list(old.extensions))
     new = x509.CertificateBuilder(*fields).sign(authority, hashes.SHA256())
     path.write_bytes(new.public_bytes(serialization.Encoding.PEM))
-    assert_exit(serve(), 1, "not yet valid")
+    assert_exit(serve(), 1, text)
 
 
 async def test_sighup_ends_no_process_of_a_node(tmp_path):

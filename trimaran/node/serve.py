@@ -125,7 +125,7 @@ def serve(config: Config) -> int:
         derived_from = check_certificates(config, unsealed)
     except (ConfigError, IdentityError, SealError, StorageKeyError, TlsError, OSError) as error:
         sys.stderr.write(with_container_advice(f"trimaran: {error}") + "\n")
-        return start_failures.exit_code(error)
+        return start_failures.exit_code(error, config, seal_key(config))
     record_location(config.data, config.storage_key)
     _log.info("node starting", http=config.http, data=str(config.data))
     if unsealed:

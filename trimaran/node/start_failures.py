@@ -2,26 +2,43 @@
 
 from __future__ import annotations
 
-import ssl
+import os
+from pathlib import Path
 
 from trimaran.api.access.sealing import SealError
 from trimaran.cluster.network.tls import TlsError
 from trimaran.cluster.replica.identity import WrongNodeError
 from trimaran.cluster.runtime.process import EXIT_INVALID_SETTINGS
-from trimaran.node.config import ConfigError
+from trimaran.node.config import Config, ConfigError
 from trimaran.storage.base.key_file import StorageKeyError
 
-_NOT_YET_VALID = 9
-"""OpenSSL's code for a certificate from the future. A machine that has just booted may not have set its clock."""
+_VALIDITY_ERRORS = (9, 10)
+"""OpenSSL's codes for a certificate that is not valid yet, and for one that has expired."""
 
 
-def exit_code(error: Exception) -> int:
-    """Return 2 if the operator must change a setting or a file that it names, and otherwise 1.
+def exit_code(error: Exception, config: Config, seal_key: Path) -> int:
+    """Return 2 if the operator must correct a setting or the contents of a key or certificate, and otherwise 1.
 
-    A port may become free, an address or a host name may appear, and the data directory may be mounted late.
+    A port may become free, an address may appear, a disk may be mounted late, and NTP may set the clock. Another
+    program may still have to write a key, or renew a certificate.
     """
-    cause = error.__cause__
-    if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code == _NOT_YET_VALID:
-        return 1
-    is_invalid = isinstance(error, ConfigError | SealError | StorageKeyError | TlsError | WrongNodeError)
-    return EXIT_INVALID_SETTINGS if is_invalid else 1
+    files: list[Path | None]
+    match error:
+        case ConfigError() | WrongNodeError():
+            files = []
+        case StorageKeyError():
+            files = [config.storage_key]
+        case SealError():
+            files = [seal_key]
+        case TlsError() if getattr(error.__cause__, "verify_code", None) not in _VALIDITY_ERRORS:
+            files = [config.tls_ca, config.tls_cert, config.tls_key, config.https_cert, config.https_key]
+        case _:
+            return 1
+    return EXIT_INVALID_SETTINGS if all(path is None or _has_contents(path) for path in files) else 1
+
+
+def _has_contents(path: Path) -> bool:
+    try:
+        return path.stat().st_size > 0 and os.access(path, os.R_OK)
+    except OSError:
+        return False
