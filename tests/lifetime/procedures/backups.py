@@ -16,9 +16,10 @@ from tests.lifetime.model import CLOCK_TOLERANCE_S
 from tests.lifetime.procedures.deploy import prepare_cluster, start_nodes
 from tests.lifetime.procedures.life import Backup, Life, procedure
 from tests.lifetime.scheduling import timestamp
-from tests.lifetime.site import Site
+from tests.lifetime.site import Site, level_of
 from tests.lifetime.violation import Violation, until_none
 from tests.releases.checkout import WORKING_TREE
+from trimaran.storage.levels import KEY_RECORD_LEVEL
 
 PAGE = "backup.md"
 CREATE_KEY, TAKE = commands(PAGE, "Take a backup").splitlines()
@@ -161,8 +162,8 @@ async def fork_onto_laptop(life: Life) -> None:
         await take_backup(life)
     backup = life.backups[-1]
     raft = " --raft 127.0.0.1:7800" if backup.has_shards else ""
-    flags = {} if site.release is WORKING_TREE else {" --unencrypted": ""}
-    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}", KEY | flags | {BUCKET: backup.destination})
+    flag = " --unencrypted" if level_of(site.release) == KEY_RECORD_LEVEL else ""  # only release 0.4.0 demands it
+    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}{flag}", KEY | {BUCKET: backup.destination})
     fork = site.workstation.start_service("fork", SERVE_FORK + raft)
 
     async def difference() -> object:

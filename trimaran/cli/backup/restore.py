@@ -109,7 +109,7 @@ def restore(
             _check_raft(restoration.point, settings)
         else:
             restoration = _from_id(restore_id.strip(), catalogs, settings, without_keys, ports)
-        if not keys and restoration.point.requires_encryption and not unencrypted:
+        if not keys and restoration.point.requires_encryption and not (unencrypted or without_keys):
             raise CommandError(
                 "the original cluster required encryption, but no --storage-key is set, so nothing was restored. The "
                 "key may be a new one, from trimaran encryption new-key. For a readable copy, add --unencrypted"
