@@ -12,11 +12,10 @@ from aiohttp import web
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.message import DELAYS, read_settings
 from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.gateway.tracing import TRACE_ATTRIBUTES
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import ListedOut, SentOut
 
-TRACE_ATTRIBUTES = frozenset({"traceparent", "tracestate"})
-"""Attributes that are not copied, because they would make the copy part of the original's trace."""
 _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 """Control characters that a form field does not preserve."""
 
@@ -78,6 +77,7 @@ async def _original(visit: Visit, queue: str, message_id: str) -> ListedOut:
     if not message_id:
         return ListedOut(body="", attributes={}, message_id=0, state="ready", attempts=0, due=None, timestamp="")
     message = await visit.get(path_of(queue, "messages", message_id), returns=ListedOut)
+    # The copy must not become part of the original's trace.
     message["attributes"] = {
         name: value for name, value in message["attributes"].items() if name not in TRACE_ATTRIBUTES
     }

@@ -15,6 +15,7 @@ from trimaran.storage.properties import Properties
 
 TRACEPARENT = "traceparent"
 TRACESTATE = "tracestate"
+TRACE_ATTRIBUTES = frozenset({TRACEPARENT, TRACESTATE})
 X_RAY_HEADER = "X-Amzn-Trace-Id"
 X_RAY_ATTRIBUTE = "AWSTraceHeader"
 """The SQS system attribute that holds the X-Ray form."""

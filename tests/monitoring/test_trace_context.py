@@ -249,6 +249,20 @@ async def test_trace_headers_do_not_count_towards_the_limits_of_sqs(node, url):
     assert await receive_by_sqs(node, "All", *W3C) == (ten | W3C, X_RAY)
 
 
+@pytest.mark.parametrize(("count", "listed"), [(0, W3C), (8, W3C), (9, {}), (10, {}), (11, W3C)])
+async def test_trace_of_a_native_send_does_not_bring_all_attributes_above_ten(node, url, count, listed):
+    own = {f"a{number}": "b" for number in range(count)}
+    await native(SEND, W3C, own)(node, url)
+    assert await receive_by_sqs(node, "All") == (own | listed, X_RAY)
+    assert await receive_by_sqs(node, "All", *W3C) == (own | W3C, X_RAY)
+
+
+async def test_trace_attributes_can_be_forwarded_with_ten_others(node, url):
+    forwarded = {f"a{number}": "b" for number in range(10)} | W3C
+    await sqs({}, forwarded)(node, url)
+    assert await receive_by_sqs(node, "All", *W3C) == (forwarded, X_RAY)
+
+
 @pytest.mark.parametrize("extra_bytes", [0, 1])
 async def test_trace_is_left_out_if_the_attributes_would_be_too_large(node, url, extra_bytes):
     overhead = len(encode_properties(Properties(attributes={"a": "b" * 1000} | W3C))) - 1000

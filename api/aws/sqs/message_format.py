@@ -12,7 +12,14 @@ from trimaran.api.aws.calls import invalid, missing, too_long
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
 from trimaran.api.aws.errors import sqs
 from trimaran.api.aws.sqs import shapes
-from trimaran.api.gateway.tracing import TRACEPARENT, X_RAY_ATTRIBUTE, derived_attributes, system_attributes, to_system
+from trimaran.api.gateway.tracing import (
+    TRACE_ATTRIBUTES,
+    TRACEPARENT,
+    X_RAY_ATTRIBUTE,
+    derived_attributes,
+    system_attributes,
+    to_system,
+)
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.properties import (
     NONE,
@@ -114,11 +121,16 @@ def _check_size(message: EncodedMessage) -> EncodedMessage:
 
 
 def _attributes(given: Mapping[str, shapes.AttributeValue]) -> dict[str, Attribute]:
-    if len(given) > ATTRIBUTES_MAX:
+    if len(given) > ATTRIBUTES_MAX and not _exceeds_limit_by_trace(given):
         raise invalid(f"Number of message attributes [{len(given)}] exceeds the allowed maximum [{ATTRIBUTES_MAX}].")
     for name in given:
         _check_name(name)
     return {name: _attribute(name, value) for name, value in given.items()}
+
+
+def _exceeds_limit_by_trace(attributes: Mapping[str, object]) -> bool:
+    """Whether only a trace makes the attributes too many. Its sender did not add it, so forwarding must not fail."""
+    return len(attributes) > ATTRIBUTES_MAX >= len(attributes.keys() - TRACE_ATTRIBUTES)
 
 
 def _check_name(name: str) -> None:
@@ -258,6 +270,9 @@ def to_sqs_message(
     attributes = properties.attributes
     if TRACEPARENT in selection.names:  # OpenTelemetry asks by name. "All" returns only the attributes that were sent.
         attributes = attributes | derived_attributes(properties)
+    elif _exceeds_limit_by_trace(attributes):
+        unrequested = TRACE_ATTRIBUTES - selection.names
+        attributes = {name: value for name, value in attributes.items() if name not in unrequested}
     if attributes and (selection.names or selection.prefixes):
         picked = selection.select_custom(to_sqs(attributes, properties.types))
         if picked:
