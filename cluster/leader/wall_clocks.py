@@ -59,10 +59,10 @@ class WallClocks:
             # Only voters count: the copy of a split may share its machine, and so its clock, with a voter.
             if node in voters
         }
-        self._note_differences(ahead_ms, now_s)
         forward_ms = reached_by_majority(ahead_ms.values(), len(voters))
         back_ms = reached_by_majority([-each for each in ahead_ms.values()], len(voters))
         step_ms = int(max(forward_ms, 0) - max(back_ms, 0))
+        self._note_differences(ahead_ms, step_ms, now_s)
         self._clock.slew(step_ms, min(now_s - self._compared_s, LASTING_S))
         self._compared_s = now_s
         if step_ms <= STEP_MS:
@@ -74,8 +74,10 @@ class WallClocks:
         is_own = abs(ahead_ms.get(self._name, inf) - step_ms) <= STEP_MS
         return step_ms if has_lasted or (is_own and self._clock.is_synchronized()) else 0
 
-    def _note_differences(self, ahead_ms: dict[str, int], now_s: float) -> None:
+    def _note_differences(self, ahead_ms: dict[str, int], step_ms: int, now_s: float) -> None:
         before = self._differing_since_s
         since_s = {node: before.get(node, now_s) for node, each in ahead_ms.items() if abs(each) > STEP_MS}
         self._differing_since_s = since_s
-        self.skews_s = {node: round(ahead_ms[node] / 1000) for node in since_s if now_s - since_s[node] >= LASTING_S}
+        # A pause of the nodes leaves the calendar behind correct clocks, until the step forward has lasted.
+        lasting_s = LASTING_S + (step_ms / 1000 if STEP_MS < step_ms <= 1000 * STABLE_S else 0)
+        self.skews_s = {node: round(ahead_ms[node] / 1000) for node in since_s if now_s - since_s[node] >= lasting_s}

@@ -166,6 +166,16 @@ def test_one_wrong_clock_is_reported_and_has_no_effect(running, is_leader, step_
     assert cluster.replicas[cluster.leader].report().clock_skews_s == {}
 
 
+@pytest.mark.parametrize(("level", "reported"), [(CALENDAR_LEVEL, set()), (CALENDAR_LEVEL - 1, set("abc"))])
+def test_short_pause_of_the_nodes_is_reported_only_if_the_calendar_does_not_catch_up(level, reported):
+    cluster, seen = started(level=level), set()
+    step(cluster, 2500)
+    for _ in range(20):
+        cluster.run(0.25)
+        seen |= cluster.replicas[cluster.leader].report().clock_skews_s.keys()
+    assert seen == reported
+
+
 def test_wrong_clock_is_not_counted_again_for_a_copy_on_the_same_machine():
     cluster = started()
     name, leader = cluster.leader, cluster.replicas[cluster.leader]
