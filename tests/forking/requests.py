@@ -106,7 +106,8 @@ def _request(*arguments: Any) -> Request | None:
     argv = [os.fsdecode(word) for word in words]
     if not program_of(argv) or not close_others or user != [None] * 3 or sum(map(len, argv)) > COMMAND_LINE_BYTES // 4:
         return None
-    if prepare and ("<" in getattr(prepare, "__qualname__", "<") or not prepare.__module__.startswith("trimaran.")):
+    function = getattr(prepare, "func", prepare)
+    if function and ("<" in getattr(function, "__qualname__", "<") or not function.__module__.startswith("trimaran.")):
         return None  # the server could not import this function
     streams = {number: number if own < 0 else own for number, own in enumerate((stdin, stdout, stderr))}
     status = Path("/proc/self/status").read_text()

@@ -54,6 +54,8 @@ def main() -> None:
         if PARENTS.isdisjoint(request.argv):
             _enter(request, descriptors)
             break
+        if request.prepare:
+            _prepare_early(request, descriptors)
         if connection := _fork_server(descriptors):
             connection = socket.socket(fileno=_move_up(connection.detach(), request))
             _enter(request, descriptors)
@@ -107,6 +109,17 @@ def _fork_server(descriptors: list[int]) -> socket.socket | None:
     for each in (ours.detach(), *descriptors):
         os.close(each)
     return None
+
+
+def _prepare_early(request: Request, descriptors: list[int]) -> None:
+    """Call `prepare` before the program's server is forked, because both must be in one session."""
+    error_output, own = descriptors[1 + list(request.descriptors).index(2)], os.dup(2)
+    os.dup2(error_output, 2)
+    request.prepare()
+    os.dup2(2, error_output)  # it may have been redirected
+    os.dup2(own, 2)
+    os.close(own)
+    request.prepare = None
 
 
 def _move_up(descriptor: int, request: Request) -> int:

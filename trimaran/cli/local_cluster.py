@@ -13,6 +13,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
+from functools import partial
 from pathlib import Path
 
 from trimaran.api.access.sealing import SEAL_KEY, make
@@ -46,6 +47,13 @@ RESTART_S = 2.0
 _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
+def _detach(log: Path, parent: int) -> None:
+    os.setsid()
+    with log.open("ab") as file:
+        os.dup2(file.fileno(), 2)
+    die_with_parent(parent)
+
+
 class LocalNode:
     """One node of a local cluster. It exits when this process does."""
 
@@ -66,15 +74,8 @@ class LocalNode:
         """Start the node, without waiting until it is ready."""
         self.started_s = time.monotonic()
         ensure_private_folder(self.log.parent)
-        parent = os.getpid()
-        with self.log.open("ab") as log:
-
-            def detach() -> None:
-                os.setsid()
-                os.dup2(log.fileno(), 2)
-                die_with_parent(parent)
-
-            self.process = await forking.start(self._argv, detach)
+        self.log.open("ab").close()  # the child could not report an error
+        self.process = await forking.start(self._argv, partial(_detach, self.log, os.getpid()))
 
     async def stop(self) -> None:
         """Stop the node with SIGTERM, and wait until it has exited."""
