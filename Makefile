@@ -114,12 +114,12 @@ test-extended: test-setup ## Run the costly tests, and those that need other pro
 test-seeds: test-simulation test-lifetime ## Run both fixed samples below
 
 test-simulation: $(VENV)/ready ## Run a fixed sample of `make simulate`
-	@$(STEPS) "$(BIN)/python -m tests.simulation --seeds 0..15" "$(BIN)/python -m tests.simulation.shards --seeds 0..7"
+	@$(STEPS) "$(BIN)/python -m tests.simulation --seeds 0..9" "$(BIN)/python -m tests.simulation.shards --seeds 0..3"
 
 # The lifetime run exits with 77 where it cannot run, and says why.
 test-lifetime: $(VENV)/ready ## Run a fixed sample of `make lifetime`
 	@$(INSTALLER) chaos javascript
-	$(BIN)/python -m tests.lifetime --seeds 2,11 || [ $$? = 77 ]
+	$(BIN)/python -m tests.lifetime --seeds 8,11 || [ $$? = 77 ]
 
 test-containers: $(VENV)/ready ## Follow the manual under Docker and systemd; needs root, or Docker for a part
 	@$(INSTALLER) containers

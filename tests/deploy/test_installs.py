@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import zlib
 
 import pytest
 
@@ -51,14 +52,15 @@ def committed(source):
 
 
 def files(folder):
-    """Relative paths of all files below `folder`, without links and bytecode."""
+    """Digests by relative path of all files below `folder`, without links and bytecode."""
     found = (path for path in folder.rglob("*") if path.is_file() and "__pycache__" not in path.parts)
-    return {str(path.relative_to(folder)) for path in found}
+    return {str(path.relative_to(folder)): zlib.crc32(path.read_bytes()) for path in found}
 
 
 def package_files(source):
     """The files that belong in the installed package."""
-    return files(source / "trimaran") | {f"{top}/{name}" for top in FOLDERS[1:] for name in files(source / top)}
+    linked = {f"{top}/{name}": digest for top in FOLDERS[1:] for name, digest in files(source / top).items()}
+    return files(source / "trimaran") | linked
 
 
 def wheel(source, _):
@@ -99,6 +101,8 @@ def test_install_is_complete_and_sends_and_receives(way, source, tmp_path, monke
     shutil.rmtree(source)
     assert files(packages(environment) / "trimaran") == expected
     assert not [name for name in FOLDERS[1:] if (packages(environment) / name).exists()]
+    if way not in (zip_archive, wheel):
+        return  # the same bytes behave alike, and compiling them takes seconds
     argv = [environment / "bin/python", "-I", "-c", SEND_AND_RECEIVE, environment / "bin/trimaran"]
     assert "one sloop" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
 

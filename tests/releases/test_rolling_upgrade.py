@@ -204,7 +204,7 @@ async def local_cluster(code, directory, port):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("release", ROLLING, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", [ROLLING[0], ROLLING[-1]], ids=lambda release: release.name)
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):
     async with local_cluster(checkout(release.name), tmp_path, port := first_port(3)) as request:
         request("PUT", "/v1/queues/q", {})

@@ -15,10 +15,10 @@ pytestmark = [pytest.mark.processes, pytest.mark.needs("git")]
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
 RAISED = [name for name, release in RELEASES.items() if release.level and release.level < LEVEL_MAX]
 UPGRADES = [
-    *(pytest.param(name, False, id=name) for name in RELEASES),
+    *(pytest.param(name, False, id=name) for name in RELEASES if name not in RAISED[1:-1]),
     *(pytest.param(name, True, id=f"{name}-finished") for name in RAISED),
 ]
-"""A release with a level is checked at that level and, separately, after the operator has raised it."""
+"""All data is compared at its own level and after the raise. The oldest and the newest level are also used unraised."""
 
 
 def cluster_of(release, directory):
@@ -68,6 +68,7 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         if level := RELEASES[release].level:
             assert (await api("GET /v1/cluster"))["level"] == level
         if finish:
+            assert losses(before, await read_everything(api, aws)) == []
             await upgrade.finish(api)
         assert losses(before, await read_everything(api, aws)) == []
         await upgrade.check_load(api, acknowledged)

@@ -7,6 +7,7 @@ that exits is not restarted.
 import asyncio
 import os
 import signal
+import time
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,6 +22,8 @@ from tests.deploy.pods import Pod, write_files
 CORE = f"/api/v1/namespaces/{NAMESPACE}"
 APPS = f"/apis/apps/v1/namespaces/{NAMESPACE}"
 POLL_S = 0.3
+READY_PROBE_S = 2.0
+"""The interval between the probes of a ready pod. Each costs a TLS handshake."""
 
 
 class ScheduledPod(Pod):
@@ -30,6 +33,7 @@ class ScheduledPod(Pod):
         self.number = int(manifest["metadata"]["name"].rpartition("-")[2])
         super().__init__(machines, objects, {}, self.number)
         self._manifest, self.uid, self.claim = manifest, manifest["metadata"]["uid"], claim
+        self.next_probe_s = 0.0
 
     @property
     def spec(self) -> dict:
@@ -122,7 +126,11 @@ class Kubelet:
             self.pods[pod.name] = pod
 
     async def _report(self, path: str, manifest: dict, pod: ScheduledPod) -> None:
-        ready = {"type": "Ready", "status": str(await pod.is_ready())}
+        if time.monotonic() < pod.next_probe_s:
+            return
+        is_ready = await pod.is_ready()
+        pod.next_probe_s = time.monotonic() + (READY_PROBE_S if is_ready else 0)
+        ready = {"type": "Ready", "status": str(is_ready)}
         if not any(ready.items() <= each.items() for each in manifest["status"].get("conditions", ())):
             conditions = [ready | {"lastTransitionTime": datetime.now(UTC).isoformat(timespec="seconds")}]
             manifest["status"] |= {"phase": "Running", "conditions": conditions}
