@@ -37,14 +37,19 @@ async def test_attempts_of_each_task_are_honoured_on_a_shared_queue():
 
 
 @pytest.mark.parametrize(
-    ("stored", "given", "runs"),
-    [({}, {}, 5), ({"backoff": {"base_ms": 1000}}, {}, 7), ({}, {"attempts_max": 0}, None)],
+    ("stored", "given", "options", "runs"),
+    [
+        ({}, {}, {}, 7),
+        ({}, {}, {"attempts": 5}, 5),
+        ({"backoff": {"base_ms": 1000}}, {}, {}, 7),
+        ({}, {"attempts_max": 0}, {}, None),
+    ],
 )
-async def test_queue_without_a_retry_policy_gets_the_default_one_from_its_worker(stored, given, runs):
+async def test_queue_without_a_retry_policy_gets_a_backoff_but_no_limit(stored, given, options, runs, caplog):
     app = App(queues={"tasks": given})
     predictions = []
 
-    @app.task
+    @app.task(**options)
     async def fail():
         predictions.append(current_task().will_retry(ValueError()))
         if len(predictions) < 7:
@@ -58,6 +63,7 @@ async def test_queue_without_a_retry_policy_gets_the_default_one_from_its_worker
         await client.run_until_idle(delayed=True)
         assert (await client.queue("tasks").info())["dead"] == (runs == 5)
     assert predictions == ([True] * 4 + [False] if runs == 5 else [True] * 7)
+    assert caplog.text.count("set attempts_max of tasks") == (not (stored or given or options))
 
 
 async def test_attempts_raise_the_limit_of_an_existing_queue_for_that_task_only():

@@ -17,7 +17,7 @@ from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.tasks.app import App
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.retries import AttemptLimits, RetryPolicy, read_limits
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS, AttemptLimits, RetryPolicy, read_limits
 from trimaran.tasks.running import CURRENT, RunningTask
 from trimaran.tasks.signature import NO_RESULT, UnknownCall, read_body
 from trimaran.tasks.workflows.fallback.messages import CONTROL_TASK
@@ -182,6 +182,8 @@ class Execution:
                     message.queue, self._app.queues.get(message.queue.name, {})
                 )
         limits = known.get(message.queue.name, AttemptLimits())
+        if limits.backoff_s and not policy.attempts and message.attempt == DEFAULT_ATTEMPTS:
+            log.warning("%r keeps failing: set attempts_max of %s to limit its retries", message, message.queue.name)
         if 0 < limits.highest <= message.attempt < (policy.attempts or 0):
             reason += f" (the queue's attempts_max={limits.highest} is below the task's attempts={policy.attempts})"
         try:

@@ -4,8 +4,8 @@ The cluster dead-letters a message at the queue's `attempts_max`, and the worker
 needs more attempts, the worker raises the queue's limit. It keeps the former limit in a tag of the queue, so that tasks
 without their own `attempts` are not affected.
 
-A queue that has neither `attempts_max` nor `backoff` would retry a failing task forever and without a pause. The worker
-then applies the policy of a new task queue itself.
+A queue that has neither `attempts_max` nor `backoff` would retry a failing task without a pause. The worker then
+applies the backoff of a new task queue itself, but no limit.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ class AttemptLimits(NamedTuple):
 
     @property
     def backoff_s(self) -> float | None:
-        """The first delay of tasks without their own backoff, if the worker applies the default policy."""
-        return DEFAULT_BACKOFF_S if self.default and not self.highest else None
+        """The first delay of tasks without their own backoff, or None if the queue decides it."""
+        return None
 
     @classmethod
     def of(cls, settings: Mapping[str, Any]) -> AttemptLimits:
@@ -56,14 +56,13 @@ class AttemptLimits(NamedTuple):
 
     @classmethod
     def for_worker(cls, settings: Mapping[str, Any], given: Mapping[str, Any]) -> AttemptLimits:
-        """Like `of`, but with the default policy if neither the queue nor the application's settings have one."""
-        if (
-            settings["attempts_max"]
-            or settings.get("backoff") is not None
-            or given.keys() & {"attempts_max", "backoff"}
-        ):
-            return cls.of(settings)
-        return cls(0, DEFAULT_ATTEMPTS)
+        """Like `of`, but with the default backoff if neither the queue nor the application has a retry policy."""
+        has_policy = settings["attempts_max"] or settings.get("backoff") is not None
+        return cls.of(settings) if has_policy or given.keys() & {"attempts_max", "backoff"} else _NoPolicy()
+
+
+class _NoPolicy(AttemptLimits):
+    backoff_s = DEFAULT_BACKOFF_S
 
 
 class RetryPolicy:
