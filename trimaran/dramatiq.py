@@ -122,6 +122,20 @@ class TrimaranBroker(Broker):
         self.client.close()
 
 
+class _Proxy(MessageProxy):
+    """A message that keeps its last exception, for which dramatiq has no public getter."""
+
+    last_error: BaseException | None = None
+
+    def stuff_exception(self, exception: BaseException) -> None:
+        super().stuff_exception(exception)
+        self.last_error = exception
+
+    def clear_exception(self) -> None:
+        super().clear_exception()
+        self.last_error = None
+
+
 class _Consumer(Consumer):
     """Passes up to `prefetch` messages to dramatiq at a time. The rest wait in the intake, which can release them."""
 
@@ -152,7 +166,7 @@ class _Consumer(Consumer):
             raise ConnectionClosed(self._intake.error)
         while len(self._passed) < self._prefetch and (message := self._intake.take()) is not None:
             try:
-                proxy: Any = MessageProxy(Message.decode(from_body(message)))
+                proxy: Any = _Proxy(Message.decode(from_body(message)))
             except DecodeError:
                 in_background(self._dead_letter(message, "not a dramatiq message"))
                 continue
@@ -199,7 +213,7 @@ class _Consumer(Consumer):
 
     def nack(self, message: Any) -> None:
         """Dead-letter a message that has permanently failed, with its last exception as the reason."""
-        error = message._exception
+        error = message.last_error
         if (received := self._take_back(message)) is not None:
             reason = "rejected" if error is None else f"{type(error).__name__}: {error}"
             in_background(self._dead_letter(received, reason))

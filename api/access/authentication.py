@@ -271,5 +271,6 @@ def _accept(request: web.Request, key: AccessKey) -> AccessKey:
 def _unauthorized(detail: str, remedy: str = "") -> Problem:
     advice = "Send the key's id and secret by HTTP Basic, or sign with them (AWS Signature 4, service trimaran)."
     problem = Problem(401, "unauthorized", "Authentication failed", detail, remedy=remedy or advice)
+    problem.document["subtype"] = "other" if remedy else "key-required"
     problem.headers["WWW-Authenticate"] = _CHALLENGE
     return problem

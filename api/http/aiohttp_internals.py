@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import aiohttp
 from aiohttp import web
+from aiohttp.client_proto import ResponseHandler
 from aiohttp.http_parser import RawRequestMessage
 from aiohttp.streams import StreamReader
 from aiohttp.web_protocol import RequestHandler
@@ -20,6 +21,8 @@ PRIVATE_NAMES: dict[type, str] = {
     web.Request: "_match_info _message _payload_writer _read_bytes",
     web.AppRunner: "_make_server",
     aiohttp.TCPConnector: "_factory",
+    aiohttp.Payload: "_size _value",
+    ResponseHandler: "_payload",
     StreamReader: "_size",
     RawRequestMessage: "_replace",
 }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import Enum
+
 import msgspec
 
 from trimaran.storage.operations.messages import FinalState
@@ -28,6 +30,17 @@ class Refused(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """The final state of a message that was not found."""
     used: int = 0
     """The current usage of the exceeded quota."""
+
+
+class WorkflowFault(Enum):
+    """The causes of `WORKFLOW_INVALID`. The values are replicated and the names are subtypes, so neither may change."""
+
+    TOO_MANY_QUEUES = "the workflow uses too many queues"
+    TOO_DEEP = "it is nested too deep"
+    OUTSIDE_PARENT = "it ends after its chain or group"
+    OUT_OF_ORDER = "it is not the next node"
+    BYTES_MAX = "its message exceeds the bytes_max of queue"
+    QUOTA = "the workflow is larger than the whole stored_bytes quota of"
 
 
 QUEUE_NOT_FOUND = "queue_not_found"
@@ -106,7 +119,7 @@ WORKFLOW_NOT_FOUND = "workflow_not_found"
 WORKFLOW_EXISTS = "workflow_exists"
 """A workflow with another queue or size has the id."""
 WORKFLOW_INVALID = "workflow_invalid"
-"""`detail` describes the fault of the node at `position`."""
+"""`detail` begins with the `WorkflowFault` of the node at `position`."""
 WORKFLOW_CANCELLED = "workflow_cancelled"
 WORKFLOW_HAS_NO_RESULT = "workflow_has_no_result"
 PUSH_TARGET_NOT_FOUND = "push_target_not_found"

@@ -163,6 +163,17 @@ def test_dramatiq_consumer_uses_the_lease_of_its_queue(broker, client):
     consumer.close()
 
 
+def test_dramatiq_dead_letter_has_its_reason_without_the_private_attribute(broker):
+    broker.enqueue(dramatiq.Message("default", "sail", (), {}, {}))
+    consumer = broker.consume("default", timeout=100)
+    message = eventually_blocking(lambda: next(consumer), "the message arrives")
+    message.stuff_exception(ValueError("no wind"))
+    vars(message).pop("_exception", None)
+    consumer.nack(message)
+    consumer.close()
+    assert broker.queue("default").wait_for(key=message.message_id, timeout=0)["reason"] == "ValueError: no wind"
+
+
 def test_dramatiq_prefetch_grows_with_short_tasks_and_shrinks_behind_long_ones(broker, monkeypatch):
     monkeypatch.setattr("trimaran.adapters.intake.WINDOW_S", 3600)
     queue = fill(broker, 200)

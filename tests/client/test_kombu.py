@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from celery import Celery
 from kombu import Connection, Consumer, Exchange, Producer, Queue
 
 import trimaran.kombu  # noqa: F401 - it makes the transport known
@@ -22,6 +23,7 @@ from tests.api.test_https import Place, served
 from tests.waiting import eventually_blocking
 from trimaran import Client, Full, NotFound
 from trimaran.adapters.amqp_arguments import warn_once
+from trimaran.adapters.kombu_topology import _is_celery_reply_queue
 from trimaran.client.names import sanitize_name
 from trimaran.cluster.replica.host import ReplicaSettings
 from trimaran.node.certificates import CA_CERT
@@ -463,3 +465,14 @@ def test_kombu_max_length_counts_all_messages_at_level_9(monkeypatch, caplog):
         300_000,
     ]
     assert "also counts unacked messages" in caplog.text
+
+
+def test_celery_without_its_private_list_of_apps_uses_the_current_one_and_warns(monkeypatch, caplog):
+    current, other = Celery(set_as_current=False), Celery(set_as_current=False)
+    monkeypatch.setattr("celery._state._tls.current_app", current)
+    warn_once.cache_clear()
+    assert _is_celery_reply_queue(other.thread_oid)
+    assert not caplog.text
+    monkeypatch.delattr("celery._state._get_active_apps")
+    assert _is_celery_reply_queue(current.thread_oid)
+    assert "only the current application" in caplog.text

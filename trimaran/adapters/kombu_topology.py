@@ -275,7 +275,13 @@ class Topology(virtual.Channel):
 
 
 def _celery_apps() -> list[Any]:
-    return list(getattr(sys.modules.get("celery._state"), "_get_active_apps", tuple)())
+    """Return the Celery applications of this process. Celery's public API gives only the current one."""
+    if "celery.app" not in sys.modules:
+        return []
+    if list_apps := getattr(sys.modules.get("celery._state"), "_get_active_apps", None):
+        return list(list_apps())
+    warn_once("With this Celery, only the current application's queues are restored and cleaned up. Upgrade Trimaran.")
+    return [sys.modules["celery"].current_app]
 
 
 def _is_celery_task_queue(queue: str) -> bool:

@@ -70,7 +70,7 @@ class BodyCodec(Generic[T]):
 
 def to_json(value: Any) -> str:
     """Encode a value as JSON. Raises `TypeError` if it is not serializable."""
-    return msgspec.json.encode(value, enc_hook=_encode_model).decode()
+    return msgspec.json.encode(value, enc_hook=encode_model).decode()
 
 
 def from_json(text: str | bytes | msgspec.Raw, body_type: Any) -> Any:
@@ -80,7 +80,7 @@ def from_json(text: str | bytes | msgspec.Raw, body_type: Any) -> Any:
     return msgspec.json.decode(text, type=body_type, dec_hook=_decode_model)
 
 
-def _encode_model(body: Any) -> Any:
+def encode_model(body: Any) -> Any:
     """Encode pydantic models and subclasses of `str`, `int` and `float`, which msgspec does not support."""
     if hasattr(body, "model_dump"):
         dumped = body.model_dump(mode="json", by_alias=True)

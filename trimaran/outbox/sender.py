@@ -24,6 +24,7 @@ import msgspec
 
 from trimaran.client.errors import APIError, Conflict, NotFound, Unavailable
 from trimaran.client.nodes import Nodes
+from trimaran.client.subtypes import subtype_of
 from trimaran.outbox.database import DatabaseError
 from trimaran.outbox.rows import DESTINATION, WORKFLOWS, InvalidRow, readable, to_message
 from trimaran.outbox.store import CLAIM_S, Batch, Claim, ClaimLost, Store
@@ -240,6 +241,6 @@ def _rejects_batch(error: APIError, rows: _Content) -> bool:
     """Whether the batch's own rows are the cause, so that a smaller batch should replace it."""
     if error.error_type in NO_CAPACITY:
         size = len(rows.body) if isinstance(rows.body, msgspec.Raw) and not rows.workflow_id else 0
-        exceeds_queue = "bytes_max" in error.detail and size > error.problem.get("limit", size)
+        exceeds_queue = subtype_of(error.problem) == "bytes-max" and size > error.problem.get("limit", size)
         return len(rows.ids) > 1 or exceeds_queue
     return error.status == 413 or error.error_type in INVALID | INVALID_WORKFLOW

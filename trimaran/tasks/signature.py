@@ -29,7 +29,6 @@ TYPED = "typed result: "
 """Prefix of a note that holds a result together with the shape of its types. No JSON text begins like it."""
 NO_RESULT = "no result: "
 """Prefix of a note that says why the result could not be stored. No JSON text begins like it either."""
-MISPLACED_PREVIOUS = "PREVIOUS can only be a whole argument of a step in a workflow"
 
 
 class CallBody(msgspec.Struct, omit_defaults=True):
@@ -134,8 +133,7 @@ class Signature:
             try:
                 text, shape = self._codec(name, body.is_bound).encode(self._unpacked(name, value, body.is_bound))
             except (TypeError, UnknownCall) as error:
-                cause = MISPLACED_PREVIOUS if str(error).startswith("_Previous ") else error
-                raise TypeError(f"cannot send argument {name} of task {self.name}: {cause}") from error
+                raise TypeError(f"cannot send argument {name} of task {self.name}: {error}") from error
             texts[name] = msgspec.Raw(text.encode())
             if shape is not None:
                 body.shapes[name] = shape

@@ -14,20 +14,14 @@ from trimaran.client.options import Options
 from trimaran.tasks.jobs import AsyncJob, Clients, Job, JobRef
 from trimaran.tasks.retries import RetryPolicy
 from trimaran.tasks.signature import Signature
+from trimaran.tasks.values.codec import Previous
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 
 
-class _Previous:
-    """In a chain, the argument that stands for the previous step's result: `resize.bind(PREVIOUS, width=720)`."""
-
-    def __repr__(self) -> str:
-        return "PREVIOUS"
-
-
-PREVIOUS: Any = _Previous()
+PREVIOUS: Any = Previous()
 
 
 class TaskOptions(Options, total=False):

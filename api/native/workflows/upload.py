@@ -31,7 +31,7 @@ from trimaran.storage.limits import (
     WORKFLOW_QUEUES_MAX,
 )
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.refusals import Refused, WorkflowFault
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow
 from trimaran.storage.rights import Right
@@ -39,14 +39,13 @@ from trimaran.storage.rights import Right
 TIMEOUT_MS = 10 * 60 * 1000
 _PLACE = "$.nodes[{position}]"
 _REMEDIES = {
-    "too many queues": f"Use at most {WORKFLOW_QUEUES_MAX} queues, or split the workflow.",
-    "nested too deep": f"Nest at most {WORKFLOW_DEPTH_MAX} chains and groups, or split the workflow.",
-    "ends after": "Correct the numbers in chain and group: they count all nested nodes.",
-    "not the next node": "Set first to the number of stored nodes. No node can follow a complete workflow.",
-    "exceeds the bytes_max": "Send a smaller message, or raise the queue's bytes_max.",
-    "stored_bytes quota": "Split the workflow, or raise the quota.",
+    WorkflowFault.TOO_MANY_QUEUES: f"Use at most {WORKFLOW_QUEUES_MAX} queues, or split the workflow.",
+    WorkflowFault.TOO_DEEP: f"Nest at most {WORKFLOW_DEPTH_MAX} chains and groups, or split the workflow.",
+    WorkflowFault.OUTSIDE_PARENT: "Correct the numbers in chain and group: they count all nested nodes.",
+    WorkflowFault.OUT_OF_ORDER: "Set first to the number of stored nodes. No node can follow a complete workflow.",
+    WorkflowFault.BYTES_MAX: "Send a smaller message, or raise the queue's bytes_max.",
+    WorkflowFault.QUOTA: "Split the workflow, or raise the quota.",
 }
-"""The remedy for each cause of `WORKFLOW_INVALID`. The causes are replicated, so their texts never change."""
 _Label = Annotated[str, text(WORKFLOW_NAME_BYTES_MAX, "A label for the console.", least=0)]
 _Number = Annotated[int, msgspec.Meta(ge=0, le=WORKFLOW_NODES_MAX - 1)]
 
@@ -185,8 +184,8 @@ def _refused(refusal: Refused) -> Problem:
     if refusal.code == refusals.WORKFLOW_INVALID:
         field = _PLACE.format(position=refusal.position)
         problem.document |= {"field": field, "detail": f"{field}: {refusal.detail}."}
-        remedies = (remedy for cause, remedy in _REMEDIES.items() if cause in refusal.detail)
-        problem.document["remedy"] = next(remedies, problem.document["remedy"])
+        if fault := next((each for each in WorkflowFault if refusal.detail.startswith(each.value)), None):
+            problem.document |= {"subtype": fault.name.lower().replace("_", "-"), "remedy": _REMEDIES[fault]}
     elif refusal.code in (refusals.QUEUE_NOT_FOUND, refusals.QUEUE_FULL):
         problem.document["detail"] = f"{problem.document['detail'].removesuffix('.')} (queue {refusal.queue})."
     elif refusal.code == refusals.QUOTA_EXCEEDED:

@@ -124,6 +124,7 @@ export interface components {
       remedy?: string;
       stale?: string[];
       status: number;
+      subtype?: string;
       title: string;
       type: string;
       used?: number;

@@ -11,7 +11,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import distinct
-from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.refusals import Refused, WorkflowFault
 from trimaran.storage.operations.workflows.commands import PlannedNode, UploadWorkflow, WorkflowUploaded
 from trimaran.storage.records import Queue
 from trimaran.storage.records.workflows import NO_NODE, Catalog, Node, NodeState, Phase, Workflow, catalog_key
@@ -39,7 +39,7 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
         return Refused(refusals.MALFORMED)
     names = distinct(*(record.queues if record else ()), *operation.resource_names)
     if len(names) > WORKFLOW_QUEUES_MAX:
-        return Refused(refusals.WORKFLOW_INVALID, WORKFLOW_QUEUES_MAX, detail="the workflow uses too many queues")
+        return Refused(refusals.WORKFLOW_INVALID, WORKFLOW_QUEUES_MAX, detail=WorkflowFault.TOO_MANY_QUEUES.value)
     queues: dict[str, Queue] = {}
     for name in operation.resource_names:
         if (queue := work.queue(name)) is None:
@@ -77,8 +77,8 @@ def _check_position(record: Workflow | None, operation: UploadWorkflow) -> Workf
     if first + len(operation.nodes) <= record.uploaded or record.is_cancelled:
         return WorkflowUploaded(record.uploaded, record.size)
     if first != record.uploaded or record.phase is not Phase.UPLOADING:
-        detail = f"it is not the next node: {record.uploaded} of the workflow's {record.size} nodes are stored"
-        return Refused(refusals.WORKFLOW_INVALID, detail=detail)
+        stored = f"{record.uploaded} of the workflow's {record.size} nodes are stored"
+        return Refused(refusals.WORKFLOW_INVALID, detail=f"{WorkflowFault.OUT_OF_ORDER.value}: {stored}")
     return None
 
 
@@ -102,9 +102,10 @@ class _Tree:
         for position, planned in enumerate(operation.nodes):
             node = self._place(operation.first + position, planned)
             if node.number and (self.parent is None or node.end > self.parent.end):
-                return Refused(refusals.WORKFLOW_INVALID, 0, position, detail="it ends after its chain or group")
+                return Refused(refusals.WORKFLOW_INVALID, 0, position, detail=WorkflowFault.OUTSIDE_PARENT.value)
             if node.depth > WORKFLOW_DEPTH_MAX:
-                return Refused(refusals.WORKFLOW_INVALID, WORKFLOW_DEPTH_MAX, position, detail="it is nested too deep")
+                detail = WorkflowFault.TOO_DEEP.value
+                return Refused(refusals.WORKFLOW_INVALID, WORKFLOW_DEPTH_MAX, position, detail=detail)
             self.parent = self.changed[node.number] = node
             while self.parent is not None and self.parent.end == node.number + 1:
                 self.parent = self._open(self.parent.parent)
@@ -135,7 +136,7 @@ def _check_steps(operation: UploadWorkflow, queues: dict[str, Queue], block: Par
         if body_bytes > settings.body_bytes_max:
             return Refused(refusals.BODY_TOO_LARGE, settings.body_bytes_max, position)
         if size > settings.bytes_max > 0:
-            detail = f"its message exceeds the bytes_max of queue {step.queue}"
+            detail = f"{WorkflowFault.BYTES_MAX.value} {step.queue}"
             return Refused(refusals.WORKFLOW_INVALID, settings.bytes_max, position, detail=detail)
         if settings.fifo and not options.group:
             return Refused(refusals.GROUP_REQUIRED, 0, position)
@@ -171,7 +172,7 @@ def _admit(work: UnitOfWork, operation: UploadWorkflow, queues: dict[str, Queue]
         if refused is not None:
             if size + count * usage.message_overhead(work.state, refused.queue) <= refused.limit:
                 return refused
-            detail = f"the workflow is larger than the whole stored_bytes quota of {refused.queue}"
+            detail = f"{WorkflowFault.QUOTA.value} {refused.queue}"
             return Refused(refusals.WORKFLOW_INVALID, refused.limit, detail=detail)
     return None
 

@@ -14,6 +14,7 @@ from trimaran.cli.terminal.saved_key import credentials, missing_key_remedy
 from trimaran.client import errors
 from trimaran.client.background import in_background
 from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE
+from trimaran.client.subtypes import subtype_of
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
@@ -53,7 +54,7 @@ class Refused(CommandError):
             problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
             if slug.endswith("-not-found"):
                 problem["detail"] = f"{name}, in {problem['field']}" if is_step else name
-        elif slug == "unauthorized" and "HTTP Basic" in str(problem.get("remedy", "HTTP Basic")):
+        elif slug == "unauthorized" and (subtype_of(problem) == "key-required" or "remedy" not in problem):
             problem = problem | {"remedy": missing_key_remedy()}
         super().__init__(explain(status, problem))
         self.status = status

@@ -19,16 +19,17 @@ class _Upload(aiohttp.Payload):
 
     def __init__(self, data: bytes, on_progress: Callable[[], None]) -> None:
         super().__init__(data)
+        self._data = data
         self._size = len(data)
         self._on_progress = on_progress
 
     def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
-        return str(self._value, encoding, errors)
+        return str(self._data, encoding, errors)
 
     async def write(self, writer: Any) -> None:
         if writer.transport is not None:
             limit_unsent(writer.transport.get_extra_info("socket"))
-        view = memoryview(self._value)
+        view = memoryview(self._data)
         for start in range(0, len(view), PIECE_BYTES):
             await writer.write(view[start : start + PIECE_BYTES])
             await writer.drain()

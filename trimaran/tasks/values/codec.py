@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from trimaran.client.codec import from_json, to_json
+from trimaran.client.codec import encode_model, from_json, to_json
+from trimaran.client.errors import TaskFailed
 from trimaran.tasks.values.changes import declared_type, find_change, is_identical
 from trimaran.tasks.values.records import classes_in, is_model
 from trimaran.tasks.values.shapes import PLAIN, Shape, describe, restore
@@ -17,6 +18,17 @@ from trimaran.tasks.values.shapes import PLAIN, Shape, describe, restore
 _EXACT = frozenset({str, int, bool, type(None)})
 """The types whose values JSON always preserves."""
 _read_plain = msgspec.json.Decoder().decode
+
+
+class Previous:
+    """In a chain, the argument that stands for the previous step's result: `resize.bind(PREVIOUS, width=720)`."""
+
+    def __repr__(self) -> str:
+        return "PREVIOUS"
+
+
+class _NeedsShape(Exception):
+    """The value contains a `TaskFailed`, which has a shape, but no form in JSON."""
 
 
 class _UnsupportedHint(Exception):
@@ -56,10 +68,8 @@ class ValueCodec:
 
     def _encode_checked(self, value: Any) -> tuple[str, Shape | None]:
         try:
-            text = to_json(value)
-        except TypeError as error:
-            if not str(error).startswith("TaskFailed "):  # It has a shape, but no form in JSON.
-                raise
+            text = msgspec.json.encode(value, enc_hook=_encode_custom).decode()
+        except _NeedsShape:
             return self._encode_with_shape(value, None)
         mismatch = None
         try:
@@ -109,6 +119,14 @@ class ValueCodec:
     def _trusts_equality(self) -> bool:
         """Whether `==` compares everything. A class's own `__eq__` may ignore fields."""
         return not classes_in([self._hint])
+
+
+def _encode_custom(value: Any) -> Any:
+    if isinstance(value, Previous):
+        raise TypeError("PREVIOUS can only be a whole argument of a step in a workflow")
+    if type(value) is TaskFailed:
+        raise _NeedsShape
+    return encode_model(value)
 
 
 def _decode_custom(kind: Any, value: Any) -> Any:

@@ -1,0 +1,114 @@
+"""Released code matches some phrases in errors, which must therefore stay. Today's code must not add such matches."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from trimaran import APIError
+from trimaran.api.access.authentication import _unauthorized
+from trimaran.api.input import container
+from trimaran.api.native.workflows.upload import _refused
+from trimaran.api.push.stored_targets import UNREADABLE
+from trimaran.client.subtypes import subtype_of
+from trimaran.cluster.diagnosis.known_damage import LOST_WRITES
+from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
+from trimaran.storage.base.store_key import StorageKeyError, find_key
+from trimaran.storage.operations.refusals import WORKFLOW_INVALID, Refused, WorkflowFault
+from trimaran.tasks.runtime.suspects import POSTPONED, PROCESS_ENDED
+from trimaran.testing import InMemoryCluster
+
+ROOT = Path(__file__).parents[2]
+_TEXT = r"""(?:str\()?(?:[\w.]*\b(?:detail|remedy|title|trouble)\b|[\w.]+(?:\[|\.get\()"(?:detail|remedy|title)")"""
+_ERROR = r"str\((?:error|rejection|refused|failure|problem)[\w.]*\)"
+SEARCH = re.compile(
+    rf"""(?:"[^"]+"|(?<!for )\b[\w.]+) (?:not )?in \(?(?:{_TEXT}|{_ERROR})"""
+    rf"|(?:{_TEXT}[])]*|{_ERROR})\.(?:starts|ends)with"
+    r"|\.(?:detail|remedy|title|message)\??\.(?:includes|startsWith|endsWith|match)"
+)
+ALLOWED = {
+    "api/access/seal_check.py": (1, "a shared constant"),
+    "api/native/workflows/upload.py": (1, "the replicated values of WorkflowFault"),
+    "api/push/sender.py": (1, "shared constants, which aiohttp has joined into one text"),
+    "cluster/diagnosis/outage.py": (1, "the report of a node of release 0.2.0"),
+    "cluster/runtime/process.py": (1, "an error of uvloop"),
+    "storage/database/snapshots.py": (1, "an error of LMDB"),
+    "trimaran/adapters/kombu_topology.py": (1, "the name of a setting that an old node rejects"),
+    "trimaran/cli/definitions/": (2, "the choice of the line and of the advice that an error shows"),
+    "trimaran/client/base_queue.py": (1, "the name of a field that an old node rejects"),
+}
+"""The number of searches that a file may have, and their subject."""
+
+
+def test_source_does_not_search_the_text_of_errors():
+    paths = [path for name in ("api", "cluster", "storage", "trimaran") for path in (ROOT / name).rglob("*.py")]
+    is_candidate = re.compile(r" in |[sS][wW]ith\(|\.includes|\.match").search
+    names_text = re.compile(r"detail|remedy|title|trouble|str\(|\.message").search
+    for path in [*paths, *(ROOT / "clients/typescript/src").glob("*.ts")]:
+        lines = filter(names_text, filter(is_candidate, path.read_text().splitlines()))
+        found = [line for line in lines if SEARCH.search(line) and not line.lstrip().startswith(("#", '"""'))]
+        allowed = sum(count for place, (count, _) in ALLOWED.items() if str(path).startswith(f"{ROOT}/{place}"))
+        assert len(found) <= allowed, f"{path}: use an exception class, or a problem's type or subtype: {found}"
+
+
+def assert_subtype(problem, subtype):
+    """The subtype is recognized without the wording, and also without the field, as an old node responds."""
+    assert subtype_of(problem | {"detail": "", "remedy": ""}) == subtype
+    assert subtype_of({name: value for name, value in problem.items() if name != "subtype"}) == subtype
+
+
+async def test_node_keeps_the_phrases_that_released_clients_match():
+    async def problem(path, document, method="POST"):
+        with pytest.raises(APIError) as raised:
+            await client.request(method, f"/v1/queues/{path}", document)
+        return raised.value.problem
+
+    async with InMemoryCluster() as client:
+        await client.queue("small").create(bytes_max=1024, messages_max=1)
+        large = {"body": "x" * 2000}
+        # The relay parks such a row, and waits at other limits.
+        full = await problem("small/messages", {"messages": [large]})
+        assert "bytes_max" in full["detail"]
+        assert_subtype(full, "bytes-max")
+        full = await problem("small/messages", {"messages": [{"body": "x"}] * 2})
+        assert "bytes_max" not in full["detail"]
+        assert subtype_of(full) == "messages-max"
+        # `enqueue` raises instead of trying the fallback engine.
+        invalid = await problem(f"small/workflows/{'a' * 32}", {"nodes": [{"message": large}]})
+        assert "bytes_max of queue" in invalid["detail"]
+        assert_subtype(invalid, "bytes-max")
+        # Receives and kombu omit a field that a node names. `apply` and `push set` rewrite these texts.
+        assert "unknown field `later`" in (await problem("small/receive", {"later": 1}))["detail"]
+        unknown = await problem("other", {"later": 1}, "PUT")
+        assert "later" in unknown["detail"]
+        assert unknown["detail"].startswith(f"{unknown['field']}: ")
+        assert "openapi" in unknown["remedy"]
+
+
+def test_node_keeps_the_phrase_for_which_commands_explain_access_keys():
+    problem = _unauthorized("The request has no access key.").document
+    assert "HTTP Basic" in problem["remedy"]
+    assert_subtype(problem, "key-required")
+
+
+def test_phrases_that_nodes_and_workers_of_two_releases_exchange_are_unchanged():
+    assert LOST_WRITES == "lost-writes.txt: "
+    assert UNREADABLE == "the target was encrypted with another seal key"
+    assert UNKNOWN_AUTHORITY == "check that both nodes use the same certificate authority or the same seal key"
+    assert (PROCESS_ENDED, POSTPONED) == ("its process ", "waiting to run apart from other jobs whose worker died")
+    refusals = [Refused(WORKFLOW_INVALID, detail=fault.value) for fault in WorkflowFault]
+    assert {_refused(each).document["subtype"]: each.detail for each in refusals} == {
+        "too-many-queues": "the workflow uses too many queues",
+        "too-deep": "it is nested too deep",
+        "outside-parent": "it ends after its chain or group",
+        "out-of-order": "it is not the next node",
+        "bytes-max": "its message exceeds the bytes_max of queue",
+        "quota": "the workflow is larger than the whole stored_bytes quota of",
+    }
+
+
+def test_container_advice_recognizes_a_missing_storage_key(tmp_path, monkeypatch):
+    monkeypatch.setenv(container.VARIABLE, "true")
+    with pytest.raises(StorageKeyError) as raised:
+        find_key(tmp_path, [], "0123")
+    assert "encrypted.yaml" in container.with_container_advice(str(raised.value))
