@@ -51,6 +51,7 @@ class _Cause(TypedDict):
 class ProblemOut(_Cause, total=False):
     """Why a request was refused or failed, in the format of RFC 9457."""
 
+    subtype: Annotated[str, describe("A stable name for the cause, if the type has several.")]
     field: str
     limit: int
     quota: Annotated[str, describe("The name pattern or access key that the quota applies to.")]
@@ -154,6 +155,7 @@ def refused(refusal: Refused, place: str = BATCH_PLACE) -> Problem:
             detail = f"A topic's tags and attributes may have {refusal.limit} bytes in total."
         case refusals.QUEUE_FULL:
             detail = f"{title}: its {refusal.detail} is {refusal.limit}."
+            members["subtype"] = refusal.detail.replace("_", "-")
         case code if code == STORE_FULL and refusal.detail:
             detail = f"{title}, because {refusal.detail}."
         case refusals.QUOTA_EXCEEDED | refusals.SHARE_EXCEEDED:
