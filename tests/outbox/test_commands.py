@@ -16,7 +16,7 @@ from sqlalchemy import MetaData, create_engine
 
 from tests.client.pages import read_page
 from tests.client.test_fastapi_and_keda import ask
-from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, only_sqlite, started, until
+from tests.outbox.shop import TRIMARAN, Shop, bodies, only_postgres, only_sqlite, running, started, until
 from tests.processes.nodes import free_ports
 from trimaran.cli.main import run
 from trimaran.outbox import AsyncOutboxJob, Relay
@@ -60,6 +60,37 @@ async def test_outbox_commands_show_retry_and_discard_parked_rows(shop, client, 
     assert await outbox("retry --all --json") == (0, '{"retried": [1]}\n')
     await Relay(shop.url, client.url).drain(["orders"])
     assert await bodies(client) == ["a" * 1025, "a2", "b2"]
+
+
+@only_postgres
+async def test_outbox_reports_other_schemas_and_row_level_security(shop, client, capsys, caplog):
+    async def status(url, *flags):
+        assert await asyncio.to_thread(run, ["outbox", "status", "--database", url, *flags]) == 0
+        return capsys.readouterr().out
+
+    async def unreachable(url):
+        tables = json.loads(await status(url, "--json"))["unreachable_tables"]
+        return {each["table"].removesuffix(".trimaran_outbox"): each["rows"] for each in tables}
+
+    shop.sql('CREATE SCHEMA "a:B"; CREATE SCHEMA idle; CREATE TABLE idle.trimaran_outbox (LIKE trimaran_outbox)')
+    tenant = Shop(f'{shop.url}?options=-csearch_path="a:B"')
+    tenant.send(["tenant"])
+    tenant.engine.dispose()
+    assert await unreachable(shop.url) == {'"a:B"': 1}
+    assert "empty" not in await status(shop.url)
+    assert await Relay(tenant.url, client.url).drain() == 1
+    assert await status(shop.url) == "The outbox is empty.\n"
+
+    shop.send(["hidden", "visible"])
+    shop.sql("""
+        CREATE ROLE limited LOGIN; GRANT ALL ON trimaran_outbox, trimaran_outbox_claim TO limited;
+        ALTER TABLE trimaran_outbox ENABLE ROW LEVEL SECURITY; CREATE POLICY later ON trimaran_outbox USING (id > 1)""")
+    limited = str(shop.engine.url.set(username="limited"))
+    assert await unreachable(limited) == {'"a:B"': None, "idle": None, "public": None}
+    async with running(Relay(limited, client.url)):
+        await until(lambda: "idle.trimaran_outbox, public.trimaran_outbox" in caplog.text, "the relay warns")
+        await shop.until_rows(1)
+    assert await bodies(client) == ["tenant", "visible"]
 
 
 @pytest.mark.parametrize(

@@ -5,10 +5,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from opentelemetry import trace
-from sqlalchemy import create_engine, event, make_url
+from sqlalchemy import ForeignKey, __version__, create_engine, event, make_url
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship, scoped_session, sessionmaker
 
 from tests.outbox.shop import bodies, only_postgres, only_sqlite, stored
 from trimaran.api.gateway.message_format import ATTRIBUTES_MAX
@@ -39,6 +39,15 @@ class Base(DeclarativeBase):
 class Boat(Base):
     __tablename__ = "boats"
     id: Mapped[int] = mapped_column(primary_key=True)
+    name: Mapped[str] = mapped_column(default="")
+
+
+class Survey(Base):
+    __tablename__ = "surveys"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    job: Mapped[str]
+    boat_id: Mapped[int] = mapped_column(ForeignKey("boats.id"))
+    boat: Mapped[Boat] = relationship(backref="surveys")
 
 
 async def test_outbox_sends_only_what_commits(shop, client):
@@ -254,6 +263,25 @@ async def test_outbox_flushes_the_session_before_its_insert(shop):
     await session.remove()
     await engine.dispose()
     assert flushed_id == 2
+
+
+@pytest.mark.skipif(not __version__.startswith("2.0."), reason="later versions flush before every statement")
+def test_outbox_locks_changed_rows_without_flushing_an_unfinished_object(shop):
+    Base.metadata.create_all(shop.engine)
+    with Session(shop.engine, expire_on_commit=False) as session:
+        changed, deleted, surveyed = boats = [Boat(), Boat(), Boat()]
+        session.add_all(boats)
+        session.commit()
+        session.delete(deleted)
+        changed.name = "Ann"
+        session.add(survey := Survey(boat=surveyed))
+        survey.job = Outbox(session).enqueue(double.bind(7)).id
+        if shop.engine.name == "postgresql":
+            assert shop.sql("SELECT id FROM boats FOR NO KEY UPDATE SKIP LOCKED") == [surveyed.id]
+        Outbox(session).send("orders", "the survey is complete")
+        assert survey.id == 1
+        session.commit()
+    assert (shop.sql("SELECT job FROM surveys"), shop.count()) == ([survey.job], 2)
 
 
 def test_outbox_inserts_all_parts_of_a_workflow_or_none_in_autocommit_mode(shop, monkeypatch):

@@ -41,7 +41,7 @@ def other_databases(own: str | None = None) -> dict[str, DjangoDatabase]:
     databases = {}
     for alias in settings.DATABASES:
         if alias not in relayed:
-            with suppress(ValueError, ImproperlyConfigured):  # `Outbox` refuses such a database too.
+            with suppress(ValueError, ImproperlyConfigured):  # `Outbox` warns about such a database.
                 databases[alias] = DjangoDatabase(alias, read_only=True)
     return databases
 

@@ -111,7 +111,8 @@ async def _run_relay(running: Relay, watcher: Watcher, address: tuple[str, int] 
 def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None, json: Json = False) -> int:
     """Show each destination's backlog and lag, and the oldest 100 parked rows.
 
-    With --django, it also names the project's other databases that have rows and that no worker relays.
+    It also names outbox tables in other schemas or with row-level security, and with --django the project's other
+    databases that have rows and that no worker relays.
 
     ```
     trimaran outbox status --database postgresql://shop@db/shop
@@ -125,11 +126,15 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
     backlogs, parked = _with_store(opened.database, read)
     counted = [{"alias": alias} | _with_store(each, _count_rows) for alias, each in opened.others.items()]
     others = [each for each in counted if each["rows"] != 0]
+    tables = _with_store(opened.database, _unreachable_tables)
     if json:
         own = {"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]}
+        own |= {"unreachable_tables": tables} if tables else {}
         print_json(own | {"other_databases": others} if django else own)
         return Exit.DONE
-    if not backlogs:
+    if tables and not backlogs:
+        print_line("No rows are visible to this connection.")
+    elif not backlogs:
         print_line("This database's outbox is empty." if others else "The outbox is empty.")
     else:
         rows = [(each.destination, each.waiting, each.parked, f"{each.lag_s:,.0f} s", each.error) for each in backlogs]
@@ -141,7 +146,19 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
     if others:
         print_table(("other database", "rows", "error"), [tuple(each.values()) for each in others], numbers=("rows",))
         print_line("No worker relays these databases. Each needs `trimaran outbox relay --django --using ALIAS`.")
+    if tables:
+        print_table(("unreachable table", "rows", "remedy"), [tuple(row.values()) for row in tables], numbers=("rows",))
     return Exit.DONE
+
+
+async def _unreachable_tables(store: Store) -> list[dict[str, Any]]:
+    tables = [
+        {"table": name, "rows": None, "remedy": "check that row-level security shows all rows to its relay"}
+        if has_row_security
+        else {"table": name, "rows": await store.count(name), "remedy": "run a relay with this schema as search_path"}
+        for name, has_row_security in (await store.unreachable_tables()).items()
+    ]
+    return [each for each in tables if each["rows"] != 0]
 
 
 async def _count_rows(store: Store) -> dict[str, Any]:

@@ -63,4 +63,4 @@ def with_values(dialect: str, sql: str, parameters: Mapping[str, str | int]) -> 
         # Unlike a plain literal, one with an E does not depend on `standard_conforming_strings`.
         return "E'" + value.replace("\\", "\\\\") + "'" if dialect == "postgresql" else f"'{value}'"
 
-    return re.sub(r":(\w+)", literal, sql)
+    return re.sub(r":(\w+)", literal, sql) if parameters else sql

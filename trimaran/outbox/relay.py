@@ -112,6 +112,8 @@ class Relay:
         self._measured_s = -math.inf
         self._database_warning = _Warning()
         self._lag_warning = _Warning()
+        self._unreachable: dict[str, bool] = {}
+        self._tables_listed_s = -math.inf
 
     @property
     def lag(self) -> Lag | None:
@@ -222,6 +224,11 @@ class Relay:
         self._measured_s = time.monotonic()
         if self._lag.seconds > LAG_WARNING_S or self._lag.parked:
             self._lag_warning.log("outbox: lag=%.0fs parked=%d; see `trimaran outbox status`", *self._lag)
+        if self._measured_s - self._tables_listed_s >= LOG_INTERVAL_S:
+            self._tables_listed_s = self._measured_s
+            known, self._unreachable = self._unreachable, await store.unreachable_tables()
+            if names := ", ".join(name for name in self._unreachable if name not in known):
+                log.warning("outbox: this relay may not see the rows of %.500s; see `trimaran outbox status`", names)
 
 
 def _idle_pause_s(started_s: float) -> float:

@@ -241,6 +241,25 @@ class Store:
         """Return whether the database is a read replica, whose rows are those of its primary."""
         return self._database.dialect == "postgresql" and (await self._run("SELECT pg_is_in_recovery()"))[0][0]
 
+    async def unreachable_tables(self) -> dict[str, bool]:
+        """Return the outbox tables that are in other schemas or have row-level security, and whether they have it."""
+        sql = f"""
+            SELECT quote_ident(nspname) || '.{ROWS}', row_security_active(pg_class.oid)
+            FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+            WHERE relname = '{ROWS}' AND relkind IN ('r', 'p') AND relpersistence <> 't'
+                AND (row_security_active(pg_class.oid) OR NOT pg_table_is_visible(pg_class.oid)) ORDER BY 1"""
+        try:
+            return {row[0]: row[1] for row in await self._run(sql)} if self._database.dialect == "postgresql" else {}
+        except DatabaseError:  # A relay needs no access to the catalog.
+            return {}
+
+    async def count(self, table: str) -> int | None:
+        """Count the rows in one of the `unreachable_tables`. Returns None if it cannot be read."""
+        try:
+            return int((await self._run(f"SELECT count(*) FROM {table}"))[0][0])
+        except DatabaseError:
+            return None
+
     async def backlogs(self) -> list[Backlog]:
         """Count the rows of each destination."""
         found = await self._run(f"""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import nullcontext
 from typing import Any
 
@@ -9,11 +10,12 @@ from django.apps import apps as registry
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 
-from trimaran.outbox.database import check_dialect
+from trimaran.outbox.database import DIALECTS
 from trimaran.outbox.rows import Row
 from trimaran.outbox.writer import Writer
 
 __all__ = ["Outbox"]
+log = logging.getLogger("trimaran")
 
 
 class Outbox(Writer):
@@ -30,7 +32,8 @@ class Outbox(Writer):
 
     def _insert(self, *rows: Row) -> None:
         stored = stored_rows(self._using)
-        check_dialect(connections[self._using].vendor)  # No relay could send or report the rows.
+        if (vendor := connections[self._using].vendor) not in DIALECTS:
+            log.warning("outbox: no relay supports %s, so this row stays in %r: use PostgreSQL", vendor, self._using)
         with transaction.atomic(self._using, savepoint=False) if len(rows) > 1 else nullcontext():
             for row in rows:
                 stored.create(**row._asdict())

@@ -9,6 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_s
 from sqlalchemy.orm import Session, scoped_session
 
 from trimaran.outbox.rows import Row
+from trimaran.outbox.sqlalchemy.ordering import lock_changed_rows
 from trimaran.outbox.sqlalchemy.tables import outbox_table
 from trimaran.outbox.writer import AsyncWriter, Writer
 
@@ -57,9 +58,7 @@ class AsyncOutbox(AsyncWriter):
 
 def _insert(session: Session | Connection, rows: tuple[Row, ...]) -> None:
     if isinstance(session, Session):
-        # Pending changes must lock their rows before the insert takes an id. SQLAlchemy 2.0 flushes only for ORM
-        # statements. Unlike `flush`, this method respects `no_autoflush`, and may be called in a flush event.
-        session._autoflush()
+        lock_changed_rows(session)
     if len(rows) == 1:
         session.execute(_INSERT, rows[0]._asdict(), execution_options=_DEFAULT_SCHEMA)
     else:

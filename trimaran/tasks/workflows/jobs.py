@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import re
 from typing import Any
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import APIError, NotFound, TaskFailed
+from trimaran.client.errors import AccessDenied, APIError, NotFound, TaskFailed
 from trimaran.client.leases import now_s
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
@@ -27,8 +28,11 @@ IN_OUTBOX = "it may still be in the outbox: check that its transaction has commi
 RELAY_POLL_S = 0.2
 CANCEL_WAIT_S = 10.0
 """How long `cancel` waits for a relay. One that has died is replaced in half of this time."""
+RELAY_LAG_S = 60.0
+"""`cancel` waits for a relay if the workflow is younger than this, even if it may have finished."""
 RESULT_WAIT_S = 24 * 3600.0
 """An older workflow from an outbox may have finished and been forgotten, so `result` stops waiting for a relay."""
+log = logging.getLogger("trimaran")
 
 
 class WorkflowRef:
@@ -85,10 +89,22 @@ class WorkflowRef:
             except NotFound as error:
                 if not self._may_be_in_outbox():
                     return
-                if now_s() >= until_s or not self._may_be_in_outbox(RESULT_WAIT_S):
-                    error.remedy = f"It was not cancelled. Unless it has finished long ago, {IN_OUTBOX}"
+                may_have_finished = not self._may_be_in_outbox(await self._history_s(client))
+                is_late = now_s() >= until_s
+                if may_have_finished and (is_late or not self._may_be_in_outbox(RELAY_LAG_S)):
+                    log.warning("workflow %s was not cancelled: unless it has finished, %s", self.id, IN_OUTBOX)
+                    return
+                if is_late:
+                    error.remedy = f"It was not cancelled. Unless its queue was deleted, {IN_OUTBOX}"
                     raise
             await asyncio.sleep(RELAY_POLL_S)
+
+    async def _history_s(self, client: AsyncClient) -> float:
+        """Return the time for which the cluster keeps this workflow after it has finished."""
+        try:
+            return float((await client.queue(self._queues[0]).info())["settings"]["history_ms"] / 1000) or RESULT_WAIT_S
+        except (NotFound, AccessDenied):
+            return RESULT_WAIT_S
 
     async def _observe(self, client: AsyncClient, wait_s: float) -> JobState:
         try:
@@ -149,7 +165,7 @@ class WorkflowJob:
         """Cancel the workflow for good, unless it has finished. Its steps are removed, including the dead letters.
 
         Raises:
-            NotFound: It comes from an outbox, and no relay has sent it within ten seconds. It may still run.
+            NotFound: It entered an outbox within its queue's `history`, and no relay has sent it after ten seconds.
         """
         in_background(self._ref.cancel(self._ref.app.client.core))
 

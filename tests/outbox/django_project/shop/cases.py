@@ -70,9 +70,11 @@ class OutboxTests(TasksTestMixin, TestCase):
         assert (self.tasks.relay(), self.tasks.relay("archive")) == (1, 1)
         assert [each["body"] for each in orders.peek()] == ["default", "archive"]
 
-    def test_database_that_no_relay_supports_is_refused(self):
-        with patch.object(connections["archive"], "vendor", "mysql"), pytest.raises(ValueError, match="mysql"):
+    def test_database_that_no_relay_supports_is_reported(self):
+        with patch.object(connections["archive"], "vendor", "cockroachdb"), self.assertLogs("trimaran") as logs:
             Outbox("archive").send("orders", "sloop")
+        assert "no relay supports cockroachdb" in logs.output[0]
+        assert stored_rows("archive").count() == 1
 
     def test_migration_matches_the_models(self):
         call_command("makemigrations", "trimaran_outbox", check=True, dry_run=True)
