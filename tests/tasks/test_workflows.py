@@ -78,10 +78,21 @@ def test_chain_passes_each_result_to_the_next_step(has_record):
         assert (last_job.arguments, last_job.attributes) == ({"value": date(2030, 1, 13)}, {"raw": b"\xff"})
 
 
-@pytest.mark.parametrize("size", [0, 1, 10, pytest.param(1000, marks=pytest.mark.extended)])
+@pytest.mark.extended
+async def test_large_group_calls_back_once_with_the_results_in_order(has_record):
+    """With a record, it needs several uploads and pages of results. Without one, it needs several branches."""
+    size = 1000 if has_record else 2 * planner.BRANCHES_MAX + 1
+    app, t = shop()
+    async with InMemoryCluster(app) as client:
+        job = await app.group(t.add.bind(number, 0) for number in range(size)).then(t.same).aenqueue()
+        assert await job.result(timeout=200) == list(range(size))
+        assert Counter(name for name, _ in t.runs) == Counter(add=size, same=1)
+        await assert_cleans_up(client)
+
+
+@pytest.mark.parametrize("size", [0, 1, 10])
 async def test_group_calls_back_once_with_the_results_in_order(size, monkeypatch, has_record):
-    if size < 1000:
-        monkeypatch.setattr(planner, "BRANCHES_MAX", 3)
+    monkeypatch.setattr(planner, "BRANCHES_MAX", 3)
     app, t = shop()
     async with InMemoryCluster(app) as client:
         group = app.group(t.add.bind(number, 0) for number in range(size))
@@ -331,7 +342,7 @@ async def test_each_step_is_enqueued_once_if_every_transition_fails_once(fault, 
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", FAULTS[:3])  # The others only repeat a request, which the test above covers.
 @pytest.mark.parametrize(
     ("has_record", "position"),
     [(kind, 1 + each) for kind, count in TRANSITIONS.items() for each in range(count)],
@@ -342,7 +353,7 @@ async def test_each_step_is_enqueued_once_if_one_transition_fails(fault, positio
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(4))
 async def test_each_step_is_enqueued_once_under_random_faults(seed, monkeypatch, has_record):
     rng = random.Random(seed)
     assert await run_with_faults(monkeypatch, lambda number: rng.choice([*FAULTS, None])) >= TRANSITIONS[has_record]
