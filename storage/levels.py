@@ -125,6 +125,11 @@ SEND_KEYS_LEVEL = 10
 GRANTS_LEVEL = 10
 """An access key may have several grants, trusts, and the role `subscriber`, whose changes carry `patterns`."""
 
+# --- level 11: release 0.5.0 ------------------------------------------------------------------------------------------
+
+ALL_OWNERS_LEVEL = 11
+"""A definitions file can own a quota, and a program can own a schedule or a push target."""
+
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

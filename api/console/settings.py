@@ -133,7 +133,7 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
     settings = parse(json.dumps(queue["settings"] | wanted).encode(), QueueSettings)
     if (problem := fields.range_problem(settings)) is not None:
         raise problem
-    check_settings(queue["queue"], settings, queue["settings"]["sqs"])
+    check_settings(queue["queue"], settings)
     current = _texts(queue["settings"])
     new = _texts(msgspec.to_builtins(msgspec.structs.asdict(settings)))
     differences = [Difference(name, form.get(f"was.{name}", ""), new[name]) for name in wanted]

@@ -85,6 +85,10 @@ class Problem(Exception):
         slug = members.pop("type").removeprefix(_TYPE)
         return cls(status, slug, members.pop("title"), members.pop("detail"), **members)
 
+    def as_warning(self) -> str:
+        """Return its detail and its remedy, for a request that succeeds despite it."""
+        return f"{str(self).removeprefix('$.').rstrip('.')}. {self.document['remedy']}"
+
     def response(self) -> web.Response:
         """Return the HTTP response."""
         headers = {"Content-Type": CONTENT_TYPE, "Cache-Control": "no-store", "Server": SERVER}

@@ -7,6 +7,7 @@ ignore a query parameter, and make the change.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from hmac import compare_digest
 from typing import Annotated, Any
 
@@ -16,9 +17,10 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import NAMED_RESOURCES
+from trimaran.api.aws.sqs.native_settings import attribute_problems
 from trimaran.api.gateway.submit import router_of, submitter_of
 from trimaran.api.http.fields import describe
-from trimaran.api.http.problem import SERVER, refused
+from trimaran.api.http.problem import SERVER, Problem, refused
 from trimaran.api.http.request import SETTINGS, choice, queue_name, read, respond, wants_msgpack
 from trimaran.api.native.push import OLD_SECRETS_MAX, current_endpoint, earlier_secrets, read_target
 from trimaran.api.native.push_formats import PushTargetIn, SecretRotationIn
@@ -59,18 +61,18 @@ class PushCheckOut(msgspec.Struct):
 
 
 async def check_queue_settings(request: web.Request) -> web.Response:
-    """Check a queue's settings without storing them. The members of `sqs` must be attributes of SQS."""
+    """Check a queue's settings without storing them."""
     name = queue_name(request)
     _require(request, Need(Right.MANAGE, name))
     settings = await read(request, QueueSettings)
-    check_settings(name, settings, is_strict=True)
-    return await _check(request, PutQueue(name, settings))
+    check_settings(name, settings)
+    return await _check(request, PutQueue(name, settings), attribute_problems(name, settings))
 
 
 async def check_topic(request: web.Request) -> web.Response:
-    """Check a topic without creating it. Its labels must be tags or attributes of SNS."""
+    """Check a topic without creating it. Its SNS attributes must be well-formed."""
     _require(request, Need(Right.MANAGE, queue_name(request, "topic")))
-    return await _check(request, await read_topic(request, is_strict=True))
+    return await _check(request, *await read_topic(request, is_check=True))
 
 
 async def check_subscription(request: web.Request) -> web.Response:
@@ -132,8 +134,10 @@ def _require(request: web.Request, need: Need) -> None:
     submitter_of(request).require(need._replace(right=Right.LOOK) if _is_read_only(request) else need)
 
 
-async def _check(request: web.Request, operation: Operation) -> web.Response:
+async def _check(request: web.Request, operation: Operation, warnings: Iterable[Problem] = ()) -> web.Response:
     """Return 204, or raise the `Problem` with which the operation would be refused before it reaches the rules."""
+    if choice(request, "strict", "false", "true") == "true" and (warning := next(iter(warnings), None)):
+        raise warning
     for need in operation.required_rights():
         _require(request, need)
     submitter_of(request).authorize(ListQueues() if _is_read_only(request) else operation)  # counts for rate quotas
@@ -154,8 +158,11 @@ _READ_ONLY = in_query(
     {"enum": ["false", "true"], "default": "false"},
     "With true, a key below manager may check the names that it covers. Otherwise a check needs the rights of the PUT.",
 )
+_STRICT = in_query(
+    "strict", _READ_ONLY["schema"], "With true, an SQS or SNS attribute that the PUT would warn about is an error."
+)
 ROUTES = tuple(
-    Route("POST", f"{path}/check", handler, Right.LOOK, body, responses, [_READ_ONLY])
+    Route("POST", f"{path}/check", handler, Right.LOOK, body, responses, [_READ_ONLY, _STRICT])
     for path, handler, body, responses in (
         ("/v1/queues/{queue}", check_queue_settings, QueueSettings, _VALID),
         ("/v1/queues/{queue}/push", check_push_target, PushTargetIn, {200: PushCheckOut}),

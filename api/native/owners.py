@@ -21,10 +21,10 @@ OWNER: Parameter = {
     "name": "Trimaran-Owner",
     "in": "header",
     "description": "Marks a new resource and the given settings as a running program's, so that definitions files "
-    "neither export, reset nor prune them.",
+    "neither reset nor prune them.",
     "schema": {"enum": ["program"]},
 }
-_FORMS = "queue:NAME, push:NAME, topic:NAME, schedule:NAME or subscription:TOPIC:NAME"
+_FORMS = "queue:NAME, push:NAME, topic:NAME, schedule:NAME, quota:PATTERN or subscription:TOPIC:NAME"
 _FileSettings = Annotated[list[str], describe("The settings that the file gives, such as lease_ms or tags.team.")]
 
 

@@ -17,6 +17,7 @@ from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.problem import SERVER, Problem, invalid, refused
 from trimaran.api.http.request import SETTINGS, integer, queue_name, read, respond
+from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.native.push_formats import (
     PushTargetIn,
     PushTargetOut,
@@ -237,9 +238,8 @@ async def _change(
         endpoint, settings = edit(old)
         try:
             settings = replace(settings, endpoint=seal_endpoint(request.config_dict[CONTEXT].seal_file, name, endpoint))
-            put = (
-                await submit(request, PutPushTarget(name, settings, old.version if old else 0, keeps_health))
-            ).outcome
+            operation = PutPushTarget(name, settings, old.version if old else 0, keeps_health, is_from_program(request))
+            put = (await submit(request, operation)).outcome
         except SealError as error:
             raise _seal_problem(str(error)) from None
         except Problem as problem:
@@ -255,7 +255,7 @@ _PATH = "/v1/queues/{queue}/push"
 _ONE = {200: PushTargetOut}
 ROUTES = (
     Route("GET", "/v1/push-targets", list_push_targets, Right.LOOK, None, {200: PushTargetsOut}, PAGE),
-    Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY]),
+    Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY, OWNER]),
     Route("GET", _PATH, get_push_target, Right.MANAGE, None, _ONE, [CONSISTENCY]),
     Route("POST", f"{_PATH}/rotate-secret", rotate_push_secret, Right.MANAGE, SecretRotationIn, _ONE, [KEY]),
     Route("POST", f"{_PATH}/resume", resume_push_target, Right.MANAGE, None, _ONE, [KEY]),

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.aws.sqs.native_settings import check_stored_attributes
+from trimaran.api.aws.sqs.native_settings import attribute_problems
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
@@ -183,7 +182,7 @@ async def _change_settings(
     for _ in range(CHANGE_TRIES_MAX):
         info = (await submit(request, GetQueue(name))).outcome
         settings = msgspec.structs.replace(info.settings, **expected | given)
-        check_settings(name, settings, info.settings.sqs)
+        check_settings(name, settings)
         # Submit the change even if the settings already differ from the expected ones. The request may be a retry,
         # which only the rules can recognise by its Idempotency-Key.
         before = msgspec.structs.replace(info.settings, **expected)
@@ -204,10 +203,8 @@ def _given(some: msgspec.Struct) -> dict[str, Any]:
     return {field: value for field, value in msgspec.structs.asdict(some).items() if value is not UNSET}
 
 
-def check_settings(
-    name: str, settings: QueueSettings, stored_sqs: Mapping[str, str] | None = None, *, is_strict: bool = False
-) -> None:
-    """Raise `Problem` if the settings are invalid for a queue of this name. Members of `stored_sqs` may stay."""
+def check_settings(name: str, settings: QueueSettings) -> None:
+    """Raise `Problem` if the settings are invalid for a queue of this name."""
     wrong = setting_out_of_range(settings)
     if wrong is not None:
         field, lowest, highest = wrong
@@ -220,12 +217,11 @@ def check_settings(
     if conflict is not None:
         field, why, remedy = conflict
         raise invalid(f"$.{field}", why, remedy)
-    check_stored_attributes(name, settings, stored_sqs or {}, is_strict=is_strict)
 
 
 def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
     out = QueuePutOut(name, _settings(settings), outcome.changed)
-    warnings = []
+    warnings = [each.as_warning() for each in attribute_problems(name, settings)]
     if outcome.dead_letter_queue_missing:
         missing = settings.dead_letter_queue
         stays = f"there is no queue {missing} yet; until it is created, dead letters stay in this queue"

@@ -18,6 +18,7 @@ from trimaran.api.http.problem import SERVER, invalid, out_of_range
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.http.request import RequestBody, integer, read, read_either, respond, wants_msgpack
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
 from trimaran.cluster.leader.cron import ScheduleError, canonical_zone, unwrap_ranges
 from trimaran.cluster.leader.schedules import next_times, timing_of
@@ -149,7 +150,9 @@ class SchedulesOut(TypedDict):
 
 async def read_schedule(request: web.Request) -> PutSchedule:
     """Validate a request that creates or replaces a schedule. Raises `Problem`."""
-    return PutSchedule(_name(request), _plan(await read_either(request, ScheduleIn, PackedScheduleIn)))
+    name = _name(request)
+    plan = _plan(await read_either(request, ScheduleIn, PackedScheduleIn))
+    return PutSchedule(name, plan, by_program=is_from_program(request))
 
 
 def _name(request: web.Request) -> str:
@@ -343,7 +346,7 @@ async def delete_schedule(request: web.Request) -> web.Response:
 _SCHEDULE = "/v1/schedules/{schedule}"
 ROUTES = (
     Route("GET", "/v1/schedules", list_schedules, Right.READ_SCHEDULES, None, {200: SchedulesOut}, PAGE),
-    Route("PUT", _SCHEDULE, put_schedule, Right.MANAGE, ScheduleIn, put_responses(SchedulePutOut), [KEY]),
+    Route("PUT", _SCHEDULE, put_schedule, Right.MANAGE, ScheduleIn, put_responses(SchedulePutOut), [KEY, OWNER]),
     Route("GET", _SCHEDULE, get_schedule, Right.READ_SCHEDULES, None, {200: ScheduleOut}, [CONSISTENCY]),
     Route("PATCH", _SCHEDULE, pause_schedule, Right.MANAGE, PauseIn, {204: None}, [KEY]),
     Route("DELETE", _SCHEDULE, delete_schedule, Right.MANAGE, None, {204: None}, [KEY]),

@@ -12,7 +12,7 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.aws.sns.native_labels import apply_labels, checked_labels
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, describe
-from trimaran.api.http.problem import SERVER, invalid, refused
+from trimaran.api.http.problem import SERVER, Problem, invalid, refused
 from trimaran.api.http.request import (
     RequestBody,
     check_queue,
@@ -80,6 +80,7 @@ class TopicPutOut(msgspec.Struct):
     topic: str
     fifo: bool
     changed: bool
+    warnings: Annotated[list[str], describe("Labels that SNS would refuse or ignore.")] | UnsetType = UNSET
 
 
 class TopicOut(msgspec.Struct):
@@ -161,8 +162,8 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
     )
 
 
-async def read_topic(request: web.Request, *, is_strict: bool = False) -> PutTopic:
-    """Validate a request that creates a topic. See `checked_labels` for `is_strict`. Raises `Problem`."""
+async def read_topic(request: web.Request, *, is_check: bool = False) -> tuple[PutTopic, list[Problem]]:
+    """Validate a request that creates a topic. See `checked_labels` for the problems. Raises `Problem`."""
     topic = queue_name(request, "topic")
     params = await read(request, TopicIn)
     labels = dict(params.labels)
@@ -170,16 +171,17 @@ async def read_topic(request: web.Request, *, is_strict: bool = False) -> PutTop
         if not params.fifo:
             raise invalid("$.dedup_scope", "only a fifo topic deduplicates", "Set fifo as well, or omit dedup_scope.")
         labels[SCOPE_LABEL] = GROUP_SCOPE if params.dedup_scope == "group" else ""
-    labels = checked_labels(labels, fifo=params.fifo, is_strict=is_strict)
-    return PutTopic(topic, params.fifo, labels, by_program=is_from_program(request))
+    labels, problems = checked_labels(labels, fifo=params.fifo, is_check=is_check)
+    return PutTopic(topic, params.fifo, labels, by_program=is_from_program(request)), problems
 
 
 async def put_topic(request: web.Request) -> web.Response:
     """Create a topic, or change its labels."""
-    put = await read_topic(request)
+    put, problems = await read_topic(request)
     outcome = (await submit(request, put)).outcome
     await apply_labels(request, put)
-    return respond(request, TopicPutOut(put.topic, put.fifo, outcome.changed), 201 if outcome.created else 200)
+    out = TopicPutOut(put.topic, put.fifo, outcome.changed, [each.as_warning() for each in problems] or UNSET)
+    return respond(request, out, 201 if outcome.created else 200)
 
 
 async def list_topics(request: web.Request) -> web.Response:

@@ -341,6 +341,7 @@ class TopicPutOut(TypedDict):
     topic: str
     fifo: bool
     changed: bool
+    warnings: NotRequired[list[str]]
 
 
 class SubscriptionOut(TypedDict):

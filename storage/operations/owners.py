@@ -6,7 +6,7 @@ import re
 
 import msgspec
 
-from trimaran.storage.levels import OWNERS_LEVEL
+from trimaran.storage.levels import ALL_OWNERS_LEVEL, OWNERS_LEVEL
 from trimaran.storage.limits import OWNER_PATTERNS_MAX, OWNER_SETTINGS_CHARACTERS_MAX
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
@@ -14,13 +14,13 @@ from trimaran.storage.records.owners import ResourceOwner
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import is_pattern
 
-RESOURCE = re.compile(r"(queue|push|topic|schedule|subscription:[\w.-]{1,261}):[\w.-]{1,261}", re.ASCII)
+RESOURCE = re.compile(r"(queue|push|topic|schedule|subscription:[\w.-]{1,261}):[\w.-]{1,261}|quota:[\w.*-]+", re.ASCII)
 """The syntax of `ResourceOwner.resource`."""
 RESOURCE_CHARACTERS_MAX = 400
 
 
 def name_of(resource: str) -> str:
-    """Return the name of a resource's queue, topic or schedule, which selects its shard."""
+    """Return the name of a resource's queue, topic or schedule, which selects its shard, or a quota's pattern."""
     return resource.partition(":")[2].partition(":")[0]
 
 
@@ -59,12 +59,19 @@ class SetOwner(Command[Done], frozen=True, tag=190):
         )
 
     @property
-    def resource_names(self) -> tuple[str, ...]:
+    def level_required_by_values(self) -> int:
         """See `Returns`."""
-        return (name_of(self.resource),)
+        return ALL_OWNERS_LEVEL if self.resource.startswith("quota:") else OWNERS_LEVEL
+
+    @property
+    def resource_names(self) -> tuple[str, ...]:
+        """See `Returns`. The owners of quotas are in shard 0."""
+        return () if self.resource.startswith("quota:") else (name_of(self.resource),)
 
     def required_rights(self) -> list[Need]:
         """See `Returns`."""
+        if self.resource.startswith("quota:"):
+            return [Need(Right.ADMINISTER)]
         right = Right.SUBSCRIBE if self.resource.startswith("subscription:") else Right.MANAGE
         return [Need(right, name_of(self.resource))]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import ALL_OWNERS_LEVEL, LEVEL_MIN
 from trimaran.storage.limits import ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.publish import Target
@@ -31,6 +31,17 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     plan: Plan
     owner: str = ""
     """The access key whose quota a new schedule uses; empty if there is none."""
+    by_program: bool = False
+    """Whether a program makes this request. See `storage.records.owners`."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        """See `Returns`."""
+        return ALL_OWNERS_LEVEL if self.by_program else LEVEL_MIN
+
+    def without_optional_values(self) -> PutSchedule:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def is_valid(self) -> bool:

@@ -6,20 +6,24 @@ from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES
 from trimaran.storage.operations.owners import RESOURCE_CHARACTERS_MAX, ListOwners, OwnerList, name_of
-from trimaran.storage.placement import listed
+from trimaran.storage.placement import listed, read_placement
 from trimaran.storage.records.owners import ResourceOwner, decode_owner
+from trimaran.storage.roles import admits
 
 
 def answer(state: State, query: ListOwners) -> OwnerList:
     """Return a page of owners."""
     is_wanted = listed(state, query.patterns)
+    has_quotas = read_placement(state).shard == 0  # a split leaves outdated copies of their records in a data shard
     found = list[ResourceOwner]()
     bytes_left = LIST_BYTES_MAX
     for key, record in state.scan(keys.OWNERS, query.after.encode()[:RESOURCE_CHARACTERS_MAX]):
         if len(found) >= query.limit or bytes_left <= 0:
             break
         resource = key[len(keys.OWNERS) :].decode()
-        if resource > query.after and is_wanted(name_of(resource)):
+        name = name_of(resource)
+        is_listed = has_quotas and admits(query.patterns, name) if resource.startswith("quota:") else is_wanted(name)
+        if resource > query.after and is_listed:
             found.append(decode_owner(record))
             bytes_left -= LIST_RECORD_BYTES + len(record)
     return OwnerList(found)

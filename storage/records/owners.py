@@ -12,7 +12,7 @@ class ResourceOwner(msgspec.Struct, array_like=True, frozen=True):
     """
 
     resource: str
-    """`queue:NAME`, `push:NAME`, `topic:NAME`, `schedule:NAME` or `subscription:TOPIC:NAME`."""
+    """`queue:NAME`, `push:NAME`, `topic:NAME`, `schedule:NAME`, `quota:PATTERN` or `subscription:TOPIC:NAME`."""
     scope: list[str] = []
     """The scope of the file that last applied the resource; empty if none has."""
     file_settings: list[str] = []

@@ -5,14 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from trimaran.storage import keys
-from trimaran.storage.levels import OWNERS_LEVEL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.owners import SetOwner
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.roles import admits
 from trimaran.storage.rules.topics import find_subscription
-from trimaran.storage.work import owners
+from trimaran.storage.work import owners, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 _KINDS = {
@@ -25,7 +24,7 @@ _KINDS = {
 
 def set_owner(work: UnitOfWork, operation: SetOwner) -> Done | Refused:
     """Replace the file of an existing resource. The facts about programs stay."""
-    if work.level < OWNERS_LEVEL:
+    if work.level < operation.level_required_by_values:
         return Refused(refusals.MALFORMED)
     kind, name, *subscription = operation.resource.split(":")
     if subscription:
@@ -34,6 +33,9 @@ def set_owner(work: UnitOfWork, operation: SetOwner) -> Done | Refused:
             return Refused(refusals.SUBSCRIPTION_NOT_FOUND)
         if not admits(operation.patterns, found.queue):
             return Refused(refusals.SUBSCRIPTION_FORBIDDEN)
+    elif kind == "quota":
+        if name not in usage.table(work.state):
+            return Refused(refusals.QUOTA_NOT_FOUND)
     else:
         key_of, refusal = _KINDS[kind]
         if work.state.get(key_of(name)) is None:

@@ -19,6 +19,7 @@ from trimaran.storage.operations.shards.operations import CopyQuotas
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import matches
 from trimaran.storage.rules.access_keys import touch
+from trimaran.storage.work import owners
 from trimaran.storage.work.unit_of_work import UnitOfWork
 from trimaran.storage.work.usage import Kind, is_covered, is_for_key, message_overhead, put_usage, table, used_by
 from trimaran.storage.work.workflows import find_catalog
@@ -61,6 +62,7 @@ def delete_quota(work: UnitOfWork, pattern: str) -> Outcome:
     quotas = dict(table(work.state))
     if quotas.pop(pattern, None) is None:
         return Refused(QUOTA_NOT_FOUND)
+    owners.forget(work.state, f"quota:{pattern}")
     _put_table(work, quotas)
     if work.level >= MESSAGE_OVERHEAD_LEVEL:
         work.state.delete(keys.message_overhead_key(pattern))

@@ -64,6 +64,7 @@ def put_schedule(work: UnitOfWork, operation: PutSchedule) -> Outcome:
             return refused
         work.shard.schedules += 1
         _write(work, Schedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner))
+        owners.changed(work.state, f"schedule:{name}", None, {}, by_program=operation.by_program)
         return SchedulePut(True, True, 0, work.date_ms)
     return _change(work, schedule, plan)
 

@@ -68,7 +68,7 @@ def test_openapi_query_parameters_match_those_that_handlers_read() -> None:
         if "await query(" in source:
             found.add("consistency")
         if "await _check(" in source:
-            found.add("read_only")
+            found |= {"read_only", "strict"}
         parameters = DESCRIBED["paths"][route.resource.canonical][route.method.lower()]["parameters"]
         assert found == {each["name"] for each in parameters if each["in"] == "query"}, route
         read += len(found)

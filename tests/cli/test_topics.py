@@ -60,7 +60,7 @@ async def test_topics_are_created_subscribed_tested_published_to_and_shown(
         await node.http.delete("/v1/queues/german")
         assert rows((await trimaran("show", "orders"))[1])["g"][:3] == ["german", "(missing)", "orders.de.#"]
         assert len(json.loads((await trimaran("show", "orders", "--json"))[1])["subscriptions"]) == 2
-        assert await trimaran("delete", "orders") == (0, "topic orders is deleted\n", "")
+        assert await trimaran("delete", "orders", "--yes") == (0, "topic orders is deleted\n", "")
         code, _, said = await trimaran("show", "orders")
         assert (code, "There is no such topic" in said) == (1, True)
         assert (await trimaran("create", "f.fifo", "--fifo"))[0] == 0

@@ -1,15 +1,36 @@
 import asyncio
+import io
 import json
+import os
 import re
+import sys
+from functools import cache
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from tests.api.declared_types import declared_types
 from tests.api.push_endpoint import pushing
-from trimaran.cli.main import run
+from trimaran.cli import main
+from trimaran.cli.main import _app, run
 
 __all__ = ["declared_types"]
 GATEWAY_LOG = re.compile(r"^\S*\d{4}-\d\d-\d\d .*\n", re.MULTILINE)
+
+
+@cache
+def parsed(*tokens):
+    return _app(False).parse_args(tokens, exit_on_error=False)
+
+
+def launch(tokens, **options):
+    """Parse each combination of flags only once, because that takes longer than most commands."""
+    if tokens[0] not in ("apply", "diff", "export"):
+        return _app(False).meta(tokens, **options)
+    files = [each for each in tokens if each.endswith(".toml")]
+    command, bound, _ = parsed(*("file" if each in files else each for each in tokens))
+    return command(*map(Path, files), **bound.kwargs | {"url": os.environ["TRIMARAN_URL"]})
 
 
 class Operator:
@@ -43,12 +64,18 @@ class Operator:
             assert response.ok, await response.text()
             return await response.json(content_type=None)
 
+    def answer_in_terminal(self, monkeypatch, answer):
+        monkeypatch.setattr(sys, "stdin", io.StringIO(f"{answer}\n"))
+        for stream in (sys.stdin, sys.stdout, sys.stderr):
+            monkeypatch.setattr(stream, "isatty", lambda: True)
+
     async def send(self, queue, count, **options):
         await self.http("POST", f"queues/{queue}/messages", {"messages": [{"body": "x", **options}] * count})
 
 
 @pytest.fixture
 async def operator(monkeypatch, capsys, tmp_path):
+    monkeypatch.setattr(main, "_app", lambda _: SimpleNamespace(meta=launch))
     async with pushing() as (node, endpoint):
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
         yield Operator(node, endpoint, tmp_path / "queues.toml", capsys)

@@ -1,6 +1,7 @@
 """A change has the same checks and effects from a file, the native API, SQS and SNS. `diff` needs no right to write."""
 
 import json
+import re
 
 import pytest
 
@@ -57,10 +58,11 @@ async def test_delivery_policy_from_a_file_reaches_http_subscriptions(operator):
         ("topics/t", {"labels": {"tag:a": "=" * (32 * 1024 - 4)}}, "32768 bytes in total"),
     ],
 )
-async def test_check_and_put_refuse_the_same_attributes(operator, path, body, error):
-    checked = await operator.node.http.post(f"/v1/{path}/check", json=body)
+async def test_strict_check_refuses_the_attributes_that_a_put_warns_about(operator, path, body, error):
+    checked = await operator.node.http.post(f"/v1/{path}/check?strict=true", json=body)
     put = await operator.node.http.put(f"/v1/{path}", json=body)
-    assert checked.status == put.status >= 400
+    assert checked.status >= 400
+    assert put.status == (checked.status if "bytes" in error else 201)
     assert error in await checked.text()
     assert error in await put.text()
 
@@ -104,7 +106,16 @@ async def test_attributes_that_sqs_stores_pass_the_checks_of_a_file(operator):
 )
 async def test_diff_refuses_a_change_that_could_not_take_effect(operator, before, after, error):
     await operator.apply(before)
-    assert error in await operator.diff(before + after, code=2)
+    assert error in await operator.diff(before + after, "--strict", code=2)
+
+
+async def test_values_without_effect_are_applied_with_a_warning(operator):
+    text = 'schedules.s = { queue = "z", every = "1h", message.body = "ü" }\n'
+    text += 'queues.a.dead_letter_queue = "z"\n[queues.z]\n'
+    await operator.apply(text)
+    text += 'dead_letters_from = []\nbody_bytes_max = 1\nsqs.VisibilityTimeout = "600"\n'
+    assert "Applied." in await operator.apply(text + """[topics.t]\nsns.DeliveryPolicy = '{"htp": {}}'""")
+    assert re.findall(r"warning: .*toml:(\d)", operator.err) == ["1", "2", "6", "8"]
 
 
 async def test_diff_refuses_a_rotation_while_too_many_secrets_sign(operator):

@@ -1,4 +1,4 @@
-"""`trimaran apply --prune` asks before it drops workflows or cuts off consumers."""
+"""`trimaran apply --prune` asks before it drops workflows, and with `--strict` before it cuts off consumers."""
 
 import asyncio
 
@@ -52,7 +52,7 @@ async def test_prune_asks_before_it_deletes_an_empty_queue_with_a_consumer(opera
         return type(reply)(waiting, reply.block) if operation == ListWaiting("publish") else reply
 
     monkeypatch.setattr(operator.node.client, "submit", with_a_consumer)
-    assert "which have 2 waiting receives" in await operator.apply("[queues.resize]", "--prune", code=2)
+    assert "which have 2 waiting receives" in await operator.apply("[queues.resize]", "--prune", "--strict", code=2)
     await operator.apply("[queues.publish]", "--prune")
 
 
@@ -69,11 +69,42 @@ async def test_prune_asks_before_it_deletes_an_empty_queue_with_a_consumer(opera
 async def test_prune_asks_before_it_cuts_off_a_subscriber(operator, rest, error):
     push = f"push.url = '{operator.endpoint.url}'"
     await operator.apply(f"[queues.a]\n{push}\n[topics.t.subscriptions.s]\nqueue = 'a'")
-    assert (error or "Applied.") in await operator.apply(rest.format(push=push), "--prune", code=2 if error else 0)
+    assert (error or "Applied.") in await operator.apply(
+        rest.format(push=push), "--prune", "--strict", code=2 if error else 0
+    )
+    if error:
+        assert error in await operator.apply(rest.format(push=push), "--prune")
 
 
 async def test_prune_asks_before_a_file_with_only_a_scope_deletes_everything(operator):
     await operator.apply('scope = "a*"\n[queues.a]')
-    assert "deletes everything that the file owns" in await operator.apply('scope = "a*"', "--prune", code=2)
-    await operator.apply('scope = "a*"', "--prune", "--yes")
+    assert "deletes everything that the file owns" in await operator.apply(
+        'scope = "a*"', "--prune", "--strict", code=2
+    )
+    await operator.apply('scope = "a*"', "--prune")
     assert await operator.export() == ""
+
+
+async def test_prune_in_a_script_keeps_a_subscription_in_use_that_the_file_has_not_applied(operator):
+    await operator.apply("[queues.a]\n[queues.old]\n[topics.t]")
+    await operator.http("PUT", "topics/t/subscriptions/s", {"queue": "a"})
+    plan = await operator.apply("[queues.a]", "--prune", "--json")
+    assert [each["table"] for each in plan["changes"]] == ["queues.old"]
+    assert plan["not_in_file"] == ["topics.t", "topics.t.subscriptions.s"]
+    assert "2 to delete" in await operator.apply("[queues.a]", "--prune", "--yes")
+
+
+@pytest.mark.parametrize(
+    ("tokens", "warning"),
+    [(["apply", "--prune"], "has not applied them: queues.a"), (["topics", "delete", "t"], "subscriptions (1)")],
+)
+async def test_deletion_for_others_asks_in_a_terminal_and_warns_in_a_script(operator, monkeypatch, tokens, warning):
+    for path, body in (("queues/a", {}), ("topics/t", {}), ("topics/t/subscriptions/s", {"queue": "a"})):
+        await operator.http("PUT", path, body)
+    operator.file.write_text("[queues.b]")
+    tokens = [*tokens, str(operator.file)][:3]
+    with monkeypatch.context() as terminal:
+        operator.answer_in_terminal(terminal, "n")
+        assert "Continue?" in await operator.run(*tokens, code=1)
+    assert warning in await operator.run(*tokens)
+    assert (await operator.http("GET", "topics"))["topics"] == []

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.api.keys import make_key
+from tests.api.keys import basic, make_key
 from tests.aws.callers import Caller
 from tests.storage.harness import at_level
 from trimaran import AsyncClient
@@ -40,8 +40,7 @@ async def test_subscription_belongs_to_the_team_of_its_queue(operator):
     assert "subscriptions" not in await operator.export("--scope", "shop-*")
     assert await operator.export("--scope", "billing-*") == f"{BILLING}{SUBSCRIPTION}".replace("\n[", "\n\n[")
     assert operator.err == ""
-    assert "! stops its messages to the queue billing-in" in await operator.apply(BILLING, "--prune", code=2)
-    await operator.apply(BILLING, "--prune", "--yes")
+    assert "! stops its messages to the queue billing-in" in await operator.apply(BILLING, "--prune")
     assert await subscriptions(operator) == []
 
 
@@ -57,7 +56,7 @@ async def test_subscription_between_teams_as_in_release_0_3_outlasts_both_prunes
         return await submit(operation, *arguments, **options)
 
     monkeypatch.setattr(client, "submit", as_leader)
-    shop, billing = SHOP, BILLING
+    shop, billing = SHOP, BILLING + "[quotas.billing-in]\nqueues = 5\n"
     await operator.apply(billing)
     await operator.apply(shop)
     if way == "by hand":
@@ -115,29 +114,78 @@ async def test_table_with_only_subtables_refers_to_its_resource(operator):
     assert '- retention = "30d"' in await operator.diff(parts + "[queues.a]", code=5)
 
 
-async def test_resource_of_another_file_is_not_pruned_and_changes_only_after_confirmation(operator):
+async def test_resource_of_another_file_is_not_pruned_until_it_is_taken_over(operator):
     await operator.apply('scope = "*-audit"\n[queues.shop-audit]\nlease = "1m"')
     assert "kept for programs or other files: queues.shop-audit" in await operator.apply(SHOP, "--prune")
-    assert "! belongs to the file with the scope *-audit" in await operator.apply(SHOP + "[queues.shop-audit]", code=2)
+    assert "! belongs to the file with the scope *-audit" in await operator.apply(
+        SHOP + "[queues.shop-audit]", "--strict", code=2
+    )
     for text in (await operator.export(), SHOP + '[queues.shop-audit]\nlease = "1m"'):
         assert "--take-over: queues.shop-audit" in await operator.apply(text)
         assert "No changes." in await operator.apply(SHOP, "--prune")
-    await operator.apply(text, "--take-over")
+    await operator.apply(text.replace("1m", "2m"), "--take-over", "--strict")
     assert "1 to delete" in await operator.apply(SHOP.replace('"]', '", "cart-*"]'), "--prune")
 
 
-async def test_resources_of_aws_clients_are_neither_exported_nor_pruned_until_a_file_defines_them(operator):
+async def test_resources_of_aws_clients_are_not_pruned_until_a_file_defines_them(operator):
     sqs, sns = Caller(operator.node, in_json=True), Caller(operator.node, in_json=False, service="sns")
     await sqs("CreateQueue", QueueName="jobs")
     topic = (await sns("CreateTopic", Name="news"))["TopicArn"]
     await sns("Subscribe", TopicArn=topic, Protocol="sqs", Endpoint="arn:aws:sqs:us-east-1:000000000000:jobs")
-    assert await operator.export() == ""
-    assert operator.err.count("of programs, without --all (1)") == 3
+    assert await operator.export("--without-programs") == ""
+    assert operator.err.count("of programs (1)") == 3
     assert "0 to delete" in await operator.apply("[queues.mine]", "--prune", "--yes")
     everything = await operator.export("--all")
     assert await operator.apply(everything) == "No changes.\n"
-    assert await operator.export() == everything
+    assert await operator.export("--without-programs") == everything
+    assert "No changes." in await operator.diff('scope = ["jobs", "news"]', "--prune")
     assert "3 to delete" in await operator.apply("[queues.mine]", "--prune")
+
+
+async def test_resources_of_the_python_client_and_those_that_they_need_are_pruned_only_with_all(operator):
+    await operator.apply("[queues.kept]\n[queues.hooks]\n[topics.t]")
+    async with AsyncClient(f"http://127.0.0.1:{operator.node.port}") as client:
+        await client.queue("kept").create(attempts_max=3)
+        await client.queue("hooks").set_push_target(operator.endpoint.url)
+        await client.topic("t").subscribe(await client.queue("mails").create())
+        await client.topic("own").create()
+        await client.schedule("digest").create(client.queue("kept"), "", every=3600)
+        await client.request("PUT", "/v1/queues/raw", {})
+    assert "No changes." in await operator.apply("[queues.kept]", "--prune", "--yes")
+    assert "1 to update, 8 to delete" in await operator.apply("[queues.kept]", "--prune", "--all", "--yes")
+
+
+@pytest.mark.parametrize(
+    ("scope", "queue", "is_same_file"),
+    [
+        (["a*", "b*"], "a1", True),
+        (["a*", "b*", "new"], "a1", True),
+        (["a*"], "a1", False),
+        (["a*", "b*"], "a3", False),
+        (["a*", "b*", "unused", "new"], "a3", False),
+    ],
+)
+async def test_file_is_recognised_after_an_edit_of_its_scope(operator, scope, queue, is_same_file):
+    await operator.apply(
+        'scope = ["a*", "b*", "unused"]\nqueues = { a1 = {}, a2 = {}, b = {} }\nquotas."a*".queues = 9'
+    )
+    await operator.apply(text := f"scope = {scope}\n[queues.{queue}]\nfair = true")
+    assert ("3 to delete" if is_same_file else "No changes.") in await operator.apply(text, "--prune")
+
+
+async def test_known_file_takes_over_only_the_resources_that_it_defines(operator):
+    await operator.apply('scope = "a*"\n[queues.a1]\n[queues.a2]')
+    await operator.apply(text := 'scope = ["a*", "b*"]\n[queues.b]\n')
+    assert "No changes." in await operator.apply(text + "[queues.a1]", "--prune", "--take-over")
+
+
+async def test_owner_of_a_quota_is_recorded_only_by_an_admin(operator):
+    await operator.http("PUT", "quotas/a*", {"queues": 1})
+    for letter, role, status in (("A", "admin", 204), ("M", "manager", 403)):
+        make_key(operator.node, letter * 20, "secret", role)
+        headers = {"Authorization": basic(letter * 20, "secret")}
+        response = await operator.node.http.put("/v1/owners/quota:a*", json={"scope": ["*"]}, headers=headers)
+        assert response.status == status
 
 
 async def test_settings_of_programs_outlast_a_file_that_omits_them(operator):
@@ -155,15 +203,15 @@ async def test_settings_of_programs_outlast_a_file_that_omits_them(operator):
     assert [stored[name] for name in ("attempts_max", "concurrency_max", "fair")] == [5, 1, False]
     assert stored["tags"] == {"cost": "7", "team": "shop"}
     assert (await operator.http("GET", "topics/t"))["labels"] == {"tag:k": "="}
-    assert await operator.export() == text
+    assert await operator.export("--without-programs") == text
     assert "- concurrency_max = 1" in await operator.apply(text.replace("lease", "concurrency_max = 0\nlease"))
 
 
-async def test_setting_that_a_file_and_a_worker_both_give_outlasts_its_line(operator):
+async def test_setting_that_a_file_and_a_worker_both_give_belongs_to_the_file(operator):
     await operator.apply(text := "\n[queues.a]\nconcurrency_max = 1\n")
     await declare(operator, "a", concurrency_max=1)
-    assert await operator.export() == text
-    assert "No changes." in await operator.apply("[queues.a]")
+    assert await operator.export("--without-programs") == text
+    assert "- concurrency_max = 1" in await operator.apply("[queues.a]")
 
 
 async def test_file_still_owns_an_attempts_max_that_a_worker_has_raised(operator):
@@ -182,18 +230,19 @@ async def test_own_labels_of_a_program_block_no_change_of_a_file(operator):
     assert (await operator.http("GET", "topics/t"))["labels"] == {"team": "x", "tag:k": "=", "tag:a": "=b"}
 
 
-async def test_export_omits_a_pause_that_no_file_has_asked_for(operator):
+async def test_export_can_omit_a_pause_that_no_file_has_asked_for(operator):
     await operator.apply("[queues.a]\n[queues.b]\npaused = true")
     await operator.http("POST", "queues/a/pause")
-    assert await operator.export() == "\n[queues.a]\n\n[queues.b]\npaused = true\n"
-    assert (await operator.export("--all")).count("paused") == 2
+    assert await operator.export("--without-programs") == "\n[queues.a]\n\n[queues.b]\npaused = true\n"
+    assert (await operator.export()).count("paused") == 2
+    assert "pauses 1 resource." in operator.err
 
 
 async def test_prune_leaves_the_subscription_of_a_program_to_a_deleted_queue(operator):
     await operator.apply("[queues.a]\n[topics.t]")
     header = {"Trimaran-Owner": "program"}
     await operator.node.http.put("/v1/topics/t/subscriptions/s", json={"queue": "a"}, headers=header)
-    assert "! cuts off [topics.t.subscriptions.s]" in await operator.apply("[topics.t]", "--prune", code=2)
+    assert "! cuts off [topics.t.subscriptions.s]" in await operator.apply("[topics.t]", "--prune", "--strict", code=2)
     assert "1 to delete" in await operator.apply("[topics.t]", "--prune", "--yes")
 
 
@@ -203,7 +252,7 @@ async def test_prune_leaves_the_subscription_of_a_program_to_a_deleted_queue(ope
         ("owners/queue:a", {"scope": ["*"]}, 204),
         ("owners/queue:b", {"scope": ["*"]}, 404),
         ("owners/subscription:a", {"scope": ["*"]}, 400),
-        ("owners/quota:a", {"scope": ["*"]}, 400),
+        ("owners/quota:a", {"scope": ["*"]}, 404),
         ("owners/queue:a", {"scope": []}, 400),
         ("owners/queue:a", {"scope": ["a b"]}, 400),
         ("owners/queue:a", {"scope": ["*"], "file_settings": ["x" * 96 * 1024]}, 400),

@@ -51,6 +51,7 @@ from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode, UploadWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow, ListWorkflows, ReadStepInput, ReadWorkflowResult
 from trimaran.storage.options import Options, Plan, Run
+from trimaran.storage.records import Quota
 from trimaran.storage.records.push import PushSettings, decode_push_target
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task
 from trimaran.storage.records.workflows import decode_workflow
@@ -115,6 +116,7 @@ def scripts() -> list[Script]:
     cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
     cases += (_key_record,)
     cases += (_owners, _ready_limits, _combined_sends, _grants_and_trusts)
+    cases += (_all_owners,)
     return [case().script for case in cases]
 
 
@@ -652,6 +654,19 @@ def _owners() -> Writer:
         log.do(Send("q", 1, [Run(1, Options(dedup_id="d"))], [], 5000))
     log.after(5000)
     log.do(topics.DeleteSubscription("t", "u"), topics.DeleteTopic("t"), queues.DeleteQueue("q"))
+    return log
+
+
+def _all_owners() -> Writer:
+    log = Writer("owners of quotas, schedules and push targets")
+    log.do(RaiseLevel(11))
+    log.queue("q")
+    log.do(SetOwner("quota:q*", ["q*"]), quotas.PutQuota(Quota("q*", 5)), SetOwner("quota:q*", ["q*"], ["queues"]))
+    for version, by_program in enumerate((True, False)):
+        log.do(push.PutPushTarget("q", PushSettings(b"sealed"), version, by_program=by_program))
+        log.do(schedules.PutSchedule("x", Plan("q", b"", b"", Options(), every_ms=MINUTE_MS), by_program=by_program))
+    log.do(quotas.PutQuota(Quota("r", 5)), SetOwner("quota:r", ["r"]))
+    log.do(quotas.DeleteQuota("r"))
     return log
 
 

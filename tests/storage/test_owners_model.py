@@ -1,17 +1,26 @@
 """The records of owners against the naive model, while programs, files and operators change and delete resources."""
 
+from types import SimpleNamespace
+
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
 from tests.storage.model.comparison import ModelComparison
-from trimaran.storage.operations.owners import SetOwner
+from trimaran.storage import keys, records
+from trimaran.storage.operations.owners import ListOwners, SetOwner
 from trimaran.storage.operations.push.commands import DeletePushTarget, PutPushTarget
 from trimaran.storage.operations.queues import DeleteQueue, PurgeQueue, PutQueue
+from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.schedules import DeleteSchedule, PutSchedule
 from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic, PutSubscription, PutTopic
 from trimaran.storage.options import Options, Plan
+from trimaran.storage.queries.owners import answer
+from trimaran.storage.records import Quota
+from trimaran.storage.records.owners import ResourceOwner
 from trimaran.storage.records.push import PushSettings
+from trimaran.storage.records.shards import Placement
 from trimaran.storage.settings import Backoff, QueueSettings
 
 SETTINGS = st.builds(
@@ -22,16 +31,19 @@ SETTINGS = st.builds(
     paused=st.sampled_from([False, False, True]),
     delete_unused_after_ms=st.sampled_from([0, 0, 1000]),
 )
-RESOURCES = ["queue:a", "push:a", "topic:t", "schedule:x", "subscription:t:s", "subscription:t:u"]
+RESOURCES = ["queue:a", "push:a", "topic:t", "schedule:x", "subscription:t:s", "subscription:t:u", "quota:a*"]
 CREATIONS = [
     PutQueue("a", QueueSettings()),
     PutPushTarget("a", PushSettings(b"sealed"), 0),
     PutTopic("t"),
     PutSubscription("t", "s", "a"),
     PutSchedule("x", Plan("a", b"", b"", Options(), every_ms=60_000)),
+    PutQuota(Quota("a*", 5)),
+    PutPushTarget("a", PushSettings(b"sealed"), 0, by_program=True),
+    *(PutSchedule(name, Plan("a", b"", b"", Options(), every_ms=60_000), by_program=True) for name in "xy"),
 ]
 REMOVALS = [
-    *(DeleteQueue("a"), PurgeQueue("a"), DeletePushTarget("a")),
+    *(DeleteQueue("a"), PurgeQueue("a"), DeletePushTarget("a"), DeleteQuota("a*")),
     *(DeleteTopic("t"), DeleteSubscription("t", "s"), DeleteSchedule("x")),
 ]
 
@@ -79,3 +91,10 @@ class Owners(ModelComparison):
 
 TestOwners = Owners.TestCase
 TestOwners.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)
+
+
+@pytest.mark.parametrize(("shard", "patterns", "count"), [(0, [], 1), (0, ["b*"], 0), (1, [], 0)])
+def test_owner_of_a_quota_is_listed_only_by_shard_0(shard, patterns, count):
+    owners = [(keys.resource_owner_key("quota:a*"), records.encode(ResourceOwner("quota:a*", ["a*"])))]
+    state = SimpleNamespace(get={keys.PLACEMENT_KEY: records.encode(Placement(shard))}.get, scan=lambda *_: owners)
+    assert len(answer(state, ListOwners(patterns=patterns)).owners) == count

@@ -29,9 +29,11 @@ from trimaran.cli.terminal.output import (
     json_option,
     print_json,
     print_line,
+    print_stderr,
     print_table,
     printable,
 )
+from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
 
 Topic = Annotated[str, Parameter(help="The topic.")]
 Subscription = Annotated[str, Parameter(help="The subscription.")]
@@ -125,14 +127,20 @@ def _row(subscription: SubscriptionOut) -> list[object]:
 
 
 @topics.command
-def delete(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Delete a topic and its subscriptions. Messages in queues stay.
+def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Delete a topic and its subscriptions. Messages in queues stay. In a terminal, asks if it has subscribers.
 
     ```
     trimaran topics delete orders
     ```
     """
-    Client(url).request("DELETE", path_of("topic", topic))
+    client = Client(url)
+    count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
+    if count and is_interactive():
+        confirm(f"This also deletes the topic's subscriptions ({count:,}), including those of other teams.", yes=yes)
+    client.request("DELETE", path_of("topic", topic))
+    if count:
+        print_stderr(f"warning: its subscriptions ({count:,}) are deleted too, so their queues get no more from it")
     print_json({"topic": topic, "deleted": True}) if json else print_line(f"topic {printable(topic)} is deleted")
     return Exit.DONE
 

@@ -115,7 +115,10 @@ class AsyncClient(BaseClient, Aliased):
         Returns:
             The decoded response body, or None if it is empty.
         """
-        response = await self.nodes.request(method, path, body, idempotency_key=idempotency_key, trace=current_trace())
+        is_change = method in ("PUT", "PATCH")
+        response = await self.nodes.request(
+            method, path, body, idempotency_key=idempotency_key, by_program=is_change, trace=current_trace()
+        )
         return response.document
 
     async def close(self, *, timeout: Duration | None = None) -> None:

@@ -68,26 +68,24 @@ class AsyncQueue(BaseQueue[T], Aliased):
         Returns:
             This queue handle.
         """
-        return await self._create(encode_settings(settings), by_program=False)
-
-    async def declare(self, **settings: Unpack[Settings]) -> Self:
-        """Internal: like `create`, for a task framework. Definitions files leave the queue and these settings alone."""
-        return await self._create(encode_settings(settings), by_program=True)
-
-    async def _create(self, params: dict[str, Any], *, by_program: bool) -> Self:
+        params = encode_settings(settings)
         try:
-            await self.client.nodes.request("PUT", self.path, params, only_new=True, by_program=by_program)
+            await self.client.nodes.request("PUT", self.path, params, only_new=True, by_program=True)
         except Conflict as rejection:
             if rejection.error_type != "queue-exists":
                 raise
             if params:
-                await self.client.nodes.request("PATCH", self.path, params, by_program=by_program)
+                await self.client.nodes.request("PATCH", self.path, params, by_program=True)
         except Full:  # A consumer that declares its queue must still start, because only consumers free space.
             with suppress(NotFound):
                 if _includes((await self.info())["settings"], params):
                     return self
             raise
         return self
+
+    async def declare(self, **settings: Unpack[Settings]) -> Self:
+        """Internal: the name under which task frameworks call `create`."""
+        return await self.create(**settings)
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.
@@ -402,7 +400,11 @@ class AsyncQueue(BaseQueue[T], Aliased):
         given = params and {name: value for name, value in params.items() if value is not None}
         try:
             response = await self.client.nodes.request(
-                method, f"{self.path}/{resource}", given, response_timeout_s=RESPONSE_TIMEOUT_S + wait_s
+                method,
+                f"{self.path}/{resource}",
+                given,
+                by_program=True,
+                response_timeout_s=RESPONSE_TIMEOUT_S + wait_s,
             )
         except NotFound as rejection:
             raise self._with_remedy(rejection) from None

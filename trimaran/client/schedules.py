@@ -55,7 +55,8 @@ class AsyncSchedule:
         if "every" in params:
             params["every_ms"] = milliseconds(params.pop("every"))
         params["queue" if isinstance(to, AsyncQueue) else "topic"] = to.name
-        await self._nodes.request("PUT", self._path, params | {"message": to.codec.message(body, message_options)})
+        params["message"] = to.codec.message(body, message_options)
+        await self._nodes.request("PUT", self._path, params, by_program=True)
         return self
 
     async def info(self) -> dict[str, Any]:

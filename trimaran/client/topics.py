@@ -33,7 +33,7 @@ class AsyncTopic(Aliased, Generic[T]):
 
     async def create(self, *, fifo: bool = False) -> Self:
         """Create the topic if it does not exist, and return this handle. `fifo` selects a FIFO topic."""
-        await self.client.nodes.request("PUT", self.path, {"fifo": True} if fifo else {})
+        await self.client.nodes.request("PUT", self.path, {"fifo": True} if fifo else {}, by_program=True)
         return self
 
     async def subscribe(
@@ -60,7 +60,7 @@ class AsyncTopic(Aliased, Generic[T]):
         elif where_body is not None:
             params |= {"filter": where_body, "filter_on": "body"}
         await self.client.nodes.request(
-            "PUT", f"{self.path}/subscriptions/{quote(name or queue.name, safe='')}", params
+            "PUT", f"{self.path}/subscriptions/{quote(name or queue.name, safe='')}", params, by_program=True
         )
 
     async def unsubscribe(self, name: str) -> None:

@@ -10,6 +10,7 @@ from aiohttp import web
 from trimaran.api.aws.calls import Call, IdempotencyKey
 from trimaran.api.aws.endpoint import SUBSCRIPTION_NAMES, base_url
 from trimaran.api.aws.errors import AwsError
+from trimaran.api.aws.sns.checks import json_object
 from trimaran.api.aws.sns.http_subscriptions import POLICY, apply_topic_policy
 from trimaran.api.aws.sns.topic_attributes import (
     DATA_PROTECTION,
@@ -21,7 +22,7 @@ from trimaran.api.aws.sns.topic_attributes import (
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.submit import submitter_of
 from trimaran.api.http.memory_budget import reservation_of
-from trimaran.api.http.problem import invalid, refused
+from trimaran.api.http.problem import Problem, invalid, refused
 from trimaran.api.push.sender import SENDER
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.limits import TOPIC_LABELS_BYTES_MAX
@@ -30,28 +31,31 @@ from trimaran.storage.operations.refusals import LABELS_LIMIT, Refused
 from trimaran.storage.operations.topics import PutTopic
 
 
-def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_strict: bool) -> dict[str, str]:
-    """Return the labels as SNS stores them. Raises `Problem`.
+def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_check: bool) -> tuple[dict[str, str], list[Problem]]:
+    """Return the labels as SNS stores them, and a problem for each that SNS would refuse or ignore.
 
-    Other spellings, and names that SNS does not know, are refused only if `is_strict`: programs may store their own.
+    Raises `Problem` if they are too large. With `is_check`, also for a malformed value of a known attribute.
     """
     checked = dict(labels)
+    problems: dict[str, Problem] = {}
     for name, text in labels.items():
         field = f"$.labels.{name[:100]}"
         try:
             if name == DATA_PROTECTION:
                 check_data_protection(text)
-            elif text and (name in SETTABLE or (is_strict and not name.startswith(TAG_PREFIX))):
+            elif text and not name.startswith(TAG_PREFIX):
                 checked[name] = check_topic_attribute(name, text, fifo=fifo)
         except AwsError as error:
-            raise invalid(field, str(error), "See docs/use/sns.md for the attributes.") from None
-        if is_strict and checked[name] != text:
-            raise invalid(field, "SNS stores this in another spelling", f'Write "{checked[name]}".')
-    if checked.get("FifoTopic", str(fifo).lower()) not in ("", str(fifo).lower()):
-        raise invalid("$.labels.FifoTopic", "it has no effect here", "Set fifo instead.")
+            problems[name] = invalid(field, str(error), "See docs/use/sns.md for the attributes.")
+        if checked[name] != text:
+            problems[name] = invalid(field, "SNS stores this in another spelling", f'Write "{checked[name]}".')
+        if is_check and name in problems and name in SETTABLE and not (name == POLICY and json_object(text)):
+            raise problems[name]
+    if checked.get("FifoTopic", "") not in ("", str(fifo).lower()):
+        problems["FifoTopic"] = invalid("$.labels.FifoTopic", "it has no effect here", "Set fifo instead.")
     if sum(len(name.encode()) + len(text.encode()) for name, text in checked.items() if text) > TOPIC_LABELS_BYTES_MAX:
         raise refused(Refused(LABELS_LIMIT, TOPIC_LABELS_BYTES_MAX))
-    return checked
+    return checked, list(problems.values())
 
 
 async def apply_labels(request: web.Request, put: PutTopic) -> None:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.sqs import queue_attributes as attributes
-from trimaran.api.http.problem import invalid
+from trimaran.api.http.problem import Problem, invalid
 from trimaran.storage.settings import QueueSettings
 
 _NATIVE = {name: setting for name, (setting, _) in attributes.SETTINGS.items()} | {
@@ -22,26 +22,23 @@ _NATIVE = {name: setting for name, (setting, _) in attributes.SETTINGS.items()} 
 _DOCS = "See docs/use/sqs.md for the attributes."
 
 
-def check_stored_attributes(queue: str, settings: QueueSettings, before: Mapping[str, str], *, is_strict: bool) -> None:
-    """Check the members of `sqs` that differ from `before`. Raises `Problem`.
-
-    Names that SQS does not know are refused only if `is_strict`, because programs may store their own.
-    """
+def attribute_problems(queue: str, settings: QueueSettings) -> Iterator[Problem]:
+    """Yield a problem for each member of `sqs` that SQS would refuse or ignore. The queue can still store it."""
     checked: dict[str, str] = {}
     for name, text in settings.sqs.items():
         field = f"$.sqs.{name[:100]}"
-        if before.get(name) == text or attributes.is_bookkeeping(name, text):
+        if attributes.is_bookkeeping(name, text):
             continue
         if name in _NATIVE:
-            raise invalid(field, "it has no effect here", f"Set {_NATIVE[name].removesuffix('_ms')} instead.")
-        if is_strict or name in attributes.KNOWN:
-            try:
-                checked |= attributes.check_attributes({name: text}, fifo=settings.fifo)
-            except AwsError as error:
-                raise invalid(field, str(error), _DOCS) from None
-            if checked[name] != text:
-                raise invalid(field, "SQS stores this in another spelling", f'Write "{checked[name]}".')
+            yield invalid(field, "it has no effect here", f"Set {_NATIVE[name].removesuffix('_ms')} instead.")
+            continue
+        try:
+            checked |= attributes.check_attributes({name: text}, fifo=settings.fifo)
+        except AwsError as error:
+            yield invalid(field, str(error), _DOCS)
+        if checked.get(name, text) != text:
+            yield invalid(field, "SQS stores this in another spelling", f'Write "{checked[name]}".')
     try:
         attributes.with_attributes(queue, replace(settings, sqs={}), checked)
     except AwsError as error:
-        raise invalid("$.sqs", str(error), _DOCS) from None
+        yield invalid("$.sqs", str(error), _DOCS)

@@ -29,8 +29,10 @@ export class Client {
       throw new TypeError('Give a method in capitals and a path from the root, as in request("GET", "/v1/queues").');
     }
     const { idempotencyKey, signal } = options;
-    return (await this.#nodes.call<D>({ method, path, body, idempotencyKey, signal, headers: traceHeaders() }))
-      .document;
+    const headers = { ...traceHeaders() };
+    // Definitions files neither prune nor reset the resources and settings of programs.
+    if (method === "PUT" || method === "PATCH") headers["trimaran-owner"] = "program";
+    return (await this.#nodes.call<D>({ method, path, body, idempotencyKey, signal, headers })).document;
   }
 
   /** Stop all consumers, and wait for the calls in flight. Those that are left after the timeout reject. */

@@ -83,6 +83,8 @@ test("the options of a send reach the message", async (context) => {
   assert.equal(await queue.send("second", { key: "k", unique: true }), id);
   await client.request("PUT", "/v1/topics/typescript");
   await client.request("PUT", `/v1/topics/typescript/subscriptions/de`, { queue: queue.name, pattern: "*.de" });
+  const { owners } = await client.request<{ owners: { resource: string; by_program: boolean }[] }>("GET", "/v1/owners");
+  assert.ok(owners.find((each) => each.resource === "subscription:typescript:de")?.by_program);
   await client.topic("typescript").publish("elsewhere", { routingKey: "orders.fr" });
   assert.equal(await client.topic("typescript").publish("routed", { routingKey: "orders.de", delayMs: 60_000 }), 2);
   const { body, state } = await get<Record<string, unknown>>(`/messages/${id + 1}`);

@@ -6,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.levels import PUSH_LEVEL
+from trimaran.storage.levels import ALL_OWNERS_LEVEL, PUSH_LEVEL
 from trimaran.storage.limits import (
     FILTER_BYTES_MAX,
     PUSH_CONCURRENCY_MAX,
@@ -56,6 +56,17 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
     """The expected current version; 0 if the queue must have no target."""
     keeps_health: bool = False
     """Whether a failing, throttled or disabled target stays so."""
+    by_program: bool = False
+    """Whether a program makes this request. See `storage.records.owners`."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        """See `Returns`."""
+        return ALL_OWNERS_LEVEL if self.by_program else PUSH_LEVEL
+
+    def without_optional_values(self) -> PutPushTarget:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def is_valid(self) -> bool:

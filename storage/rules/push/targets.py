@@ -31,7 +31,7 @@ from trimaran.storage.records.push import Health, PushTarget
 from trimaran.storage.rules.push.subscriptions import confirm, put_http_subscription
 from trimaran.storage.rules.push.versions import remove_target, store_target
 from trimaran.storage.subscription_queues import is_subscription_queue
-from trimaran.storage.work import activity
+from trimaran.storage.work import activity, owners
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -70,6 +70,8 @@ def _put(work: UnitOfWork, operation: PutPushTarget, old: PushTarget | None) -> 
     if operation.instead_of != base.version:
         return Refused(PUSH_TARGET_CHANGED)
     new = replace(base, settings=operation.settings, health=base.health if operation.keeps_health else Health())
+    if old is None:
+        owners.changed(work.state, f"push:{operation.queue}", None, {}, by_program=operation.by_program)
     return PushTargetPut(store_target(work, new), created=old is None)
 
 

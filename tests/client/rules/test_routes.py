@@ -175,7 +175,7 @@ def test_create_accepts_an_existing_queue(
     cluster.script("q", *replies)
     assert type(*cluster.gather(cluster.client().queue("q").create(**settings))) is result
     assert [call.line.split()[0] for call in cluster.calls()] == methods.split()
-    assert "Trimaran-Owner" not in cluster.calls()[0].headers
+    assert cluster.calls()[0].headers["Trimaran-Owner"] == "program"
 
 
 def test_redrive_is_polled_until_it_ends(cluster: Cluster) -> None:

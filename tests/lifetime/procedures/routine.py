@@ -9,7 +9,7 @@ from tests.lifetime.procedures.members import restart_nodes
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation
 from tests.manual.pages import code_blocks
-from trimaran.storage.levels import OWNERS_LEVEL
+from trimaran.storage.levels import ALL_OWNERS_LEVEL, OWNERS_LEVEL
 
 CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
 TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
@@ -70,6 +70,12 @@ async def apply_definitions(life: Life) -> None:
         await share_a_topic(site, name)
 
 
+async def _prune(site: Site, text: str, expected: str) -> None:
+    await site.run(f"cat > queues.toml <<'END'\n{text}\nEND")
+    if expected not in (output := await site.run(PRUNE)):
+        raise Violation(f"a file has not pruned exactly its own resources: {output}")
+
+
 async def share_a_topic(site: Site, name: str) -> None:
     """Two teams and a program share a cluster, and neither team's file prunes the resources of the others."""
     topic = f"{name}-shop-events"
@@ -80,9 +86,12 @@ async def share_a_topic(site: Site, name: str) -> None:
         if not response.ok:
             raise Violation(f"a program cannot create its queue: {await response.text()}")
     for text, expected in ((shop, "0 to delete"), (billing, "0 to delete"), (shop, "No changes.")):
-        await site.run(f"cat > queues.toml <<'END'\n{text}\nEND")
-        if expected not in (output := await site.run(PRUNE)):
-            raise Violation(f"a file has pruned the resources of others: {output}")
+        await _prune(site, text, expected)
+    if site.level >= ALL_OWNERS_LEVEL:
+        platform = f'scope = ["{name}-platform-*", "{name}-shop-*"]'
+        quota = f'{platform}\n[quotas."{name}-shop-*"]\nqueues = 9'
+        for text, expected in ((quota, "0 to delete"), (shop, "No changes."), (platform, "1 to delete")):
+            await _prune(site, text, expected)
     await site.run(f"trimaran topics delete {topic}")
     for queue in ("shop-tasks", "billing-orders"):
         await site.run(f"trimaran queues delete {name}-{queue} --yes")

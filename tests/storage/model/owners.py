@@ -23,6 +23,7 @@ NOT_FOUND = {
     "push": refusals.PUSH_TARGET_NOT_FOUND,
     "topic": refusals.TOPIC_NOT_FOUND,
     "schedule": refusals.SCHEDULE_NOT_FOUND,
+    "quota": refusals.QUOTA_NOT_FOUND,
     "subscription": refusals.SUBSCRIPTION_NOT_FOUND,
 }
 
@@ -37,6 +38,7 @@ class Owners:
         """Return every resource, with the settings that do not have their default."""
         found = {f"push:{name}": {} for name in self.model.push.targets}
         found |= {f"schedule:{name}": {} for name in self.model.schedules.known}
+        found |= {f"quota:{pattern}": {} for pattern in self.model.quotas.known}
         for name, queue in self.model.queues.items():
             given = msgspec.to_builtins(queue.settings)
             given.pop("fifo", None)
@@ -60,7 +62,7 @@ class Owners:
         return found
 
     def set(self, operation: SetOwner) -> Outcome:
-        if self.model.level < 10 or not operation.scope:
+        if self.model.level < (11 if operation.resource.startswith("quota:") else 10) or not operation.scope:
             return Refused(refusals.MALFORMED)
         if operation.resource not in self.settings:
             return Refused(NOT_FOUND[operation.resource.split(":")[0]])

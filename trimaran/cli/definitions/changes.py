@@ -41,7 +41,7 @@ class Change:
 
     @property
     def warnings(self) -> list[str]:
-        """The effects that need a confirmation."""
+        """The effects that the plan marks."""
         return [self.loss.description, *self.disruptions] if self.loss else self.disruptions
 
 

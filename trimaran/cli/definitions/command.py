@@ -12,32 +12,28 @@ from cyclopts import Parameter
 from trimaran.cli.definitions.connection import RetryingClient
 from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.execution import execute
-from trimaran.cli.definitions.losses import messages
-from trimaran.cli.definitions.plan import Plan
+from trimaran.cli.definitions.export import exported, omissions
+from trimaran.cli.definitions.losses import counted, messages
+from trimaran.cli.definitions.plan import NO_FLAGS, Flags, Plan
 from trimaran.cli.definitions.reader import ERRORS_SHOWN_MAX, DefinitionsFile
 from trimaran.cli.definitions.report import print_plan
-from trimaran.cli.definitions.resources import Fields
+from trimaran.cli.definitions.resources import Fields, IneffectiveError
 from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
 from trimaran.cli.definitions.writer import dotted, file_lines
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_line, print_stderr, printable
-from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
 from trimaran.storage.roles import is_pattern
 
 File = Annotated[UserPath, Parameter(allow_leading_hyphen=True, help="The TOML file; - for standard input.")]
-Prune = Annotated[bool, Parameter(help="Also delete the resources that the file owns and no longer defines.")]
-SkipMissing = Annotated[
-    bool, Parameter(help="Skip new subscriptions whose topic or queue another team has yet to create.")
-]
 
 
 def export(
     *,
     scope: Annotated[tuple[str, ...], Parameter(help="Only names that match this pattern; repeatable.")] = (),
-    everything: Annotated[
-        bool, Parameter(name="--all", help="Include pauses, and programs' resources and settings.")
-    ] = False,
+    without_programs: Annotated[bool, Parameter(help="Omit pauses, and programs' resources and settings.")] = False,
+    everything: Annotated[bool, Parameter(name="--all", help="Include them. This is the default.")] = False,
     url: Url = DEFAULT_URL,
 ) -> int:
     """Print the queues, topics, subscriptions, schedules, quotas and push targets, without defaults and secrets.
@@ -53,30 +49,25 @@ def export(
     with closing(RetryingClient(url)) as client:
         state = ClusterState(client)
     part = Scope(state, scope)
-    definitions = part.exported(with_programs=everything)
+    definitions = exported(state, part, with_programs=everything or not without_programs)
     # TOML is UTF-8 in every locale.
     sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(definitions, scope))
-    if omissions := part.omissions(definitions):
-        print_stderr(f"Not exported: {'; '.join(omissions)}")
+    if omitted := omissions(state, part, definitions):
+        print_stderr(f"Not exported: {'; '.join(omitted)}")
+    if count := sum("paused" in definitions[each].keys() - state.owner(each).file_settings for each in definitions):
+        print_stderr(f"warning: each apply of this file pauses {counted(count, 'resource')}. Check its paused = true")
     # Applying the file creates the missing parents in its scope, and other teams create the resources outside it.
     parents = {each.parent: Fields() for each in definitions if each.parent}
     others = {
         each: fields for each, fields in state.definitions.items() if not part.covers(each.name) and not each.parent
     }
     for error in islice(conflicts(others, parents | others | definitions), ERRORS_SHOWN_MAX):
-        print_stderr(f"warning: an empty cluster would refuse {dotted(error.path)}: {error}")
+        refusal = "" if isinstance(error, IneffectiveError) else "an empty cluster would refuse "
+        print_stderr(f"warning: {refusal}{dotted(error.path)}: {error}")
     return Exit.DONE
 
 
-def diff(
-    file: File,
-    /,
-    *,
-    prune: Prune = False,
-    skip_missing: SkipMissing = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """Check a file, and show the changes that `apply` would make. Exits with 5 if there are any, and 2 for a bad file.
 
     ```
@@ -86,7 +77,7 @@ def diff(
     """
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
-        plan = Plan(client, definitions, prune=prune, skip_missing=skip_missing, read_only=True)
+        plan = Plan(client, definitions, flags, read_only=True)
     print_plan(plan, json=json)
     return Exit.DIFFERENT if plan.changes else Exit.DONE
 
@@ -95,8 +86,7 @@ def apply(
     file: File,
     /,
     *,
-    prune: Prune = False,
-    skip_missing: SkipMissing = False,
+    flags: Flags = NO_FLAGS,
     take_over: Annotated[
         bool, Parameter(help="Become the owner of the file's resources that another file owns.")
     ] = False,
@@ -104,7 +94,7 @@ def apply(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Check a whole file, and then change the cluster to match it. Asks before it drops work or cuts off consumers.
+    """Check a whole file, and then change the cluster to match it. Asks before it drops messages or workflows.
 
     ```
     trimaran apply queues.toml
@@ -113,11 +103,17 @@ def apply(
     """
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
-        plan = Plan(client, definitions, prune=prune, skip_missing=skip_missing, take_over=take_over)
+        plan = Plan(client, definitions, flags, take_over=take_over)
+        asks = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
+        if not (asks or yes):
+            plan.keep_unowned_in_use()
         print_plan(plan, json=json)
         sys.stdout.flush()
-        if plan.consequences:
-            confirm(f"This {', and '.join(plan.consequences)}.", yes=yes)
+        reasons = plan.consequences
+        if is_interactive() and (count := len(plan.unowned_deletions)):
+            reasons.append(f"deletes {counted(count, 'resource')} that the file has not applied")
+        if asks and reasons:
+            confirm(f"This {', and '.join(reasons)}.", yes=yes)
         _execute(client, plan)
     if plan.changes and not json:
         print_line("Applied.")
@@ -127,7 +123,7 @@ def apply(
 def apply_without_loss(definitions: DefinitionsFile, url: str) -> int:
     """Apply a file unless that would drop messages, and return the number of changes. Raises `CommandError`."""
     with closing(RetryingClient(url)) as client:
-        plan = Plan(client, definitions, prune=False)
+        plan = Plan(client, definitions, NO_FLAGS)
         if plan.messages_dropped:
             remedy = "Add --fresh, or start without --apply and run trimaran apply"
             raise UsageError(f"{definitions.name} would drop up to {messages(plan.messages_dropped)}. {remedy}")

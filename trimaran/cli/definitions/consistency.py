@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 
 from trimaran.api.input.queue_settings import large_body_remedy
 from trimaran.cli.definitions.connection import as_body
-from trimaran.cli.definitions.resources import Fields, InvalidError, Resource, references
+from trimaran.cli.definitions.resources import Fields, IneffectiveError, InvalidError, Resource, references
 from trimaran.cli.definitions.writer import dotted
 
 
@@ -32,8 +32,11 @@ def conflicts(
         for name, target in references(fields).items():
             is_new = old is None or old.get(name) != target.name
             if target in final:
-                before = "" if is_new or target not in current else _mismatch(resource, name, current)
-                cause = "" if before else _mismatch(resource, name, final)
+                is_kept = not is_new and target in current
+                cause = "" if is_kept else _mismatch(resource, name, final)
+                for check in (_mismatch, _large_body) if is_kept else (_large_body,):
+                    if (warning := check(resource, name, final)) and not (is_kept and check(resource, name, current)):
+                        yield IneffectiveError((*resource.table, name), warning)
             elif target in current:
                 cause = f"--prune would delete the {target.kind} that this names. Add [{dotted(target.table)}]"
             else:
@@ -77,10 +80,13 @@ def _mismatch(resource: Resource, field: str, final: Mapping[Resource, Fields]) 
         return "a fifo queue can only subscribe to a fifo topic"
     elif resource.kind == "schedule" and "fifo" in target and "group" not in fields.get("message", {}):
         return f"that {field} is fifo, so the message needs a group"
-    elif resource.kind == "schedule" and "body_bytes_max" in target:
-        limit = target["body_bytes_max"]
-        if (size := _body_bytes(fields.get("message", {}))) > limit:
-            return f"the message's body exceeds the body_bytes_max of that queue. {large_body_remedy(limit, size)}"
+    return ""
+
+
+def _large_body(resource: Resource, field: str, final: Mapping[Resource, Fields]) -> str:
+    limit = final[references(final[resource])[field]].get("body_bytes_max")
+    if limit and (size := _body_bytes(final[resource].get("message", {}))) > limit:
+        return f"the message's body exceeds the body_bytes_max of that queue. {large_body_remedy(limit, size)}"
     return ""
 
 

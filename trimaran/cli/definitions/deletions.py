@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 
-from trimaran.cli.definitions.changes import Change, Request
+from trimaran.cli.definitions.changes import Change, Loss, Request
 from trimaran.cli.definitions.connection import Progress
 from trimaran.cli.definitions.consumers import unfinished_workflows, waiting_receives, workflows_with_steps
 from trimaran.cli.definitions.losses import counted, loss_by_deletion, loss_without_target
@@ -69,9 +69,9 @@ class Deletions:
         request = Request("DELETE", suffix=f"?last_id={queue['last_id']}")
         change = Change("delete", resource, [request], [], loss_by_deletion(queue, workflows), workflows=workflows)
         if count := self._workflows[name] + self._workflows[None]:
-            change.disruptions.append(
-                f"may block {counted(count, 'workflow')} of other queues, if they have steps here"
-            )
+            blocked = f"may block {counted(count, 'workflow')} of other queues, if they have steps here"
+            change.disruptions += [blocked] if change.loss else []
+            change.loss = change.loss or Loss(0, blocked)
         if (waiting := waiting_receives(self._client, name)) is None:
             self.not_compared.append(f"the consumers of {dotted(resource.table)}")
         elif waiting:

@@ -7,7 +7,7 @@ from itertools import groupby
 
 from trimaran.api.responses import QueueOut
 from trimaran.cli.definitions.changes import Change, changed_fields
-from trimaran.cli.definitions.connection import Progress, as_body
+from trimaran.cli.definitions.connection import Progress, as_body, is_unsupported
 from trimaran.cli.definitions.consumers import unfinished_workflows
 from trimaran.cli.definitions.owners import Owner
 from trimaran.cli.definitions.plan import Plan
@@ -50,7 +50,10 @@ def _record_owners(client: Client, plan: Plan) -> None:
             client.request("PUT", path_of("owner", resource.identifier), body)
         except Refused as refused:
             # The resource has just been deleted, or the key can only read a cluster that already matches the file.
-            if refused.status not in (403, 404):
+            # Below level 11, a quota has no owner, and a node of release 0.4.0 takes its identifier for malformed.
+            if not (
+                refused.status == 403 or is_unsupported(refused) or (resource.kind, refused.status) == ("quota", 400)
+            ):
                 raise CommandError(f"{dotted(resource.table)}: {refused}") from refused
 
     owners = plan.new_owners()

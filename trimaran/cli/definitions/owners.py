@@ -1,11 +1,8 @@
-"""Decides which resources and settings belong to a file, and which to other files and to running programs.
-
-A file is identified by its scope. It stays the same file when patterns are added to that scope.
-"""
+"""The record of the file or the program that owns a resource, and the names of the settings in it."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from trimaran.api.responses import OwnerOut
@@ -34,19 +31,6 @@ class Owner(NamedTuple):
         if f"tags.{DEFAULT_ATTEMPTS_TAG}" in program_settings and not listed["by_program"]:
             program_settings -= {"attempts_max"}
         return cls(tuple(listed["scope"]), file_settings, listed["by_program"], program_settings)
-
-    @property
-    def is_program(self) -> bool:
-        """Whether a program has created the resource, and no file has defined it since."""
-        return self.by_program and not self.scope
-
-    def is_file(self, scope: Collection[str]) -> bool:
-        """Whether the file with this scope has applied the resource."""
-        return bool(self.scope) and all(pattern in scope for pattern in self.scope)
-
-    def is_other_file(self, scope: Collection[str]) -> bool:
-        """Whether a file with another scope has applied the resource. A file without a scope yields to any other."""
-        return self.scope not in ((), ("*",)) and not self.is_file(scope)
 
 
 def recorded_scope(scope: Sequence[str]) -> tuple[str, ...]:

@@ -4,18 +4,31 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
+from dataclasses import dataclass
 from functools import partial
+from typing import Annotated
+
+from cyclopts import Parameter
 
 from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
 from trimaran.cli.definitions.connection import OldNodeError, Progress, as_body
 from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.deletions import Deletions
 from trimaran.cli.definitions.losses import counted, loss_by_update, messages
-from trimaran.cli.definitions.owners import Owner, fields_of, recorded_scope, settings_of
+from trimaran.cli.definitions.owners import Owner, fields_of, settings_of
 from trimaran.cli.definitions.push import plan_target
 from trimaran.cli.definitions.quotas import excesses
 from trimaran.cli.definitions.reader import DefinitionsFile
-from trimaran.cli.definitions.resources import DEFAULTS, Fields, InvalidError, Resource, definition, references
+from trimaran.cli.definitions.resources import (
+    DEFAULTS,
+    Fields,
+    IneffectiveError,
+    InvalidError,
+    Resource,
+    definition,
+    references,
+    with_dependencies,
+)
 from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
 from trimaran.cli.definitions.topics import is_tag, topic_request
@@ -26,6 +39,20 @@ from trimaran.storage.roles import matcher
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 
 
+@Parameter(name="*")
+@dataclass(frozen=True)
+class Flags:
+    """The flags of both `diff` and `apply`."""
+
+    prune: Annotated[bool, Parameter(help="Also delete the scope's other resources, unless others own them.")] = False
+    skip_missing: Annotated[bool, Parameter(help="Skip new subscriptions that await another team's resource.")] = False
+    all: Annotated[bool, Parameter(help="Also reset and prune the settings and resources of programs.")] = False
+    strict: Annotated[bool, Parameter(help="Refuse values without effect. Changes marked ! need --yes.")] = False
+
+
+NO_FLAGS = Flags()
+
+
 class Plan:
     """The changes that make a cluster match a file.
 
@@ -33,50 +60,55 @@ class Plan:
         defined: The file's resources, with the missing parents that are in its scope.
         final: All definitions after the changes.
         extra: The resources that only `prune` would delete.
-        foreign: The resources in the file's scope that it lacks, but that belong to other files or to programs.
+        foreign: The resources in the file's scope that it lacks, but that other files or programs own or need.
+        shared: The file's resources that stay with another file.
+        unconfirmed: The resources that `prune` would delete after a confirmation.
+        warnings: The values that have no effect.
         skipped: The subscriptions that wait for another team's topic or queue.
         not_compared: The resources and credentials that the access key may check, but not read.
     """
 
     def __init__(
-        self,
-        client: Client,
-        file: DefinitionsFile,
-        *,
-        prune: bool,
-        skip_missing: bool = False,
-        take_over: bool = False,
-        read_only: bool = False,
+        self, client: Client, file: DefinitionsFile, flags: Flags, *, take_over: bool = False, read_only: bool = False
     ) -> None:
         """Change nothing. Raises `UsageError` with the file's errors, and other kinds of `CommandError`.
 
         `read_only` accepts an access key that could not make the changes.
         """
+        prune = flags.prune
         # A failed export leaves such an empty file.
         if prune and not file.resources and file.scope == ["*"]:
             raise UsageError(f"{file.name} defines nothing, so --prune would delete everything. Check the file")
         self._client = client
-        self._check_path = "/check?read_only=true" if read_only else "/check"
-        self._take_over = take_over
+        self._check_path = f"/check?read_only={str(read_only).lower()}"
         self.file = file
         state = self.state = ClusterState(client)
-        scope = self._scope = Scope(state, file.scope)
+        if flags.all:
+            state.disregard_programs()
+        scope = self.scope = Scope(state, file.scope, file.resources)
+        self.unconfirmed: set[Resource] = set()
+        self.warnings: list[InvalidError] = []
         self.not_compared: list[str] = []
-        self.skipped = set(filter(self._lacks_foreign_part, file.resources) if skip_missing else ())
+        self.skipped = set(filter(self._lacks_foreign_part, file.resources) if flags.skip_missing else ())
         self.defined = {each: fields for each, fields in file.resources.items() if each not in self.skipped}
         self.defined |= {each: {} for each in file.parents - state.definitions.keys() if scope.covers(each.name)}
-        unwanted, self.foreign = scope.undefined(file.resources.keys() | file.parents)
+        self.shared = set(() if take_over else filter(self._stays_with_other_file, self.defined))
+        unwanted, self.foreign = scope.undefined(file.parents)
         deleted, self.extra = (unwanted, set()) if prune else (set(), unwanted)
         self.final = {each: fields for each, fields in state.definitions.items() if each not in deleted}
         self.final |= {each: self._wanted(each) for each in self.defined}
         results = Progress("definitions checked", len(self.defined)).run(self._try_planning, self.defined)
-        file.reject([*(each for each in results if isinstance(each, InvalidError)), *self._conflicts(deleted)])
+        errors = [each for each in results if isinstance(each, InvalidError)]
+        for conflict in self._conflicts(deleted):
+            (self.warnings if isinstance(conflict, IneffectiveError) else errors).append(conflict)
+        file.reject(errors + self.warnings if flags.strict else errors)
         file.reject(list(excesses(state, self.final)))
         changes = [each for each in results if isinstance(each, Change)]
         deletions = Deletions(client, state, self.final)
         for change in changes:
-            if (owner := state.owner(change.resource)).is_other_file(file.scope):
-                change.disruptions.append(f"belongs to the file with the scope {', '.join(owner.scope)}")
+            if change.resource in self.shared:
+                patterns = ", ".join(state.owner(change.resource).scope)
+                change.disruptions.append(f"belongs to the file with the scope {patterns}")
             if (change.action, change.resource.kind) == ("update", "subscription"):
                 change.disruptions += deletions.cut_off_subscriber(change.resource)
         changes += deletions.plan(deleted)
@@ -98,42 +130,52 @@ class Plan:
         return dropped + disrupted + emptied
 
     @property
-    def shared(self) -> set[Resource]:
-        """The file's resources that stay with another file. A subscription moves to the file of its queue."""
-        found = set()
-        for resource, fields in () if self._take_over else self.defined.items():
-            owner = self.state.owner(resource)
-            queue = fields.get("queue") if resource.kind == "subscription" and self.file.scope != ["*"] else None
-            moves = queue and self._scope.covers(queue) and not matcher(owner.scope)(queue)
-            if owner.is_other_file(self.file.scope) and not moves:
-                found.add(resource)
-        return found
+    def unowned_deletions(self) -> list[Change]:
+        """The deletions of resources that this file is known not to have applied."""
+        deletions = [each for each in self.changes if each.action == "delete" and each.resource.kind != "quota"]
+        return [each for each in deletions if self.state.has_owners and not self.scope.owns(each.resource)]
+
+    def keep_unowned_in_use(self) -> None:
+        """Cancel the `unowned_deletions` if one of them cuts off a consumer, which may depend on the others too."""
+        if any(each.disruptions for each in self.unowned_deletions):
+            deleted = {each: fields for each, fields in self.state.definitions.items() if each not in self.final}
+            self.unconfirmed = with_dependencies((each.resource for each in self.unowned_deletions), deleted)
+            self.final |= {each: deleted[each] for each in self.unconfirmed}
+            self.changes = [each for each in self.changes if each.resource not in self.unconfirmed]
 
     def new_owners(self) -> dict[Resource, Owner]:
-        """Return the records that are to be written for the file's resources. Quotas have none."""
-        scope = recorded_scope(self.file.scope)
+        """Return the records to write. After an edit of the scope, they include resources that the file has dropped."""
         found = {}
-        for resource in self.defined.keys() - self.shared if self.state.has_owners else ():
+        owned = {*filter(self.scope.owns, self.final), *self.defined} - self.shared
+        for resource in owned if self.state.has_owners else ():
             old = self.state.owner(resource)
-            kept_pause = old.file_settings & {"paused"} & self.final[resource].keys()
-            given = settings_of(resource.kind, self.defined[resource])
-            new = old._replace(scope=scope, file_settings=kept_pause.union(given))
-            if new != old and resource.kind != "quota":
+            new = old._replace(scope=self.scope.recorded)
+            if resource in self.defined:
+                kept_pause = old.file_settings & {"paused"} & self.final[resource].keys()
+                new = new._replace(file_settings=kept_pause.union(settings_of(resource.kind, self.defined[resource])))
+            if new != old:
                 found[resource] = new
         return found
+
+    def _stays_with_other_file(self, resource: Resource) -> bool:
+        """Whether another file owns a resource. A subscription moves to the file of its queue."""
+        queue = self.defined[resource].get("queue") if resource.kind == "subscription" else None
+        is_mine = isinstance(queue, str) and self.file.scope != ["*"] and self.scope.covers(queue)
+        moves = is_mine and not matcher(self.state.owner(resource).scope)(str(queue))
+        return self.scope.is_of_other_file(resource) and not moves
 
     def _lacks_foreign_part(self, resource: Resource) -> bool:
         if resource.kind != "subscription" or resource in self.state.definitions:
             return False
         parts = (Resource("topic", resource.name), *references(self.file.resources[resource]).values())
-        return any(each not in self.state.definitions and not self._scope.covers(each.name) for each in parts)
+        return any(each not in self.state.definitions and not self.scope.covers(each.name) for each in parts)
 
     def _wanted(self, resource: Resource) -> Fields:
         given = self.defined[resource]
         if resource.kind == "push":
             return given
         # A deployment must not end a pause that an operator has begun, nor undo the settings of a running program.
-        kept = {"paused", *self.state.owner(resource).program_settings}
+        kept = {"paused", *self.scope.program_settings(resource)}
         current = settings_of(resource.kind, self.state.definitions.get(resource, {}))
         others = {name: value for name, value in current.items() if name in kept}
         wanted = fields_of(others | settings_of(resource.kind, given))
@@ -149,9 +191,9 @@ class Plan:
             resource: fields
             for resource, fields in self.final.items()
             if resource in self.defined
-            or not (state.owner(resource).is_program and references(fields).get("queue") in deleted)
+            or not (self.scope.is_of_program(resource) and references(fields).get("queue") in deleted)
         }
-        yield from conflicts(state.definitions, final, state.subscribed - state.queues.keys(), self._scope.covers)
+        yield from conflicts(state.definitions, final, state.subscribed - state.queues.keys(), self.scope.covers)
         for resource in self.defined.keys() & state.definitions.keys():
             if resource.kind == "subscription" and self._takes_subscription(resource):
                 queue = state.definitions[resource]["queue"]
@@ -160,7 +202,7 @@ class Plan:
     def _takes_subscription(self, resource: Resource) -> bool:
         """Whether the file would redirect another team's subscription to a queue of its own."""
         queue = self.defined[resource].get("queue")
-        return isinstance(queue, str) and bool(self._scope.covers(queue)) and not self._scope.includes(resource)
+        return isinstance(queue, str) and bool(self.scope.covers(queue)) and resource not in self.scope.definitions
 
     def _try_planning(self, resource: Resource) -> Change | InvalidError | None:
         try:
@@ -208,7 +250,7 @@ class Plan:
         """Remove the kept attributes of programs from a request. Only those of a file must be known to SQS or SNS."""
         field = "labels" if resource.kind == "topic" else "sqs"
         given = settings_of(resource.kind, self.defined[resource])
-        kept = self.state.owner(resource).program_settings - given.keys()
+        kept = self.scope.program_settings(resource) - given.keys()
         members = body.get(field, {})
         checked = {name: text for name, text in members.items() if f"{field}.{name}" not in kept or is_tag(name)}
         return body | {field: checked} if members else body
@@ -218,10 +260,14 @@ class Plan:
         self.not_compared += [f"{dotted(resource.table)}.{name}" for name in response.get("not_compared", ())]
         return response
 
-    def _check(self, resource: Resource, body: Fields) -> Fields:
-        """Return a node's response to the check of a request. Raises `InvalidError`."""
+    def _check(self, resource: Resource, body: Fields, *, strict: bool = True) -> Fields:
+        """Return a node's response to the check of a request. Raises `InvalidError`.
+
+        An error that only the strict check finds becomes a warning.
+        """
+        path = f"{resource.path}{self._check_path}&strict={str(strict).lower()}"
         try:
-            return self._client.request("POST", resource.path + self._check_path, as_body(body), returns=dict)
+            return self._client.request("POST", path, as_body(body), returns=dict)
         except UnicodeEncodeError:
             raise InvalidError(resource.table, "a value is not valid Unicode: remove its lone surrogate") from None
         except Refused as refused:
@@ -229,7 +275,12 @@ class Plan:
                 raise OldNodeError from refused
             if refused.status not in (400, 403, 409, 413):
                 raise
-            raise _as_invalid(resource, body, refused.problem) from refused
+            error = _as_invalid(resource, body, refused.problem)
+        if not (strict and (body.get("sqs") or body.get("labels"))):
+            raise error
+        response = self._check(resource, body, strict=False)
+        self.warnings.append(error)
+        return response
 
 
 def _attempts_and_tags(current: AttemptLimits, new: Fields) -> Fields:

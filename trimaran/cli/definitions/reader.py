@@ -78,13 +78,16 @@ class DefinitionsFile:
 
     def reject(self, errors: Sequence[InvalidError]) -> None:
         """Raise a `UsageError` that lists `errors` with their lines, if there are any."""
-        if not errors:
-            return
+        if errors:
+            raise UsageError("\n".join((f"{self.name} has errors, so none of it was applied", *self.located(errors))))
+
+    def located(self, errors: Sequence[InvalidError]) -> list[str]:
+        """Describe errors or warnings, each with its line."""
         found = sorted({(self._lines.line_of(error.path), dotted(error.path), str(error)) for error in errors})
         shown = [f"{self.name}{f':{line}' if line else ''}: {key}: {printable(text)}" for line, key, text in found]
         if len(shown) > ERRORS_SHOWN_MAX:
             shown[ERRORS_SHOWN_MAX:] = [f"and {len(shown) - ERRORS_SHOWN_MAX:,} more"]
-        raise UsageError("\n".join((f"{self.name} has errors, so none of it was applied", *shown)))
+        return shown
 
     def _parse(self) -> Fields:
         try:

@@ -27,6 +27,12 @@ def print_plan(plan: Plan, *, json: bool) -> None:
         if each.kind == "queue" and each.name.endswith(".fifo") and "fifo" not in plan.final[each]
     ]
     targets = {each: fields for each, fields in defined.items() if each.kind == "push"}
+    for warning in plan.file.located(plan.warnings):
+        print_stderr(f"warning: {warning}")
+    _note(
+        "To delete, although this file has not applied them", _tables(each.resource for each in plan.unowned_deletions)
+    )
+    _note("Not in the file, and kept without --yes because others may use them", _tables(plan.unconfirmed))
     _note("Not in the file, and kept without --prune", _tables(plan.extra))
     _note("Not in the file, and kept for programs or other files", _tables(plan.foreign))
     _note("Not in the file, and kept because programs have set them", _program_settings(plan))
@@ -53,7 +59,7 @@ def _program_settings(plan: Plan) -> list[str]:
     return [
         dotted((*resource.table, *_key_of(name)))
         for resource, fields in plan.defined.items()
-        if (names := plan.state.owner(resource).program_settings)
+        if (names := plan.scope.program_settings(resource))
         for name in names
         & settings_of(resource.kind, plan.final[resource]).keys() - settings_of(resource.kind, fields).keys()
     ]
@@ -95,7 +101,7 @@ def _print_as_json(plan: Plan) -> None:
             "changes": changes,
             "messages_dropped": plan.messages_dropped,
             "needs_confirmation": bool(plan.consequences),
-            "not_in_file": sorted(_tables(plan.extra)),
+            "not_in_file": sorted(_tables(plan.extra | plan.unconfirmed)),
             "owned_by_others": sorted(_tables(plan.foreign)),
             "not_compared": sorted(plan.not_compared),
         }

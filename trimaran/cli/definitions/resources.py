@@ -5,7 +5,7 @@ A *definition* is a resource's fields, under the names of the HTTP API and witho
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, Literal, NamedTuple
@@ -98,6 +98,10 @@ class InvalidError(Exception):
         self.path = path
 
 
+class IneffectiveError(InvalidError):
+    """A value can be stored, but has no effect or defeats another one. It is a warning without `--strict`."""
+
+
 def definition(kind: Kind, fields: Mapping[str, Any]) -> Fields:
     """Return the settings among `fields` that differ from their defaults."""
     return _without_defaults(fields, DEFAULTS[kind])
@@ -136,3 +140,14 @@ def _as_decoded(value: object) -> object:
 def references(fields: Fields) -> dict[str, Resource]:
     """Return the resources that a definition names, by field."""
     return {name: Resource(kind, fields[name]) for name, kind in REFERENCES.items() if type(fields.get(name)) is str}
+
+
+def with_dependencies(resources: Iterable[Resource], definitions: Mapping[Resource, Fields]) -> set[Resource]:
+    """Return `resources`, and all resources of `definitions` that they need, directly or indirectly."""
+    found = set[Resource]()
+    pending: list[Resource | None] = list(resources)
+    while pending:
+        if (resource := pending.pop()) and resource in definitions and resource not in found:
+            found.add(resource)
+            pending += [resource.parent, *references(definitions[resource]).values()]
+    return found

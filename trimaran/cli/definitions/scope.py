@@ -1,83 +1,73 @@
-"""The part of a cluster that a scope is responsible for: to export it, and to prune it."""
+"""Decides which resources and settings belong to a file, and which to other files and to programs.
+
+A file owns the resources and settings that it has applied, and a program the remaining ones that it has made. The rest
+have no owner, and follow any file whose scope covers them. The cluster identifies a file by its scope.
+"""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 
-from trimaran.cli.definitions.owners import fields_of, settings_of
-from trimaran.cli.definitions.resources import Fields, Resource, definition
-from trimaran.cli.definitions.state import SNS_QUEUES, ClusterState
+from trimaran.cli.definitions.owners import recorded_scope
+from trimaran.cli.definitions.resources import Resource, references, with_dependencies
+from trimaran.cli.definitions.state import ClusterState
 from trimaran.storage.roles import matcher
-
-_HIDDEN = {"quota": "quotas, which need an admin key", "schedule": "schedules, which need a viewer key"}
 
 
 class Scope:
     """The name patterns of a file or an export, applied to a cluster."""
 
-    def __init__(self, state: ClusterState, patterns: Sequence[str]) -> None:
+    def __init__(self, state: ClusterState, patterns: Sequence[str], defined: Collection[Resource] = ()) -> None:
         self._state = state
-        self.patterns = patterns or ["*"]
-        self.covers = matcher(self.patterns)
-
-    def includes(self, resource: Resource) -> bool:
-        """Whether an existing resource is in this scope. A subscription is in the scope of its queue."""
-        if resource.kind != "subscription":
-            return bool(self.covers(resource.name))
-        is_recorded = self._state.owner(resource).is_file(self.patterns)
-        return is_recorded or bool(self.covers(self._state.definitions[resource]["queue"]))
-
-    def undefined(self, defined: Collection[Resource]) -> tuple[set[Resource], set[Resource]]:
-        """Split the resources in this scope that a file lacks into those that it may prune, and those of others."""
-        state = self._state
-        lacking = {each for each in state.definitions if self.includes(each)} - {*defined} - state.unmanaged.keys()
-        owned = {
-            each
-            for each in lacking
-            if not (state.owner(each).is_program or state.owner(each).is_other_file(self.patterns))
+        self._defined = defined
+        self.covers = matcher(patterns)
+        self.recorded = recorded_scope(patterns or ["*"])
+        self._identities = {self.recorded, *self._former_scopes()}
+        self.definitions = {
+            each: fields
+            for each, fields in state.definitions.items()
+            if self.owns(each) or self.covers(fields["queue"] if each.kind == "subscription" else each.name)
         }
-        # In release 0.3.0, only the file of the topic could define a subscription, and nothing recorded that.
-        uncertain = {
-            each
-            for each in owned
-            if each.kind == "subscription"
-            and not (self.covers(each.name) or state.owner(each).is_file(self.patterns))
-            and Resource("queue", state.definitions[each]["queue"]) not in owned
-        }
-        return owned - uncertain, lacking - owned | uncertain
+        """The existing resources in this scope. A subscription is in the scope of its queue."""
 
-    def exported(self, *, with_programs: bool) -> dict[Resource, Fields]:
-        """Return the definitions for a file with this scope."""
+    def _former_scopes(self) -> set[tuple[str, ...]]:
+        """Recognise a file with an edited scope: it keeps a pattern, defines an old resource, and covers them all."""
         state = self._state
-        return {
-            resource: fields if with_programs else self._permanent(resource, fields)
-            for resource, fields in state.definitions.items()
-            if self.includes(resource)
-            and resource not in state.unmanaged
-            and (with_programs or not state.owner(resource).is_program)
-        }
+        found = {state.owner(each).scope for each in self._defined}
+        for resource, fields in state.definitions.items():
+            if (scope := state.owner(resource).scope) == self.recorded:
+                return set()
+            names = (resource.name, fields["queue"]) if resource.kind == "subscription" else (resource.name,)
+            if scope in found and not all(map(self.covers, filter(matcher(scope), names))):
+                found.remove(scope)
+        return {scope for scope in found if {*scope} & {*self.recorded}}
 
-    def omissions(self, exported: dict[Resource, Fields]) -> list[str]:
-        """Describe the configuration in this scope that an export leaves out."""
-        state = self._state
-        counts = Counter[str]()
-        for resource in filter(self.includes, state.definitions):
-            if resource not in exported:
-                counts[state.unmanaged.get(resource, f"{resource.kind}s of programs, without --all")] += 1
-            elif exported[resource] != state.definitions[resource]:
-                counts[f"{resource.kind}s' pauses and settings of programs, without --all"] += 1
-        del counts[SNS_QUEUES]
-        return [
-            *(f"{reason} ({count:,})" for reason, count in counts.items()),
-            *(_HIDDEN[each] for each in sorted(state.hidden)),
-        ]
+    def owns(self, resource: Resource) -> bool:
+        """Whether this file has applied a resource."""
+        return self._state.owner(resource).scope in self._identities
 
-    def _permanent(self, resource: Resource, fields: Fields) -> Fields:
-        """Remove the settings that only programs give, and a pause that no file has asked for."""
-        if resource.kind == "push" or not self._state.has_owners:
-            return fields
+    def is_of_other_file(self, resource: Resource) -> bool:
+        """Whether another file has applied a resource. A file without a scope yields to any other."""
+        return self._state.owner(resource).scope not in ((), ("*",), *self._identities)
+
+    def is_of_program(self, resource: Resource) -> bool:
+        """Whether a program has created a resource, and no file owns it."""
+        return self._state.owner(resource).by_program and not (self.owns(resource) or self.is_of_other_file(resource))
+
+    def program_settings(self, resource: Resource) -> frozenset[str]:
+        """Return the settings that programs have given, and that this file has not applied."""
         owner = self._state.owner(resource)
-        omitted = {*owner.program_settings, "paused"} - owner.file_settings
-        settings = settings_of(resource.kind, fields)
-        return definition(resource.kind, fields_of({name: settings[name] for name in settings if name not in omitted}))
+        return owner.program_settings - owner.file_settings if self.owns(resource) else owner.program_settings
+
+    def undefined(self, parents: Collection[Resource]) -> tuple[set[Resource], set[Resource]]:
+        """Split the resources that the file lacks into those that it may prune, and those that others own or need."""
+        kept = {*self._defined, *parents, *self._state.unmanaged}
+        lacking = {each: fields for each, fields in self.definitions.items() if each not in kept}
+        foreign = {each for each in lacking if self.is_of_program(each) or self.is_of_other_file(each)}
+        unwanted = lacking.keys() - foreign
+        subscriptions = {each for each in lacking if each.kind == "subscription"}
+        losing_queue = {each for each in subscriptions if references(lacking[each])["queue"] in unwanted}
+        # In release 0.3.0, only the file of the topic could define a subscription, and nothing recorded that.
+        foreign |= {each for each in subscriptions - losing_queue if not (self.covers(each.name) or self.owns(each))}
+        foreign |= with_dependencies(foreign - losing_queue, lacking)
+        return unwanted - foreign, foreign

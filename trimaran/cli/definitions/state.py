@@ -27,8 +27,8 @@ _R = TypeVar("_R")
 class ClusterState:
     """The resources that the access key can see, and their owners.
 
-    *Unmanaged* resources are temporary or follow from others. They are never exported or pruned, but a file may define
-    them.
+    *Unmanaged* resources are temporary or follow from others. They are never pruned, and exported only if a file has
+    applied them or another resource needs them.
     """
 
     def __init__(self, client: Client) -> None:
@@ -63,6 +63,10 @@ class ClusterState:
     def owner(self, resource: Resource) -> Owner:
         """Return the record of a resource's owner, which is empty if there is none."""
         return self._owners.get(resource.identifier, Owner())
+
+    def disregard_programs(self) -> None:
+        """Treat the resources and settings of programs as made by hand."""
+        self._owners = {name: Owner(each.scope, each.file_settings) for name, each in self._owners.items()}
 
     def is_hidden(self, resource: Resource) -> bool:
         """Whether the access key may not read a resource. It may read the schedules of only some of its grants."""

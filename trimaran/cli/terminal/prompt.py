@@ -12,6 +12,11 @@ from trimaran.cli.terminal.output import CommandError, UsageError
 Yes = Annotated[bool, Parameter(name="--yes", help="Do not ask for confirmation.")]
 
 
+def is_interactive() -> bool:
+    """Whether a person can see a question, and answer it."""
+    return all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
+
+
 def confirm(consequence: str, *, yes: bool) -> None:
     """Ask whether to continue, unless `yes` is set. Raises `UsageError` without a terminal, and else `CommandError`."""
     if yes:

@@ -1,0 +1,49 @@
+"""Selects the resources and settings that `trimaran export` prints."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from trimaran.cli.definitions.owners import fields_of, settings_of
+from trimaran.cli.definitions.resources import Fields, Resource, definition, references, with_dependencies
+from trimaran.cli.definitions.scope import Scope
+from trimaran.cli.definitions.state import SNS_QUEUES, ClusterState
+
+_HIDDEN = {"quota": "quotas, which need an admin key", "schedule": "schedules, which need a viewer key"}
+
+
+def exported(state: ClusterState, scope: Scope, *, with_programs: bool) -> dict[Resource, Fields]:
+    """Return the definitions for a file with this scope, including all that they need in it."""
+
+    def is_wanted(resource: Resource) -> bool:
+        owner = state.owner(resource)
+        if resource in state.unmanaged:
+            return bool(owner.scope) and state.definitions.keys() >= {*references(found[resource]).values()}
+        return with_programs or bool(owner.scope) or not owner.by_program
+
+    found = {each: fields if with_programs else _permanent(state, each) for each, fields in scope.definitions.items()}
+    return {each: found[each] for each in with_dependencies(filter(is_wanted, found), found)}
+
+
+def omissions(state: ClusterState, scope: Scope, definitions: dict[Resource, Fields]) -> list[str]:
+    """Describe the configuration in the scope that the exported `definitions` lack."""
+    counts = Counter[str]()
+    for resource, fields in scope.definitions.items():
+        if resource not in definitions:
+            counts[state.unmanaged.get(resource, f"{resource.kind}s of programs")] += 1
+        elif definitions[resource] != fields:
+            counts[f"{resource.kind}s' pauses and settings of programs"] += 1
+    del counts[SNS_QUEUES]
+    return [f"{reason} ({count:,})" for reason, count in counts.items()] + [
+        _HIDDEN[each] for each in sorted(state.hidden)
+    ]
+
+
+def _permanent(state: ClusterState, resource: Resource) -> Fields:
+    """Remove the pause and the programs' settings that no file gives. A program's own resource stays whole."""
+    owner = state.owner(resource)
+    if resource.kind == "push" or not state.has_owners or (owner.by_program and not owner.scope):
+        return state.definitions[resource]
+    omitted = {*owner.program_settings, "paused"} - owner.file_settings
+    settings = settings_of(resource.kind, state.definitions[resource])
+    return definition(resource.kind, fields_of({name: settings[name] for name in settings if name not in omitted}))
