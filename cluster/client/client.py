@@ -20,10 +20,10 @@ import asyncio
 import secrets
 import time
 from collections.abc import Awaitable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, TypeVar
 
-import structlog
 from msgspec.structs import replace
 
 from trimaran.cluster.client.control import ControlClient, Observer
@@ -70,13 +70,14 @@ UNLOGGED_REFUSALS = frozenset({STORE_FULL, DAMAGED, MATCHING_TOO_LONG, UPGRADE_N
 """Refusals that a leader or a gateway decides without the log, and therefore without checking remembered outcomes."""
 
 NACK_TIMEOUT_MS = 5000
-"""Timeout for releasing the messages of a disconnected consumer. If that fails, their lease expires as usual."""
+"""Interval between the attempts to learn the outcome of an abandoned receive, and to release its messages."""
+OUTCOME_PROBE = Nack("", [])
+"""Sent under the id of another operation, this gets the remembered outcome of that one, or else a refusal."""
 
 FORGET_AFTER = 16
 """Number of outcomes that are forgotten in one batch. A `Forget` costs each replica a third as much as a send."""
 
 _R = TypeVar("_R")
-_log = structlog.get_logger()
 
 
 class Submit(Protocol):
@@ -142,6 +143,7 @@ class ShardClient(ControlClient):
             task.cancel()
         await asyncio.gather(*tasks, self.links.close(), return_exceptions=True)
         self._fail_all("this gateway is stopping")
+        self._calls.clear()
 
     @property
     def in_flight(self) -> int:
@@ -251,6 +253,8 @@ class ShardClient(ControlClient):
         The messages that an abandoned receive leases are released, unless it has an idempotency key: the caller may
         retry with that key, possibly on another node, and must then get the same lease.
         """
+        if call.is_abandoned:
+            return
         if not isinstance(call.future, Merged) and (reply := _result_of(call.future)) is not None:
             if call.receive is not None and not call.is_keyed:
                 self.release_messages(call.receive, reply.outcome)
@@ -263,9 +267,20 @@ class ShardClient(ControlClient):
             self._finish(call)
             return
         call.is_abandoned = True
-        # If the receive has already entered the leader's Raft log, its outcome arrives shortly. Otherwise no outcome
-        # will ever arrive.
-        asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._finish, call)
+        call.operation = OUTCOME_PROBE
+        call.item = encode_item(self._session, call.seq, OUTCOME_PROBE)
+        asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._ask_for_outcome, call)
+
+    def _ask_for_outcome(self, call: _Call) -> None:
+        """Repeat until the outcome of an abandoned receive is known. It may commit long after a loss of the quorum."""
+        has_left = not isinstance(call.future, Merged) and call.future.cancelled()
+        if has_left and not call.is_resent and call.sent_to == self.links.leader:
+            self._finish(call)  # a working leader drops a cancelled poll without a response
+        elif call.seq in self._calls:
+            if self.links.leader is not None:
+                self._unsent.append(call)
+                self._schedule_flush()
+            asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._ask_for_outcome, call)
 
     def _abandon_part(self, part: MergePart) -> None:
         """Abandon one request that is merged, or waiting to be merged. The other requests are not affected."""
@@ -311,7 +326,7 @@ class ShardClient(ControlClient):
             parts.append(encode_item(self._session, 0, Forget(self._answered_below)))
         calls, self._unsent = self._unsent, []
         for call in calls:
-            if call.seq not in self._calls or call.is_abandoned:
+            if call.seq not in self._calls:
                 continue
             call.is_resent = call.sent_to is not None
             self._drop_unsupported_values(call)
@@ -395,12 +410,11 @@ class ShardClient(ControlClient):
         nack = Nack(receive.queue, claims, 0, "the consumer disconnected before the response", unseen=True)
 
         async def send() -> None:
-            try:
-                await (self._route_release or self.submit)(nack, timeout_ms=NACK_TIMEOUT_MS)
-            except ClusterError as error:
-                _log.warning(
-                    "cannot release the messages of a disconnected consumer", queue=nack.queue, cause=error.detail
-                )
+            while True:
+                with suppress(ClusterError):
+                    await (self._route_release or self.submit)(nack, timeout_ms=NACK_TIMEOUT_MS)
+                    return
+                await asyncio.sleep(NACK_TIMEOUT_MS / 1000)
 
         task = asyncio.create_task(send())
         self._release_tasks.add(task)

@@ -35,7 +35,6 @@ from trimaran.storage.operations.entry import (
     ITEM_HEADER,
     Forget,
     Item,
-    Keyed,
     Operation,
     Outcome,
     decode_items,
@@ -135,9 +134,7 @@ class RulesShard(FakeShard):
         outcome = apply(self.store, index, entry).applied[0].outcome
         block = b""
         self.store.commit()
-        if isinstance(outcome, Received):
-            inner = item.operation.operation if isinstance(item.operation, Keyed) else item.operation
-            assert isinstance(inner, Receive)
+        if isinstance(outcome, Received) and isinstance(inner := item.operation.inner, Receive):
             outcome, block = DeliveryReader(self.store).received(inner.queue, outcome)
         return outcome, block
 

@@ -21,10 +21,12 @@ from trimaran.cluster.client.merging import (
 )
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.connection import Connection
+from trimaran.cluster.network.wire import OUTCOMES
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import BACKLOG_MESSAGES, CHUNK_MESSAGES_MAX
-from trimaran.storage.operations.entry import Item, Keyed, Operation, Outcome
+from trimaran.storage.lookup import find_queue
+from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, Outcome, encode_outcome
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import BODY_TOO_LARGE, IDEMPOTENCY_MISMATCH, QUEUE_NOT_FOUND, Refused
@@ -437,6 +439,32 @@ async def test_cancelled_merged_receive_releases_only_its_own_message(
     assert nack.claims == [Claim(101, 5, 1)]
     assert [expected(await receives[number])[:2] for number in (0, 2)] == [(100, 4), (102, 6)]
     await asyncio.gather(*first)
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+@pytest.mark.parametrize("count", [1, BACKLOG_MESSAGES + 20], ids=["alone", "merged"])
+async def test_timed_out_receive_is_followed_up_until_its_messages_are_released(
+    shard: RulesShard, client: ShardClient, monkeypatch: pytest.MonkeyPatch, count: int, has_committed: bool
+) -> None:
+    monkeypatch.setattr("trimaran.cluster.client.client.NACK_TIMEOUT_MS", 10)
+    await client.submit(Send("q", count + 1), encode_block([(b"x", b"")] * (count + 1)), timeout_ms=5000)
+    await client.submit(Receive("q", 1, 0, 6), timeout_ms=5000)
+    lost = list[Nack]()
+
+    def respond_late(connection, item) -> None:
+        if isinstance(item.operation, Receive):
+            if has_committed:
+                shard.apply(item)
+        elif item.operation not in lost:
+            lost.append(item.operation)
+        else:
+            encoded = encode_outcome(shard.apply(item)[0])
+            connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(encoded), 0), encoded)
+
+    shard.on_operation = respond_late
+    receives = [client.submit(Receive("q", 1, 0, token), timeout_ms=50) for token in (7, 8, 9)]
+    assert all(isinstance(each, ClusterError) for each in await asyncio.gather(*receives, return_exceptions=True))
+    await eventually(lambda: not client.in_flight and find_queue(shard.store, "q").leased == 1, timeout_s=10)
 
 
 async def test_cancelling_all_merged_receives_releases_all_messages(shard: RulesShard, client: ShardClient) -> None:
