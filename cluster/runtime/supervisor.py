@@ -51,6 +51,8 @@ class Child:
     """The file descriptors that it inherits, besides the standard ones."""
     crash_marker: Path | None = None
     """An empty file that is created if it crashes or hangs, so that its successor can verify its data."""
+    stops_last: bool = False
+    """Whether it keeps working, in a requested stop, until the `restarted` children have exited."""
 
 
 class OptionalChildren(Protocol):
@@ -73,7 +75,7 @@ async def supervise(
 ) -> int:
     """Run the children until SIGTERM or SIGINT, or until one of them exits. Return the node's exit code.
 
-    All children are signalled at the same time, because they order their own shutdown: a shard first hands over
+    The children are signalled at the same time, because they order their own shutdown: a shard first hands over
     leadership, then serves the node's gateways until they have finished their requests. A child that takes longer than
     `stop_s` is killed. `on_stopping` is called before the children are signalled. The `restarted` children run
     throughout, and are restarted like optional ones.
@@ -86,10 +88,17 @@ async def supervise(
     keepers: list[asyncio.Task[None]] = []
     restarters: list[asyncio.Task[int]] = []
     failure: asyncio.Future[int] = loop.create_future()
+    total_s = stop_s * (1 + any(child.stops_last for child in children))  # a shard waits for both steps
+
+    async def stop(child: Child) -> None:
+        if child.stops_last and stopping.is_set():
+            await asyncio.gather(*restarters, return_exceptions=True)
+        await _stop(child, running[child.name], stop_s if child.stops_last else total_s)
+
     try:
         for child in children:
             running[child.name] = await _start(child)
-        keepers = [asyncio.create_task(_keep_optional(optional, stop_s, failure))] if optional is not None else []
+        keepers = [asyncio.create_task(_keep_optional(optional, total_s, failure))] if optional is not None else []
         restarters = [asyncio.create_task(_keep_running(child, stop_s)) for child in restarted]
         code = await _watch(running, failure, stopping)
     finally:
@@ -99,7 +108,7 @@ async def supervise(
             keeper.cancel()
         for restarter in restarters:
             restarter.cancel()
-        stops = (_stop(child, running[child.name], stop_s) for child in children if child.name in running)
+        stops = (stop(child) for child in children if child.name in running)
         await asyncio.gather(*stops, *keepers, *restarters, return_exceptions=True)
     return code
 

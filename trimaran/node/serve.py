@@ -253,10 +253,12 @@ def _children(
         msgspec.structs.replace(gateway, number=n, state_descriptor=state_descriptor) for n in range(config.gateways)
     ]
     inherited = () if state_descriptor is None else (state_descriptor,)
+    # The clients of a single node have no other, so it serves them while its pusher drains.
+    child = partial(Child, descriptors=inherited, stops_last=bool(config.push_allow) and len(config.members) == 1)
     return [
         replica_child(shard),
         *(
-            Child(f"gateway-{g.number}", worker("trimaran.node.gateway", msgspec.json.encode(g).decode()), inherited)
+            child(f"gateway-{g.number}", worker("trimaran.node.gateway", msgspec.json.encode(g).decode()))
             for g in gateways
         ),
     ]
