@@ -12,6 +12,7 @@ from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.request import RequestBody
 from trimaran.api.http.times import timestamp
 from trimaran.api.push.endpoints import HEADERS_MAX, URL_CHARACTERS_MAX, Endpoint
+from trimaran.api.push.stored_targets import SLOWED
 from trimaran.storage.limits import PUSH_CONCURRENCY_MAX, PUSH_TIMEOUT_MS_MAX, PUSH_TIMEOUT_MS_MIN
 from trimaran.storage.records.push import Format, PushTarget, TargetState
 from trimaran.storage.settings import DAY_MS
@@ -88,7 +89,11 @@ class PushTargetOut(msgspec.Struct, kw_only=True):
             "endpoint seems to be down, and gets requests at a low rate. disabled: it has responded 410."
         ),
     ]
-    reason: Annotated[str, describe("The cause, if the latest request has failed or push is off.")] | UnsetType = UNSET
+    reason: (
+        Annotated[str, describe("The cause of the latest failure or of a lowered rate, or that push is off.")]
+        | UnsetType
+    ) = UNSET
+    slowed: Annotated[bool, describe("Present and true while overload limits the rate.")] | UnsetType = UNSET
     since: Annotated[Time, describe("When the target was last active.")] | UnsetType = UNSET
     resumes: Annotated[Time, describe("The end of the pause that the endpoint has asked for.")] | UnsetType = UNSET
     old_secrets_expire: Annotated[Time, describe("The end of a rotation that is in progress.")] | UnsetType = UNSET
@@ -118,6 +123,7 @@ def target_out(target: PushTarget, endpoint: Endpoint | None, *, with_secret: bo
         format="sns" if is_subscription_queue(target.queue) else settings.format,
         state=health.state,
         reason=health.reason or UNSET,
+        slowed=health.reason == SLOWED or UNSET,
         since=timestamp(health.since_ms) if health.since_ms else UNSET,
         resumes=timestamp(health.resume_ms) if health.resume_ms > now_ms else UNSET,
         old_secrets_expire=timestamp(overlap_end_ms) if overlap_end_ms > now_ms else UNSET,

@@ -51,6 +51,8 @@ class Consumer:
         """The duration of the latest receive."""
         self._changed = asyncio.Event()
         self._job_ended = asyncio.Event()
+        self._leasing = asyncio.Lock()
+        """A receive that leases is not cancelled, because the process may exit before its messages are released."""
         self._is_stopped = self._is_reporting = False
 
     async def run(self) -> None:
@@ -61,9 +63,9 @@ class Consumer:
                 self._jobs.serve(self.target)
                 receiving = self._tasks.create_task(self._keep_receiving(self.target))
                 await self._changed.wait()
-                receiving.cancel()
+                async with self._leasing:
+                    receiving.cancel()
                 await asyncio.wait([receiving])
-            self._jobs.stop()
 
     def change(self, target: Target) -> None:
         """Continue with a new version of the target."""
@@ -73,6 +75,7 @@ class Consumer:
     def stop(self) -> None:
         """Receive no more messages."""
         self._is_stopped = True
+        self._jobs.stop()
         self._changed.set()
 
     def abort_requests(self) -> None:
@@ -106,7 +109,9 @@ class Consumer:
         free = concurrency - self._jobs.held(target)
         # A crash uses an attempt of every leased message, so a message with only one is not leased before its turn.
         if target.window.gap_s or target.info.attempts_max == 1:
-            return max(0, min(free, target.window.allowed(time.monotonic())))
+            allowed = target.window.allowed(time.monotonic())
+            passing = self._jobs.postponed // 4 if allowed and target.window.pace.gap_s else 0  # to reach new messages
+            return max(0, min(free, allowed + passing))
         ahead_s = min(PREFETCH_RECEIVES * self._receive_s, PREFETCH_S_MAX)
         ahead = min(int(ahead_s / self._jobs.request_s) * concurrency, PREFETCH_MAX)
         # Wait until half of the messages ahead are used, so that the receives are few.
@@ -137,7 +142,8 @@ class Consumer:
             reserved = await self._capacity.reserve(self._jobs.share, wanted)
             try:
                 count = min(reserved, self._wanted(target))
-                taken = await self._take(target, destination, count, ids) if count else 0
+                async with self._leasing:
+                    taken = await self._take(target, destination, count, ids) if count else 0
             finally:
                 self._capacity.end_receive(self._jobs.share, reserved)
             has_taken |= taken > 0

@@ -19,7 +19,8 @@ from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.push.capacity import COPIES, Capacity, Share
 from trimaran.api.push.failed_responses import seal_response
 from trimaran.api.push.payloads import Message
-from trimaran.api.push.responses import Kind, Result
+from trimaran.api.push.responses import OVERLOAD_STATUSES, Kind, Result
+from trimaran.api.push.retries import Retries
 from trimaran.api.push.sender import Destination, Sender
 from trimaran.api.push.set_aside import SetAside
 from trimaran.api.push.settler import Settler
@@ -48,6 +49,8 @@ class Job(msgspec.Struct, eq=False):
     leased_s: float
     """When its receive or its latest extension was submitted."""
     size: int = 0
+    is_repeat: bool = False
+    is_judged: bool = False
     started_s: float = 0.0
     task: asyncio.Task[None] | None = None
 
@@ -77,6 +80,9 @@ class Jobs:
         self._on_end = on_end
         self.share = Share()
         self.set_aside = SetAside()
+        self._retries = Retries()
+        self.postponed = 0
+        """The number of retries that were postponed since the last new message."""
         self.request_s = PREFETCH_WAIT_S
         """The duration of recent requests. It follows a rise at once, and a fall slowly."""
         self._running: dict[tuple[str, int, str], Job] = {}
@@ -106,14 +112,26 @@ class Jobs:
                 # Its lease has ended while the cluster was unavailable. The request continues under the new one.
                 running.token = job.token
                 continue
+            message = job.message
+            job.is_repeat = message.delivery.attempt > 1 or message.id in self.set_aside or message.id in self._retries
+            delay_ms = self._retries.wait_ms(job.target, self.held(job.target)) if job.is_repeat else 0
+            self.postponed = self.postponed + bool(delay_ms) if job.is_repeat else 0
+            if delay_ms or self._target is None:
+                self._settler.nack(job.token, message.id, delay_ms, NOT_SENT, is_attempt=False)
+                continue
             job.size = COPIES * len(job.message.stored.data)
             self._capacity.add(self.share, 1, job.size)
-            if not self._waiting and self._has_slot(job):
+            window = job.target.window  # its rate may have fallen since the receive
+            if (
+                not self._waiting
+                and self._has_slot(job)
+                and (not window.pace.gap_s or window.allowed(time.monotonic()))
+            ):
                 self._start(job)
             else:
                 self._waiting.append(job)
         self._start_waiting()
-        if jobs and self._ticking is None:
+        if self._running and self._ticking is None:
             self._ticking = self._tasks.create_task(self._keep_ticking())
 
     def stop(self) -> None:
@@ -135,7 +153,8 @@ class Jobs:
 
     def _start(self, job: Job) -> None:
         job.started_s = time.monotonic()
-        job.target.window.start(job.started_s)
+        is_suspect = job.is_repeat and self._retries.success_share <= 0.5
+        job.is_judged = job.target.window.start(job.started_s, is_suspect=is_suspect)
         self._in_flight[job.target.url] += 1
         self._running[job.key] = job
         job.task = self._tasks.create_task(self._deliver(job))
@@ -209,10 +228,10 @@ class Jobs:
         message = job.message
         now_s = time.monotonic()
         self.request_s = max(now_s - started_s, 0.9 * self.request_s, 1e-4)
-        is_throttled = result.pause_ms > 0  # a rate limit can refuse a good message several times
-        result = target.window.scope_retry_after(result, message.id)
-        is_repeat = message.delivery.attempt > 1 or message.id in self.set_aside
-        is_attempt = target.window.record(result, message.id, now_s, is_repeat=is_repeat) and not is_throttled
+        if job.is_judged:
+            target.window.pace.record(job.started_s, now_s, is_refused=result.status in OVERLOAD_STATUSES)
+        self._retries.record(message.id, result, now_s - started_s, is_repeat=job.is_repeat)
+        is_attempt = target.window.record(result, message.id, now_s, is_repeat=job.is_repeat)
         is_last = is_attempt and 0 < target.info.attempts_max <= message.delivery.attempt
         is_in_outage = target.window.is_in_outage and result.kind is not Kind.REJECTED
         if is_last or not is_in_outage:
@@ -223,7 +242,7 @@ class Jobs:
             # Discard a confirmation request after its last attempt, because it must not reach the dead-letter queue.
             self._settler.ack(job.token, message.id)
         else:
-            delay_ms = target.retry_delay_ms(job.token, message, result)
+            delay_ms = target.retry_delay_ms(job.token, message, result, is_repeat=job.is_repeat)
             if is_in_outage and result.kind.has_reached_endpoint and not (is_last or result.pause_ms):
                 about = message.delivery.about
                 has_group = bool(about and about.group)

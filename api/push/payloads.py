@@ -83,10 +83,11 @@ def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) ->
 def _content_headers(properties: Properties, body: bytes) -> dict[str, str]:
     """Return the content type, and for a CloudEvent the other headers of the binary mode."""
     texts = {name: value for name, value in properties.attributes.items() if isinstance(value, str)}
-    content_type = texts.get("content-type", "")
-    if not _MEDIA_TYPE.fullmatch(content_type):
-        content_type = "application/octet-stream" if properties.binary else _type_of_text(body)
-    headers = {"content-type": content_type}
+    given = texts.get("content-type", "")
+    detected = "application/octet-stream" if properties.binary else _type_of_text(body)
+    # The attribute of a JSON document may describe something else, such as the file that the document announces.
+    is_of_body = detected != _JSON or "json" in given.lower() or "ce-specversion" in texts
+    headers = {"content-type": given if is_of_body and _MEDIA_TYPE.fullmatch(given) else detected}
     if "ce-specversion" in texts:
         headers |= {name: quote(text, _UNESCAPED) for name, text in texts.items() if _EVENT_HEADER.fullmatch(name)}
     return headers

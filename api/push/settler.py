@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator, Sequence
 from typing import TypeVar
 
@@ -18,8 +17,6 @@ LEASE_MS = 10_000
 """The length of a short lease, and the time by which that of a FIFO message outlasts the request's timeout."""
 RETRY_S = 0.25
 """Pause between the attempts of a settlement while the cluster is unavailable."""
-RETRY_FOR_S = 60.0
-"""How long a settlement is retried. If it fails for good, the message is delivered again."""
 
 _T = TypeVar("_T")
 
@@ -78,11 +75,8 @@ class Settler:
         self._is_acking = False
 
     async def _persist(self, *operations: Operation) -> None:
-        deadline_s = time.monotonic() + RETRY_FOR_S
         for operation in operations:
-            while time.monotonic() < deadline_s:
-                if await self._submit(operation):
-                    break
+            while not await self._submit(operation):  # noqa: ASYNC110
                 await asyncio.sleep(RETRY_S)
 
     async def _submit(self, operation: Operation) -> bool:

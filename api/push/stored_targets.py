@@ -9,6 +9,8 @@ from trimaran.storage.operations.push.queries import PushTargetInfo, PushTargetL
 CHANGE_ATTEMPTS = 20
 """Attempts to change a target. An attempt fails only if a concurrent change succeeds."""
 UNREADABLE = "the target was encrypted with another seal key"
+SLOWED = "slowed down: the endpoint responds 429 or 503 at a higher rate"
+"""Stored as the reason of an active target, so that every release shows it. Never change it."""
 
 
 async def all_pages(read_after: Callable[[str], Awaitable[PushTargetList]]) -> list[PushTargetInfo]:

@@ -11,7 +11,7 @@ from trimaran.api.push.endpoints import open_endpoint
 from trimaran.api.push.payloads import Message, Payload, SnsEncoder, SnsFormat, webhook_payload
 from trimaran.api.push.responses import Kind, Result
 from trimaran.api.push.sender import Destination
-from trimaran.api.push.stored_targets import UNREADABLE
+from trimaran.api.push.stored_targets import SLOWED, UNREADABLE
 from trimaran.api.push.window import Window
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.push.commands import ReportPushHealth
@@ -86,7 +86,7 @@ class Target:
             return webhook_payload(self.record, destination.endpoint, message)
         return await asyncio.to_thread(self._sns_encoder, self.record.queue, destination.endpoint, message)
 
-    def retry_delay_ms(self, token: int, message: Message, result: Result) -> int:
+    def retry_delay_ms(self, token: int, message: Message, result: Result, *, is_repeat: bool) -> int:
         """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
         attempt = message.delivery.attempt
         sns = self._destination.endpoint.sns if self._destination else None
@@ -95,7 +95,10 @@ class Target:
         else:
             settings = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF)
             delay_ms = backoff_ms(settings, attempt, token, message.id)
-        return max(delay_ms, result.delay_ms, min(result.pause_ms, THROTTLED_DELAY_MS_MAX))
+        pause_ms = result.pause_ms
+        if pause_ms and self.window.is_closed(time.monotonic()):  # a repeat lets other messages come first
+            pause_ms = pause_ms + SECOND_MS if is_repeat else min(pause_ms, THROTTLED_DELAY_MS_MAX)
+        return max(delay_ms, result.delay_ms, pause_ms)
 
     @property
     def is_report_due(self) -> bool:
@@ -111,4 +114,6 @@ class Target:
         self._reported = health
 
     def _health(self) -> tuple[TargetState, str, float]:
-        return self.window.state(time.monotonic()), self.window.reason, self.window.paused_until_s
+        state = self.window.state(now_s := time.monotonic())
+        is_slowed = state == "active" and self.window.is_slowed(now_s)
+        return state, SLOWED if is_slowed else self.window.reason, self.window.paused_until_s

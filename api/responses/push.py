@@ -13,6 +13,7 @@ class PushTargetOut(TypedDict):
     format: str
     state: Literal["active", "disabled", "failing", "probing", "throttled"]
     reason: NotRequired[str]
+    slowed: NotRequired[bool]
     since: NotRequired[str]
     resumes: NotRequired[str]
     old_secrets_expire: NotRequired[str]

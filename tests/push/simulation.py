@@ -1,4 +1,4 @@
-"""The real pusher and a real replica, with simulated endpoints, on a clock that jumps to the next timer."""
+"""The real pusher and the real queue rules, with simulated endpoints, on a clock that jumps to the next timer."""
 
 import asyncio
 import random
@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import NamedTuple
 from unittest.mock import patch
 
+from tests.push.rules_router import RulesRouter
 from trimaran.api.access.sealing import SealFile, make
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.push import consumer
@@ -24,9 +25,8 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.options import Options, Run
 from trimaran.storage.records.push import PushSettings
 from trimaran.storage.settings import QueueSettings
-from trimaran.testing.node import _Router, _Shard
 
-NO_CONNECTION, HANG = "no connection", "hang"
+NO_CONNECTION, HANG, RESET = "no connection", "hang", "reset"
 
 
 async def rest(seconds):
@@ -44,7 +44,7 @@ class Request(NamedTuple):
 
 
 class Network:
-    """Takes the place of a `Sender`. A handler returns a status, (status, Retry-After), `NO_CONNECTION` or `HANG`."""
+    """Takes the place of a `Sender`. A handler returns a status, (status, Retry-After), or a failure named above."""
 
     def __init__(self, rng):
         self.own_ports = SimpleNamespace(refresh=lambda: asyncio.sleep(0))
@@ -53,13 +53,13 @@ class Network:
         self.in_flight, self.in_flight_max = Counter(), Counter()
         self._ended_s, self._rng = {}, rng
 
-    def overlaps(self, queue, request):
-        """Whether a request started during an earlier one whose body has the same first word, which is its group."""
-        return any(
-            other.body.split()[0] == request.body.split()[0]
-            and other.started_s < request.started_s < self._ended_s[other]
-            for other in self.requests[queue]
-        )
+    def overlapping(self, queue):
+        """The requests that started during an earlier one whose body has the same first word, which is its group."""
+        ended_s = defaultdict(float)
+        for request in self.requests[queue]:
+            if request.started_s < ended_s[group := request.body.split()[0]]:
+                yield request
+            ended_s[group] = max(ended_s[group], self._ended_s[request])
 
     async def post(self, destination, headers, body, timeout_s):
         queue, loop = headers["trimaran-queue"], asyncio.get_running_loop()
@@ -81,7 +81,8 @@ class Network:
         status, retry_after = status if isinstance(status, tuple) else (status, "")
         if status == 200:
             self.delivered_s[queue].setdefault(request.body, loop.time())
-        return Result(Kind.UNREACHABLE, status) if status == NO_CONNECTION else result_of(status, retry_after, 0)
+        kind = {NO_CONNECTION: Kind.UNREACHABLE, RESET: Kind.FAILED}.get(status)
+        return Result(kind, status) if kind else result_of(status, retry_after, 0)
 
 
 class _Link:
@@ -98,15 +99,18 @@ class _Link:
         if self.is_cut:
             await rest(1)
             raise ClusterError("not_done", "the cluster is unavailable")
-        return await self._world.router.submit(operation, **options)
+        reply = await self._world.router.submit(operation, **options)
+        if self._world.reply_s:
+            await rest(self._world.reply_s)
+        return reply
 
 
 class World:
     def __init__(self, seed, directory):
         self.rng = random.Random(seed)
         self.commit_s = self.rng.choice([0.002, 0.005, 0.01])
-        self.network, self.shard = Network(self.rng), _Shard()
-        self.router = _Router(self.shard)
+        self.reply_s = 0
+        self.network, self.router = Network(self.rng), RulesRouter()
         make(directory / "seal.key")
         self.seal_file, self._pushers = SealFile(directory / "seal.key"), []
 
@@ -158,14 +162,12 @@ class World:
     async def play(self, story):
         errors = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
-        self.shard.start()
         self.start_pusher()
         try:
             await story(self)
         finally:
             while self._pushers:
                 await self.stop_pusher(0)
-            await self.shard.close()
         assert not errors, "the pusher's process would have exited"
         assert (self.pusher.capacity.requests, self.pusher.capacity.bytes) == (0, 0)
 

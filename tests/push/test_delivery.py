@@ -283,6 +283,22 @@ async def test_content_type_and_cloud_event_headers_are_those_of_the_message(nod
     }
 
 
+@pytest.mark.parametrize(
+    ("message", "attributes", "sent"),
+    [
+        ({"body": "{}"}, {"content-type": "image/png"}, "application/json"),
+        ({"body": "{}"}, {"content-type": "application/cloudevents+json"}, "application/cloudevents+json"),
+        ({"body": "{}"}, {"content-type": "text/plain", "ce-specversion": "1.0"}, "text/plain"),
+        ({"body": "<a/>"}, {"content-type": "text/xml"}, "text/xml"),
+        ({"body_base64": "/w=="}, {"content-type": "image/png"}, "image/png"),
+    ],
+)
+async def test_content_type_attribute_is_used_unless_it_contradicts_a_json_body(node, hook, message, attributes, sent):
+    await node.target(hook.url)
+    await node.send(message | {"attributes": attributes})
+    assert (await hook.wait_for(1)).headers["Content-Type"] == sent
+
+
 async def test_retry_after_of_another_status_delays_only_its_message(node, hook):
     hook.respond = lambda _, post: web.Response(status=500, headers={"Retry-After": "600"}) if post.body else 200
     await node.target(hook.url, concurrency=1)

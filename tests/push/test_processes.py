@@ -23,6 +23,7 @@ from tests.clients import npm
 from tests.manual.pages import ROOT, code_blocks
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster, free_ports
 from tests.push.receiver import receiver
+from tests.push.simulation import rest
 from tests.shards.cluster import ShardedCluster
 from tests.waiting import eventually
 from trimaran.node.certificates import CA_CERT
@@ -35,13 +36,15 @@ QUEUES, GROUPS = ("mail", "shop"), 8
 @pytest.mark.extended
 async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, hook):
     accepted, sent, secrets, stopping = defaultdict(list), {}, {}, asyncio.Event()
+    responses = itertools.count(1)
 
-    def respond(request, post):
+    async def respond(request, post):
         queue = post.headers["trimaran-queue"]
         group, number = Webhook(secrets[queue]).verify(post.body, dict(post.headers))
-        if len(hook.posts) % 17 == 0:
+        if next(responses) % 17 == 0:
             return 500
         accepted[queue, group].append(number)
+        await rest(0.5)  # every group nearly always has a request in flight, at a small cost
         return 200
 
     async def produce(queue):
@@ -49,7 +52,7 @@ async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, 
             batch = [{"body": json.dumps([group, number]), "group": str(group)} for group in range(GROUPS)]
             await eventually(partial(is_sent, queue, batch, f"{queue}{number}"), "a send succeeds")
             sent[queue] = number + 1
-            await eventually(partial(has_reached, {queue: number - 20}), "the backlog is short")
+            await eventually(partial(has_reached, {queue: number - 5}), "the backlog is short")
 
     async def is_sent(queue, batch, key):
         path = f"/v1/queues/{queue}/messages"
@@ -63,7 +66,7 @@ async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, 
 
     async def progress():
         await eventually(
-            partial(has_reached, {queue: sent.get(queue, 0) + 5 for queue in QUEUES}), "deliveries continue"
+            partial(has_reached, {queue: sent.get(queue, 0) + 1 for queue in QUEUES}), "deliveries continue"
         )
 
     hook.respond = respond
@@ -147,6 +150,9 @@ async def test_stopping_node_finishes_a_request_that_outlasts_its_request_timeou
         leader.process.terminate()
         with pytest.raises(subprocess.TimeoutExpired):
             await asyncio.to_thread(leader.process.wait, 5)
+        if size == 1:
+            await cluster.ready("n1")
+            await eventually(partial(succeeds, "PATCH", "", {"history_ms": 1000}), "the only node still serves", 20)
         release.set()
         assert await asyncio.to_thread(leader.process.wait, 60) == 0
         leader.start()

@@ -4,7 +4,11 @@ from collections import Counter
 
 import pytest
 
-from tests.push.simulation import HANG, NO_CONNECTION, rest, simulate
+from tests.push.mixtures import Endpoint, Mixture, measure
+from tests.push.simulation import HANG, NO_CONNECTION, RESET, rest, simulate
+from trimaran.api.native.overview.push import target_problems
+from trimaran.api.native.push_formats import target_out
+from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import Backoff, QueueSettings
 
@@ -140,6 +144,107 @@ def test_message_that_always_gets_retry_after_pauses_the_others_at_most_twice(ru
     run(story)
 
 
+@pytest.mark.parametrize(
+    ("mixture", "wait_s", "refusals"),
+    [
+        # The comments have the mean waits with the pushers of 0.3.0 and 0.4.0, counted up to 90 seconds.
+        (Mixture(1, (429, "20")), 0.7, 0),  # 40, 18
+        (Mixture(33, 429), 0.7, 0),  # 0.5, 50
+        (Mixture(33, (429, "20")), 1.5, 0),  # 82, 82
+        (Mixture(90, 429), 3, 0),  # 70, 46
+        (Mixture(90, RESET), 3, 0),  # 70, 3.4
+        (Mixture(50, HANG), 25, 0),  # 75, 49
+        (Mixture(50, 503, period=40), 1, 0),  # 79, 5
+        (Mixture(50, (429, "20"), period=40), 1, 0),  # 79, 79
+        (Mixture(90, 500, period=100), 0.7, 0),  # 60, 14
+        (Mixture(33, 429, per_s=10), 0.5, 0),  # 0.1, 33
+        (Mixture(20, HANG, per_s=10), 0.7, 0),  # 23, 1.5
+        (Mixture(50, 500, period=40, per_s=20), 0.1, 0),  # 71, 1.2
+        (Mixture(0, limit=("window", 20, (429, "1"))), 9, 450),  # 7.5, 7.6
+        (Mixture(33, 429, limit=("rate", 50, 429)), 12, 200),  # 16, 56
+        (Mixture(10, (429, "20"), limit=("slots", 3, 503), handler_s=0.2), 18, 150),  # 82, 79
+    ],
+)
+def test_mixture_with_bad_messages_delays_good_ones_little_and_respects_a_limit(run, mixture, wait_s, refusals):
+    async def story(world):
+        found_s, refused = await measure(world, mixture)
+        assert found_s < wait_s
+        assert refused <= refusals
+
+    run(story)
+
+
+@pytest.mark.parametrize("interval_s", [0.5, 7])
+@pytest.mark.parametrize("limit", [("rate", 5, 429), ("slots", 0, 500)], ids=["limited customer", "bad messages"])
+def test_new_messages_pass_retries(run, limit, interval_s):
+    async def story(world):
+        limited = Endpoint(Mixture(0, limit=limit), lambda: world.now_s)
+
+        async def handle(body):
+            await rest(0.2)
+            return await limited(body) if body.startswith("other") else 200
+
+        await world.target("q", handle, 100)
+        for number in range(40):
+            await world.send("q", f"good{number}", 1)
+            await world.send("q", f"other{number}", 4)
+        await rest(2)
+        for number in range(int(21 / interval_s)):
+            await rest(interval_s - 0.5)
+            await world.send("q", f"new{number}", 1)
+            await rest(0.5)
+            sent_s[f"new{number} 0"] = world.now_s - 0.5
+        await rest(3)
+        assert max(world.network.delivered_s["q"][body] - at_s for body, at_s in sent_s.items()) < 3
+
+    sent_s = {}
+    run(story)
+
+
+def test_slowed_target_says_so_until_its_limit_ends(run):
+    async def story(world):
+        async def shown():
+            await rest(5)
+            target = (await world.do(GetPushTarget("q"))).target
+            out = target_out(target, None)
+            return out.state, out.slowed is True, [(each.code, each.severity) for each in target_problems([target])]
+
+        await world.target("q", Endpoint(Mixture(0, limit=("rate", 10, 429)), lambda: world.now_s))
+        await world.send("q", "m", 400)
+        assert await shown() == ("active", True, [("push-slowed", "note")])
+        world.network.handlers["q"] = responds(200)
+        await rest(5)
+        assert await shown() == ("active", False, [])
+
+    run(story)
+
+
+def test_fifo_group_continues_after_a_long_outage_of_the_cluster_has_held_up_its_ack(run):
+    async def story(world):
+        await world.target("q", responds(200, after_s=2), timeout_ms=1_800_000, fifo=True)
+        await world.send("q", "m", 2, groups=1)
+        await rest(1)
+        world.link.is_cut = True
+        await rest(70)
+        world.link.is_cut = False
+        await world.time_until_delivered("q", 2, limit_s=10)
+
+    run(story)
+
+
+def test_stopping_pusher_returns_the_messages_of_its_receive_in_flight(run):
+    async def story(world):
+        world.reply_s = 0.2
+        await world.target("q", responds(200), timeout_ms=1_800_000, fifo=True)
+        await world.send("q", "m", 1, groups=1)
+        while not (await world.info("q")).leased:
+            await rest(0.1)
+        await world.stop_pusher(0)
+        assert ((await world.info("q")).ready, world.network.requests["q"]) == (1, [])
+
+    run(story)
+
+
 def test_rejected_messages_do_not_end_an_outage(run):
     async def validates_only(body):
         return 422 if body.endswith("0") else 500
@@ -256,8 +361,7 @@ def test_random_endpoints_restarts_and_changes_lose_nothing_and_keep_groups_in_o
             await world.time_until_delivered(queue, 300, limit_s=120)
             assert world.network.in_flight_max[queue] <= 5
             assert len({(each.body, each.webhook_id) for each in world.network.requests[queue]}) == 300
-            started = world.network.requests[queue]
-            assert not fifo or not [each for each in started if world.network.overlaps(queue, each)]
+            assert not fifo or not list(world.network.overlapping(queue))
             order = list(world.network.delivered_s[queue])
             assert not fifo or sorted(order, key=lambda body: body[:2]) == sorted(order)
 

@@ -61,7 +61,7 @@ def test_outage_uses_few_attempts_and_is_probed_at_most_four_seconds_apart(windo
     gap_s = times[-1] - times[-2]
     assert (used, window.state(600), gap_s) == (attempts, "probing", pytest.approx(0.6 if status else 4, rel=0.01))
     record(window, 200, now_s=601)
-    assert (window.state(601), window.reason, window.gap_s > 0) == ("active", "", status in (429, 503))
+    assert (window.state(601), window.reason, window.gap_s) == ("active", "", 0)
     assert window.allowed(602) > 1
 
 
@@ -92,7 +92,8 @@ def test_one_message_detects_an_unavailable_endpoint(window, status):
 
 
 def test_throttling_outlasts_other_responses_and_is_reported_if_it_never_ends(window):
-    assert not any(record(window, 429, number, retry_after="9") for number in range(50))
+    record(window, 200)
+    assert not any(record(window, 429, number, retry_after="9") for number in range(150))
     assert window.state(0) == "throttled"
     record(window, 200)
     record(window, 429, retry_after="1")
@@ -100,6 +101,14 @@ def test_throttling_outlasts_other_responses_and_is_reported_if_it_never_ends(wi
     for _ in range(5):
         record(window, 503, now_s=window.next_request_s, retry_after="9")
     assert window.state(50) == "failing"
+
+
+def test_retry_after_pauses_a_new_target_only_until_a_request_succeeds(window):
+    record(window, 429, retry_after="9")
+    assert window.state(0) == "throttled"
+    record(window, 200)
+    assert not any(record(window, 429, number, retry_after="9") for number in range(50))
+    assert (window.state(0), window.next_request_s) == ("active", 0)
 
 
 def test_late_success_does_not_enable_a_target_that_is_gone(window):

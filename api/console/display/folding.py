@@ -23,6 +23,7 @@ _TITLES = {
     "no-dead-letter-queue": ("queues name a dead-letter queue that does not exist", ""),
     "group-blocked": ("queues have a blocked FIFO group", ""),
     "message-failing": ("queues have a message that keeps failing", ""),
+    "push-slowed": ("queues have a slowed push target", ""),
     "push-failing": ("queues have a failing push target", ""),
     "schedule-failing": ("schedules are failing", "/console/schedules"),
 }

@@ -10,7 +10,7 @@ from aiohttp import web
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import continue_local_read, router_of
 from trimaran.api.native.overview.queue_table import Cached
-from trimaran.api.push.stored_targets import UNREADABLE, all_pages
+from trimaran.api.push.stored_targets import SLOWED, UNREADABLE, all_pages
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.levels import PUSH_LEVEL
@@ -37,7 +37,7 @@ async def visible_targets(request: web.Request) -> list[PushTarget]:
 
 
 def target_problems(targets: Sequence[PushTarget]) -> Iterator[Finding]:
-    """Yield a finding for each target that is failing or disabled."""
+    """Yield a finding for each target that is failing, disabled or slowed."""
     for target in targets:
         name = target.queue
         health = target.health
@@ -45,6 +45,9 @@ def target_problems(targets: Sequence[PushTarget]) -> Iterator[Finding]:
             verb = "is disabled" if health.state == "disabled" else "is failing"
             what = f"The push target of {name} {verb}: {health.reason}"
             yield Finding("push-failing", "warning", what, *_advice(target), queue=name, since_ms=health.since_ms)
+        elif health.reason == SLOWED:
+            remedy = "Raise the endpoint's capacity or its rate limit. The rate then recovers by itself."
+            yield Finding("push-slowed", "note", f"The push target of {name} is {SLOWED}", remedy, queue=name)
 
 
 def _advice(target: PushTarget) -> tuple[str, str]:
