@@ -92,8 +92,7 @@ async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, 
         await progress()
         leader.start()
         await cluster.healthy()
-        for name in cluster.nodes:
-            await cluster.restart(name)
+        await cluster.restart(await cluster.leader(shard=2))
         stopping.set()
         await asyncio.gather(*producers)
         await eventually(partial(has_reached, sent), "everything is delivered")

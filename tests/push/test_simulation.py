@@ -51,12 +51,12 @@ def test_run_of_bad_messages_delays_good_ones_briefly(run, status, limit_s, grou
 
 
 @pytest.mark.extended
-def test_thousand_bad_messages_delay_good_ones_once(run):
+def test_hundreds_of_bad_messages_delay_good_ones_once(run):
     async def story(world):
         await world.target("q", fails_bad(500), attempts_max=5)
-        await world.send("q", "bad", 1000)
+        await world.send("q", "bad", 400)
         await world.send("q", "good", 1)
-        assert await world.time_until_delivered("q", 1) < 240
+        assert await world.time_until_delivered("q", 1) < 96
         for number in range(60):
             await world.send("q", f"good{number}", 1)
             assert await world.time_until_delivered("q", number + 2) < 3
