@@ -99,7 +99,7 @@ test-features: $(VENV)/ready ## Run the tests of `make test`, without the linter
 # A step that ends with & runs beside the next ones, each of which would leave a core idle.
 test-remaining: $(VENV)/ready ## Run all tests that `make test` leaves out, as CI does; needs root
 	@$(STEPS) "make test-simulation &" "make test-setup" "$(INSTALLER) containers &" "make test-extended" \
-		"make test-lifetime &" "make test-containers"
+		"make test-releases-ci &" "make test-lifetime &" "make test-containers"
 
 INSTALLER := $(BIN)/python -m tests.installer
 test-setup: $(VENV)/ready ## List and install the programs that the extended tests need
@@ -110,6 +110,12 @@ ALONE = $(shell grep -rl "mark.alone" --include="test_*.py" tests)
 test-extended: test-setup ## Run the costly tests, and those that need other programs
 	$(PYTEST) --tier extended -m "not alone" --numprocesses 3; status=$$?; \
 	$(BIN)/python -m pytest --quiet -m alone $(ALONE) && exit $$status
+
+test-releases: test-setup ## Run the last two releases' own tests against this code (RELEASES)
+	$(BIN)/python -m tests.releases.suites $(RELEASES) -- --numprocesses 2
+
+test-releases-ci: $(VENV)/ready ## Run the part of `make test-releases` that CI runs
+	$(BIN)/python -m tests.releases.suites --quick
 
 test-seeds: test-simulation test-lifetime ## Run both fixed samples below
 

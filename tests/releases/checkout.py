@@ -124,11 +124,16 @@ def _git(repository: Path, *arguments: str) -> bytes:
     return subprocess.run(["git", "-C", repository, *arguments], stdout=subprocess.PIPE, check=True).stdout
 
 
-def _extract(release: Release, tree: Path) -> None:
-    present = _git(REPOSITORY, "ls-tree", "--name-only", release.commit, *SOURCES).decode().split()
+def unpack(release: Release, entries: tuple[str, ...], tree: Path) -> None:
+    """Write these top-level entries of a release into `tree`, as far as the release has them."""
+    present = _git(REPOSITORY, "ls-tree", "--name-only", release.commit, *entries).decode().split()
     with tarfile.open(fileobj=io.BytesIO(_git(REPOSITORY, "archive", release.commit, *present))) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11 has filters from 3.11.4 on.
         archive.extractall(tree)
+
+
+def _extract(release: Release, tree: Path) -> None:
+    unpack(release, SOURCES, tree)
     # The release asks importlib.metadata for its version, which would otherwise be that of the working tree.
     version = tomllib.loads((tree / "pyproject.toml").read_text())["project"].get("version")
     if version is None:

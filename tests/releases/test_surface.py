@@ -3,8 +3,9 @@
 import pytest
 
 from tests.releases.checkout import RELEASES, WORKING_TREE
+from tests.releases.intended import PARTS, intended
 from tests.releases.surface.check import differences_in
-from tests.releases.surface.intended import PARTS, complaint, intended
+from tests.releases.surface.intended import complaint
 
 pytestmark = pytest.mark.processes
 

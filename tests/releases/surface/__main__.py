@@ -7,8 +7,8 @@ import tempfile
 from pathlib import Path
 
 from tests.releases.checkout import RELEASES
+from tests.releases.intended import PARTS
 from tests.releases.surface import recorded
-from tests.releases.surface.intended import PARTS
 
 if __name__ == "__main__":
     for release, part in itertools.product(RELEASES, PARTS):

@@ -1,20 +1,6 @@
 """Hold the differences that were found against those that `intended.toml` allows."""
 
 import re
-import tomllib
-
-from tests.releases.checkout import HERE
-
-PARTS = ("commands", "settings", "errors", "python", "package", "http")
-
-
-def intended(release, part):
-    """The names of the differences that `intended.toml` allows in one part of a release's surface."""
-    entries = tomllib.loads((HERE / "intended.toml").read_text()).get(release, [])
-    for entry in entries:
-        assert entry.get("reason"), f"intended.toml: {entry} needs a reason"
-        assert entry.get("part") in PARTS, f"intended.toml: {entry} needs a part, one of {PARTS}"
-    return [name for entry in entries if entry["part"] == part for name in entry["differences"]]
 
 
 def complaint(release, found, allowed):
