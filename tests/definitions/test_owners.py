@@ -243,6 +243,7 @@ async def test_prune_leaves_the_subscription_of_a_program_to_a_deleted_queue(ope
     header = {"Trimaran-Owner": "program"}
     await operator.node.http.put("/v1/topics/t/subscriptions/s", json={"queue": "a"}, headers=header)
     assert "! cuts off [topics.t.subscriptions.s]" in await operator.apply("[topics.t]", "--prune", "--strict", code=2)
+    assert (await operator.apply("[topics.t]", "--prune", "--json"))["not_in_file"] == ["queues.a"]
     assert "1 to delete" in await operator.apply("[topics.t]", "--prune", "--yes")
 
 

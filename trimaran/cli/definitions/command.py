@@ -106,7 +106,7 @@ def apply(
         plan = Plan(client, definitions, flags, take_over=take_over)
         asks = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
         if not (asks or yes):
-            plan.keep_unowned_in_use()
+            plan.keep_resources_in_use()
         print_plan(plan, json=json)
         sys.stdout.flush()
         reasons = plan.consequences

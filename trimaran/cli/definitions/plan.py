@@ -135,13 +135,21 @@ class Plan:
         deletions = [each for each in self.changes if each.action == "delete" and each.resource.kind != "quota"]
         return [each for each in deletions if self.state.has_owners and not self.scope.owns(each.resource)]
 
-    def keep_unowned_in_use(self) -> None:
-        """Cancel the `unowned_deletions` if one of them cuts off a consumer, which may depend on the others too."""
+    def keep_resources_in_use(self) -> None:
+        """Cancel the deletions that would lose the future messages of other owners.
+
+        These are the queues of remaining subscriptions, and all `unowned_deletions` if one of them cuts off a consumer,
+        which may depend on the others too.
+        """
+        deleted = {each: fields for each, fields in self.state.definitions.items() if each not in self.final}
+        used = {
+            Resource("queue", fields["queue"]) for each, fields in self.final.items() if each.kind == "subscription"
+        }
         if any(each.disruptions for each in self.unowned_deletions):
-            deleted = {each: fields for each, fields in self.state.definitions.items() if each not in self.final}
-            self.unconfirmed = with_dependencies((each.resource for each in self.unowned_deletions), deleted)
-            self.final |= {each: deleted[each] for each in self.unconfirmed}
-            self.changes = [each for each in self.changes if each.resource not in self.unconfirmed]
+            used |= {each.resource for each in self.unowned_deletions}
+        self.unconfirmed = with_dependencies(used & deleted.keys(), deleted)
+        self.final |= {each: deleted[each] for each in self.unconfirmed}
+        self.changes = [each for each in self.changes if each.resource not in self.unconfirmed]
 
     def new_owners(self) -> dict[Resource, Owner]:
         """Return the records to write. After an edit of the scope, they include resources that the file has dropped."""
