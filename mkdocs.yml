@@ -109,6 +109,7 @@ nav:
       - reference/metrics.md
       - reference/input.md
       - reference/compatibility.md
+      - reference/older-releases.md
   - Internals:
       - internals/architecture.md
       - internals/replication.md
