@@ -5,7 +5,8 @@ the gap between two starts. It does not count requests in flight, so a long requ
 
 An *outage* begins when `FAILURES_MIN` messages have failed in a row, and ends with the first success. Messages keep
 their attempts meanwhile. A run of bad messages looks the same, so the window narrows, or closes for a Retry-After, only
-when the endpoint is *blamed*: after `RUN_MAX` failed first attempts in a row, or if nothing has succeeded yet.
+when the endpoint is *blamed*: after `RUN_MAX` failed first attempts in a row, if nothing has succeeded yet, or if a
+run has outlasted its Retry-After.
 
 The window reads no clock: times are monotonic seconds.
 """
@@ -26,7 +27,7 @@ RUN_MAX = 100
 MEMORY_S = 60.0
 """The endpoint stays blamed for this time after such a run. A run of this age needs only `FAILURES_MIN`."""
 HEALTHY_S = 3.0
-"""For this time after a successful first attempt, failed retries say nothing about the endpoint."""
+"""For this time after a successful first attempt, the pace ignores retries that mostly fail."""
 OUTAGE_GAP_S = (0.1, 4.0)
 """The shortest and the longest gap after a failure in an outage."""
 RESPONDING_GROWTH = 1 / 1000
@@ -134,8 +135,6 @@ class Window:
             self._is_gone = True
             return False
         is_repeat &= kind.has_reached_endpoint
-        if is_repeat and not self._run and now_s < self.first_success_s + HEALTHY_S:
-            return not result.pause_ms
         self._failures += not result.pause_ms
         if kind is Kind.REJECTED:  # an endpoint can reject bad messages while it fails all others
             return True
@@ -169,7 +168,8 @@ class Window:
         self._run_began_s = min(self._run_began_s, now_s)
         if self._run >= (FAILURES_MIN if now_s > self._run_began_s + MEMORY_S else RUN_MAX):
             self._blamed_until_s = now_s + pause_s + MEMORY_S
-        return not self._has_succeeded or now_s < self._blamed_until_s
+        has_waited = self._run >= FAILURES_MIN and 0 < pause_s <= now_s - self._run_began_s
+        return has_waited or not self._has_succeeded or now_s < self._blamed_until_s
 
     def _widen(self, now_s: float, *, is_repeat: bool) -> None:
         self._suspects.clear()

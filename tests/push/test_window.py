@@ -111,6 +111,22 @@ def test_retry_after_pauses_a_new_target_only_until_a_request_succeeds(window):
     assert (window.state(0), window.next_request_s) == ("active", 0)
 
 
+def test_outage_that_meets_only_retries_keeps_their_attempts(window):
+    record(window, 200)
+    assert sum(record(window, 503, number, now_s=1, is_repeat=True) for number in range(40)) == 5
+    assert window.allowed(1) > 1, "they may be bad messages, so new ones must not wait"
+
+
+@pytest.mark.parametrize(("other", "paused_until_s"), [(429, 18), (200, 0)])
+def test_retry_after_pauses_the_target_if_its_time_has_passed_without_a_success(window, other, paused_until_s):
+    record(window, 200)
+    for number in range(5):
+        record(window, 429, number, retry_after="9")
+    record(window, other, 5, now_s=8, retry_after="9")
+    record(window, 429, 0, now_s=9, retry_after="9", is_repeat=True)
+    assert window.paused_until_s == paused_until_s
+
+
 def test_late_success_does_not_enable_a_target_that_is_gone(window):
     assert (record(window, 410), record(window, 500), record(window, 200)) == (False, False, True)
     assert (window.state(0), window.reason, window.next_request_s) == ("disabled", "HTTP 410 Gone", math.inf)
