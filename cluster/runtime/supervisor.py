@@ -28,6 +28,8 @@ POLL_S = 0.25
 RESTART_S = (0.5, 30.0)
 """Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
 
+LAST_STOP_S = 1.0
+"""Extra time for a child that stops last, and again for the shards after it. Service managers allow only 30 s."""
 _CRASHES = (
     EXIT_FAILED,
     EXIT_DISK_FAILED,
@@ -88,12 +90,13 @@ async def supervise(
     keepers: list[asyncio.Task[None]] = []
     restarters: list[asyncio.Task[int]] = []
     failure: asyncio.Future[int] = loop.create_future()
-    total_s = stop_s * (1 + any(child.stops_last for child in children))  # a shard waits for both steps
+    total_s = stop_s + 2 * LAST_STOP_S * any(child.stops_last for child in children)
 
     async def stop(child: Child) -> None:
+        deadline_s = loop.time() + (stop_s + LAST_STOP_S if child.stops_last else total_s)
         if child.stops_last and stopping.is_set():
             await asyncio.gather(*restarters, return_exceptions=True)
-        await _stop(child, running[child.name], stop_s if child.stops_last else total_s)
+        await _stop(child, running[child.name], round(deadline_s - loop.time(), 1))
 
     try:
         for child in children:
