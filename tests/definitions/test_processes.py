@@ -31,6 +31,7 @@ async def test_definitions_span_shards_and_outlast_a_killed_node(tmp_path, capsy
         groups = await local.started()
         monkeypatch.setenv("TRIMARAN_URL", ",".join(f"http://127.0.0.1:{local.port + number}" for number in range(3)))
         await operator.diff(MANUAL, "--prune")
+        assert local.ask("GET", "/v1/owners").count(b'"quota:orders*"') == 1
         output = await operator.apply('[queues.shard2-a]\ndead_letter_queue = "orders"', code=2)
         assert ":2: queues.shard2-a.dead_letter_queue: " in output
         assert "is in shard 2" in output

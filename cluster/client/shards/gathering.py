@@ -116,10 +116,11 @@ class Gathering(NamedTuple):
             has_more = items and (len(items) >= query.limit or await page(shard, replace(query, after=last, limit=1)))
             return items, last if has_more else None
 
-        pages = await all_of(map(page_and_end, self.shards))
+        shards = [0, *self.shards] if isinstance(query, ListOwners) else self.shards  # shard 0 has those of quotas
+        pages = await all_of(map(page_and_end, shards))
         end = min((last for _, last in pages if last is not None), default=None)
         merged: dict[str, Any] = {}
-        for shard, (items, _) in zip(self.shards, pages, strict=True):
+        for shard, (items, _) in zip(shards, pages, strict=True):
             for item in items:
                 # A follower that has not applied a split yet still lists the names that have left.
                 if (name := name_of(item)) not in merged or self.routes.shard_of(name) == shard:
