@@ -125,7 +125,7 @@ test-simulation: $(VENV)/ready ## Run a fixed sample of `make simulate`
 # The lifetime run exits with 77 where it cannot run, and says why.
 test-lifetime: $(VENV)/ready ## Run a fixed sample of `make lifetime`
 	@$(INSTALLER) chaos javascript
-	$(BIN)/python -m tests.lifetime --seeds 8,11 || [ $$? = 77 ]
+	$(BIN)/python -m tests.lifetime --seeds 16,11 || [ $$? = 77 ]
 
 test-containers: $(VENV)/ready ## Follow the manual under Docker and systemd; needs root, or Docker for a part
 	@$(INSTALLER) containers

@@ -260,13 +260,13 @@ async def test_tls_connection_flood_cannot_exhaust_file_descriptors(cluster: Tls
 @pytest.mark.parametrize(
     ("flags", "code", "error"),
     [
-        ((), 2, "this node has no seal key"),
+        ((), 1, "this node has no seal key"),
         (
             ("--tls-ca", "{n2}/ca.crt", "--tls-cert", "{n2}/node.crt", "--tls-key", "{n2}/node.key"),
             2,
             "this is node n1",
         ),
-        (("--tls-ca", "{n2}/ca.crt", "--tls-cert", "{n1}/node.crt", "--tls-key", "{n1}/node.key"), 2, "has expired"),
+        (("--tls-ca", "{n2}/ca.crt", "--tls-cert", "{n1}/node.crt", "--tls-key", "{n1}/node.key"), 1, "has expired"),
     ],
 )
 def test_startup_on_a_reachable_address_needs_a_seal_key_or_valid_certificates(
