@@ -136,7 +136,9 @@ async def test_resources_of_aws_clients_are_not_pruned_until_a_file_defines_them
     assert operator.err.count("of programs (1)") == 3
     assert "0 to delete" in await operator.apply("[queues.mine]", "--prune", "--yes")
     everything = await operator.export("--all")
-    assert await operator.apply(everything) == "No changes.\n"
+    output = await operator.apply(everything)
+    assert "No changes." in output
+    assert "can prune them: queues.jobs, topics.news" in output
     assert await operator.export("--without-programs") == everything
     assert "No changes." in await operator.diff('scope = ["jobs", "news"]', "--prune")
     assert "3 to delete" in await operator.apply("[queues.mine]", "--prune")
@@ -159,7 +161,8 @@ async def test_resources_of_the_python_client_and_those_that_they_need_are_prune
     ("scope", "queue", "is_same_file"),
     [
         (["a*", "b*"], "a1", True),
-        (["a*", "b*", "new"], "a1", True),
+        (["a*", "b*", "unused", "new"], "a1", True),
+        (["a*", "b*", "new"], "a1", False),
         (["a*"], "a1", False),
         (["a*", "b*"], "a3", False),
         (["a*", "b*", "unused", "new"], "a3", False),

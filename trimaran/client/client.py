@@ -115,9 +115,8 @@ class AsyncClient(BaseClient, Aliased):
         Returns:
             The decoded response body, or None if it is empty.
         """
-        is_change = method in ("PUT", "PATCH")
         response = await self.nodes.request(
-            method, path, body, idempotency_key=idempotency_key, by_program=is_change, trace=current_trace()
+            method, path, body, idempotency_key=idempotency_key, by_program=method == "PUT", trace=current_trace()
         )
         return response.document
 

@@ -31,7 +31,7 @@ export class Client {
     const { idempotencyKey, signal } = options;
     const headers = { ...traceHeaders() };
     // Definitions files neither prune nor reset the resources and settings of programs.
-    if (method === "PUT" || method === "PATCH") headers["trimaran-owner"] = "program";
+    if (method === "PUT") headers["trimaran-owner"] = "program";
     return (await this.#nodes.call<D>({ method, path, body, idempotencyKey, signal, headers })).document;
   }
 

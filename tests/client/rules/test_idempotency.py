@@ -56,7 +56,7 @@ def test_idempotency_key_is_sent_with_every_write(cluster: Cluster) -> None:
         "async",
     ]
     assert not any("If-None-Match" in call.headers for call in cluster.calls())
-    assert {call.line.split()[0] for call in cluster.calls() if "Trimaran-Owner" in call.headers} == {"PUT", "PATCH"}
+    assert {call.line.split()[0] for call in cluster.calls() if "Trimaran-Owner" in call.headers} == {"PUT"}
 
 
 def test_idempotency_key_is_omitted_from_requests_on_receipts(cluster: Cluster) -> None:

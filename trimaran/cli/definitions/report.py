@@ -32,6 +32,8 @@ def print_plan(plan: Plan, *, json: bool) -> None:
     _note(
         "To delete, although this file has not applied them", _tables(each.resource for each in plan.unowned_deletions)
     )
+    adopted = filter(plan.scope.is_of_program, plan.defined)
+    _note("Made by programs. Once this file has applied them, it can prune them", _tables(adopted))
     _note("Not in the file, and kept without --yes because others may use them", _tables(plan.unconfirmed))
     _note("Not in the file, and kept without --prune", _tables(plan.extra))
     _note("Not in the file, and kept for programs or other files", _tables(plan.foreign))

@@ -31,7 +31,7 @@ class Scope:
         """The existing resources in this scope. A subscription is in the scope of its queue."""
 
     def _former_scopes(self) -> set[tuple[str, ...]]:
-        """Recognise a file with an edited scope: it keeps a pattern, defines an old resource, and covers them all."""
+        """Recognise a file that has gained or lost patterns: it defines an old resource, and covers them all."""
         state = self._state
         found = {state.owner(each).scope for each in self._defined}
         for resource, fields in state.definitions.items():
@@ -40,7 +40,7 @@ class Scope:
             names = (resource.name, fields["queue"]) if resource.kind == "subscription" else (resource.name,)
             if scope in found and not all(map(self.covers, filter(matcher(scope), names))):
                 found.remove(scope)
-        return {scope for scope in found if {*scope} & {*self.recorded}}
+        return {scope for scope in found if scope and ({*scope} < {*self.recorded} or {*scope} > {*self.recorded})}
 
     def owns(self, resource: Resource) -> bool:
         """Whether this file has applied a resource."""
