@@ -54,7 +54,7 @@ class Window:
         self._suspects: set[object] = set()
         self._run = 0
         self._run_began_s = math.inf
-        self._has_succeeded = False
+        self._has_succeeded = self._was_last_success_repeat = False
         self._blamed_until_s = self.first_success_s = -math.inf
         """The latter is when a first attempt last succeeded."""
         self.pace = Pace()
@@ -168,13 +168,15 @@ class Window:
         self._run_began_s = min(self._run_began_s, now_s)
         if self._run >= (FAILURES_MIN if now_s > self._run_began_s + MEMORY_S else RUN_MAX):
             self._blamed_until_s = now_s + pause_s + MEMORY_S
-        has_waited = self._run >= FAILURES_MIN and 0 < pause_s <= now_s - self._run_began_s
+        may_be_good = self._run >= FAILURES_MIN or self._was_last_success_repeat
+        has_waited = may_be_good and 0 < pause_s <= now_s - self._run_began_s
         return has_waited or not self._has_succeeded or now_s < self._blamed_until_s
 
     def _widen(self, now_s: float, *, is_repeat: bool) -> None:
         self._suspects.clear()
         self._failures = self._run = 0
         self._run_began_s = math.inf
+        self._was_last_success_repeat = is_repeat
         if not is_repeat:
             self.first_success_s = now_s
         if not self._has_succeeded:

@@ -127,6 +127,14 @@ def test_retry_after_pauses_the_target_if_its_time_has_passed_without_a_success(
     assert window.paused_until_s == paused_until_s
 
 
+@pytest.mark.parametrize(("retry_has_succeeded", "paused_until_s"), [(True, 18), (False, 0)])
+def test_refused_retries_pause_the_target_only_if_such_retries_can_succeed(window, retry_has_succeeded, paused_until_s):
+    record(window, 200, is_repeat=retry_has_succeeded)
+    for now_s in (0, 9):
+        record(window, 429, now_s=now_s, retry_after="9", is_repeat=True)
+    assert window.paused_until_s == paused_until_s
+
+
 def test_late_success_does_not_enable_a_target_that_is_gone(window):
     assert (record(window, 410), record(window, 500), record(window, 200)) == (False, False, True)
     assert (window.state(0), window.reason, window.next_request_s) == ("disabled", "HTTP 410 Gone", math.inf)
