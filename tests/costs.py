@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Callable
 
@@ -14,9 +15,13 @@ def calls(work: Callable[[], object]) -> int:
         nonlocal count
         count += 1
 
+    was_collecting = gc.isenabled()
+    gc.disable()  # a collection would add the calls of its callbacks, and of other tests' finalizers
     sys.setprofile(counted)
     try:
         work()
     finally:
         sys.setprofile(None)
+        if was_collecting:
+            gc.enable()
     return count
