@@ -99,7 +99,7 @@ test-features: $(VENV)/ready ## Run the tests of `make test`, without the linter
 # A step that ends with & runs beside the next ones, each of which would leave a core idle.
 test-remaining: $(VENV)/ready ## Run all tests that `make test` leaves out, as CI does; needs root
 	@$(STEPS) "make test-simulation &" "make test-setup" "$(INSTALLER) containers &" "make test-extended" \
-		"make test-releases-ci &" "make test-lifetime &" "make test-containers"
+		"make test-releases-ci" "make test-lifetime &" "make test-containers"
 
 INSTALLER := $(BIN)/python -m tests.installer
 test-setup: $(VENV)/ready ## List and install the programs that the extended tests need
