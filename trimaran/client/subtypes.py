@@ -1,4 +1,4 @@
-"""Reads the `subtype` of an error response, which tells apart the causes of one error type."""
+"""Reads the `subtype` of an error response, which distinguishes the causes of one error type."""
 
 from collections.abc import Mapping
 from typing import Any

@@ -45,7 +45,7 @@ def find(module, name):
         return _load(module, name)
     except (ModuleNotFoundError, AttributeError):
         words = set(module.split("."))
-        scores = {home: (len(words & set(home.split("."))), -home.count(".")) for home in _homes()[name]}
+        scores = {home: (len(words & set(home.split("."))), -home.count(".")) for home in _locations()[name]}
     best = [home for home, score in scores.items() if score == max(scores.values())]
     return _load(best[0], name) if len(best) == 1 else Removed(f"{module}.{name}")
 
@@ -55,16 +55,16 @@ def _load(module, name):
 
 
 @cache
-def _homes():
+def _locations():
     """For each name, the modules that define it, and the packages that have a module of that name."""
-    homes = defaultdict(set)
+    locations = defaultdict(set)
     for folder in ("api", "cluster", "storage", "trimaran"):
         for path in (REPOSITORY / folder).rglob("*.py"):
             dotted = ".".join(path.relative_to(REPOSITORY).with_suffix("").parts)
             module = f"trimaran.{dotted.removeprefix('trimaran.')}".removesuffix(".__init__")
             package, _, last = module.rpartition(".")
-            homes[last].add(package)
+            locations[last].add(package)
             for defined, assigned in DEFINITION.findall(path.read_text()):
                 for name in (defined or assigned).split(", "):
-                    homes[name].add(module)
-    return homes
+                    locations[name].add(module)
+    return locations
