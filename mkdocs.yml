@@ -113,6 +113,7 @@ nav:
   - Internals:
       - internals/architecture.md
       - internals/replication.md
+      - internals/time.md
       - internals/shards.md
       - internals/storage.md
       - internals/encryption.md

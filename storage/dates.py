@@ -36,6 +36,21 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
         """How far the calendar is ahead of cluster time now."""
         return self.steps[-1][1] if self.steps else 0
 
+    @property
+    def offsets_ms(self) -> list[int]:
+        """All offsets that the calendar has had, oldest first."""
+        return [0, *(offset_ms for _, offset_ms in self.steps)]
+
+    @property
+    def highest_earlier_date_ms(self) -> int:
+        """The highest date that the calendar has reached before its latest step, or 0."""
+        return max((step[0] + before for step, before in zip(self.steps, self.offsets_ms, strict=False)), default=0)
+
+    def largest_step_ms(self, after_ms: int, until_ms: int) -> int:
+        """Return the size of the largest step that arrived between two dates, or 0."""
+        steps = zip(self.steps, self.offsets_ms, strict=False)
+        return max((step[1] - before for step, before in steps if after_ms < sum(step) <= until_ms), default=0)
+
     def with_step(self, from_ms: int, offset_ms: int) -> Calendar:
         """Return the calendar with a further step. Beyond the limit, the oldest step extends to all earlier times."""
         steps = (*self.steps, (from_ms, offset_ms))

@@ -129,6 +129,8 @@ GRANTS_LEVEL = 10
 
 ALL_OWNERS_LEVEL = 11
 """A definitions file can own a quota, and a program can own a schedule or a push target."""
+PAST_RUNS_LEVEL = 11
+"""A schedule records the periods whose runs are done, so that a step back of the calendar repeats none."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

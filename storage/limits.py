@@ -393,6 +393,9 @@ CALENDAR_STEPS_MAX = 256
 SCHEDULE_LATE_MS = 60 * 1000
 """A run that is later than this counts as missed. It is longer than any failover, so a failover skips no run."""
 
+SCHEDULE_PERIODS_MAX = 32
+"""Periods of past runs that a schedule records. Each series of omitted runs starts a new one."""
+
 SCHEDULE_CATCH_UP_MAX = 1000
 """Maximum missed runs of a schedule that are sent in a row. Of any further ones, only the last is sent."""
 

@@ -19,6 +19,7 @@ import secrets
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from operator import attrgetter
 from typing import Literal, TypeVar
 
 import msgspec
@@ -39,6 +40,7 @@ Progress = Callable[[str, int], None]
 """Called often during long work, with a description of the step and the percentage done."""
 
 _CLUSTER_ID = re.compile("[0-9a-f]+")
+_DATE = attrgetter("at_ms")
 
 _T = TypeVar("_T")
 _R = TypeVar("_R")
@@ -90,8 +92,10 @@ class Point(msgspec.Struct, frozen=True):
 
     base: the number of the snapshot point that it builds on; its own for a snapshot point.
     writer: identifies the process that wrote it. level, queues, messages: as of the snapshot.
-    ordered_from: the number from which times have never fallen. They fall only after the clocks were set back.
+    ordered_from: the number from which times have never fallen. A step back of the clocks starts such a series, and so
+        does every later step forward.
     requires_encryption: whether the cluster did. A restore must know that before it writes anything.
+    running_ms, downtime_ms: the two parts of cluster time at the snapshot. Releases up to 0.4.0 stored neither.
     """
 
     number: int
@@ -106,6 +110,8 @@ class Point(msgspec.Struct, frozen=True):
     shards: list[ShardPoint]
     ordered_from: int = 0
     requires_encryption: bool = False
+    running_ms: int | None = None
+    downtime_ms: int = 0
 
     @property
     def shard_numbers(self) -> list[int]:
@@ -226,23 +232,29 @@ class Catalog:
                 continue
         return None
 
-    def point_at(self, numbers: list[int], at_ms: int) -> Point | None:
-        """Return the last point that is not after `at_ms`, or None.
+    def last_point(self, numbers: list[int], time_of: Callable[[Point], int], until_ms: int) -> Point | None:
+        """Return the last point whose time is not after `until_ms`, or None. If times fall, it may be an earlier one.
 
         Points whose manifest is damaged are skipped, so that they do not prevent the restore of others.
         """
-        newest = self.intact_point(numbers, len(numbers) - 1)
-        if newest is None:
-            return None
-        start = bisect_left(numbers, newest.ordered_from)
-        ordered = numbers[start:]
 
-        def time_of(position: int) -> int:
-            point = self.intact_point(ordered, position)
-            return 0 if point is None else point.at_ms
+        def time_at(position: int) -> int:
+            point = self.intact_point(numbers, position)
+            return 0 if point is None else time_of(point)
 
-        found = self.intact_point(ordered, bisect_right(range(len(ordered)), at_ms, key=time_of) - 1)
-        return found or self.point_at(numbers[:start], at_ms)
+        return self.intact_point(numbers, bisect_right(range(len(numbers)), until_ms, key=time_at) - 1)
+
+    def point_at(self, numbers: list[int], at_ms: int) -> Point | None:
+        """Return the closest point that is not after `at_ms`, or None. Of a date that was shown twice, the later."""
+        found: list[Point] = []
+        while (newest := self.intact_point(numbers, len(numbers) - 1)) is not None:
+            start = bisect_left(numbers, newest.ordered_from)
+            if (point := self.last_point(numbers[start:], _DATE, at_ms)) is not None:
+                found.append(point)
+                if at_ms <= newest.at_ms:
+                    break
+            numbers = numbers[:start]
+        return max(found, key=_DATE, default=None)
 
     def logs_of(self, point: Point) -> dict[int, list[ObjectRef]]:
         """Return the log objects between each shard's snapshot and the point, in order."""

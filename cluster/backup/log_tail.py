@@ -12,13 +12,14 @@ from trimaran.storage.operations.entry import ENTRY_HEADER, ENTRY_KIND
 class LogTail:
     """The entries after `start`, which is a snapshot or a shard's part of the previous point."""
 
-    def __init__(self, uploads: Uploads, start: ShardPoint, at_ms: int) -> None:
+    def __init__(self, uploads: Uploads, start: ShardPoint, at_ms: int, calendar: Calendar | None = None) -> None:
         """No operation up to `start` is later than `at_ms`."""
         self.start = start
         self.cluster = uploads.catalog.cluster
         self.index = start.index
         self.term = start.term
         self.at_ms = at_ms
+        self.calendar = calendar or Calendar()
         self._uploads = uploads
         self._paths: list[str] = []
         self._entries: list[tuple[int, bytes]] = []
@@ -31,6 +32,7 @@ class LogTail:
 
     def add(self, entries: list[tuple[int, bytes]], calendar: Calendar) -> None:
         """Append the next entries, which `calendar` dates."""
+        self.calendar = calendar
         for term, payload in entries:
             self._entries.append((term, payload))
             self.index += 1

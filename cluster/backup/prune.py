@@ -8,12 +8,14 @@ of a point that has not been written yet have a higher number, so an upload in p
 from __future__ import annotations
 
 from trimaran.cluster.backup.catalog import Catalog, Kind, Point, number_of
+from trimaran.cluster.backup.point_times import oldest_kept
+from trimaran.storage.dates import Calendar
 
 _SNAPSHOT_KINDS: tuple[Kind, ...] = ("snapshots", "state", "inventory", "bodies")
 
 
-def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
-    """Keep everything that a restore to `keep_from_ms` or later needs, or all points for None. Raises `BackupError`."""
+def prune(catalog: Catalog, keep_from_ms: int | None, calendar: Calendar | None = None) -> None:
+    """Keep all points, or those for a restore to the running time `keep_from_ms` or later. Raises `BackupError`."""
     numbers = catalog.numbers()
     if not numbers:
         return
@@ -23,7 +25,7 @@ def prune(catalog: Catalog, keep_from_ms: int | None) -> None:
     before = catalog.point(newest.base - 1).base if newest.base - 1 in numbers else newest.base - 1
     unused = _uploaded_for(range(before + 1, newest.base + 1), stored)
     needed = _needed(catalog, newest)
-    oldest = None if keep_from_ms is None else catalog.point_at(numbers, keep_from_ms)
+    oldest = None if keep_from_ms is None else oldest_kept(catalog, numbers, keep_from_ms, calendar or Calendar())
     if oldest is not None:
         unused |= _uploaded_for(range(oldest.base), [*stored, *_stored(catalog, newest, ("log",))])
         needed |= _needed(catalog, oldest)

@@ -61,7 +61,7 @@ class ShardReader:
                 )
             kept_after = self.kept_after if view.leader == self.source else None
             response = self._request_log(view.leader, kept_after) if view.leader in view.sources else None
-            if response is not None and response.is_current and view.cluster:
+            if response is not None and response.is_current and response.clock_ms and view.cluster:
                 self.cluster = view.cluster
                 return response
             if feed.monotonic() > deadline_s:

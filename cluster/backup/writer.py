@@ -28,12 +28,14 @@ from trimaran.cluster.backup.feed import Feed
 from trimaran.cluster.backup.log_reading import read_once, read_to_cut
 from trimaran.cluster.backup.log_tail import LogTail
 from trimaran.cluster.backup.objects import Codec
+from trimaran.cluster.backup.point_times import in_order, split_cluster_time
 from trimaran.cluster.backup.probe import probe
 from trimaran.cluster.backup.prune import prune
 from trimaran.cluster.backup.shard_reader import ShardReader
 from trimaran.cluster.backup.snapshot import take_snapshot
 from trimaran.cluster.backup.space import SpaceCheck, no_check
 from trimaran.cluster.network.wire import BackupLogResponse
+from trimaran.cluster.raft.clock import SET_BACK_MS
 from trimaran.storage.database.snapshot_reader import StateSummary
 
 FULL_INTERVAL_MS = 7 * 86_400_000
@@ -41,8 +43,6 @@ FULL_INTERVAL_MS = 7 * 86_400_000
 
 LOG_POLL_S = 1.0
 LOG_RETRY_S = 5.0
-SET_BACK_MS = 60_000
-"""After a smaller step back of the calendar, points keep the time of the last one until the calendar passes it."""
 LOG_POINT_S = 10.0
 """Interval between log points. None is written while the log does not grow."""
 
@@ -163,7 +163,9 @@ class Writer:
         Raises `BackupError` or `StoppedError`.
         """
         leader = self._ask_leader()
+        asked_s = self._feed.monotonic()
         newest = self._read_newest()
+        running_ms, downtime_ms = split_cluster_time(leader, newest)
         assert self._number is not None
         draft = _Draft(self._number + 1, newest)
         try:
@@ -179,16 +181,18 @@ class Writer:
                     for uploads in draft.uploads:
                         uploads.discard()
                     if not isinstance(error, PermanentError):
-                        self._prune(leader.clock_ms)  # the destination may be full of expired points
+                        self._prune(running_ms, leader)  # the destination may be full of expired points
             raise
         finally:
             self._release_logs()
+        running_ms += int(1000 * (self._feed.monotonic() - asked_s))
+        point = msgspec.structs.replace(point, running_ms=running_ms, downtime_ms=downtime_ms)
         self._commit(point)
         self._needs_probe = False
         self._listener.on_snapshot(point)
         self._record(point)
         try:
-            self._prune(point.at_ms)
+            self._prune(running_ms, leader)
         except BackupError as error:
             self._listener.on_warning(f"the backup is complete, but old objects were not deleted: {error}")
         return point
@@ -255,17 +259,10 @@ class Writer:
                     "disk is nearly full: run the backup again"
                 ) from None
         parts, sizes = zip(*(tail.finish() for tail in draft.tails.values()), strict=True)
-        at_ms = max(tail.at_ms for tail in draft.tails.values())
-        ordered_from = 0
-        if draft.newest is not None and draft.newest.at_ms > at_ms + SET_BACK_MS:
-            ordered_from = draft.number
-        elif draft.newest is not None:
-            at_ms = max(at_ms, draft.newest.at_ms)
-            ordered_from = draft.newest.ordered_from
-        return Point(
+        point = Point(
             number=draft.number,
             base=draft.number,
-            at_ms=at_ms,
+            at_ms=max(tail.at_ms for tail in draft.tails.values()),
             writer=self._token,
             release=__version__,
             level=max(summary.level for summary in draft.summaries),
@@ -273,9 +270,9 @@ class Writer:
             messages=sum(summary.messages for summary in draft.summaries),
             added_bytes=sum(sizes),
             shards=list(parts),
-            ordered_from=ordered_from,
             requires_encryption=self._readers[0].requires_encryption,
         )
+        return in_order(point, draft.newest, [tail.calendar for tail in draft.tails.values()])
 
     def _add_shard(self, draft: _Draft, shard: int, leader: BackupLogResponse) -> None:
         """Upload a shard's snapshot, with only the new bodies if possible."""
@@ -309,7 +306,8 @@ class Writer:
         reader.kept_after = snapshot.index if shard or summary.has_data_shards else reader.kept_after
         path = uploads.add("snapshots", msgspec.json.encode(snapshot), snapshot.index)
         start = ShardPoint(shard, uploads.finish()[path], [], snapshot.index, snapshot.term)
-        draft.tails[shard] = LogTail(uploads, start, max(leader.clock_ms, leader.calendar.date_of(summary.clock_ms)))
+        at_ms = max(leader.clock_ms, leader.calendar.date_of(summary.clock_ms))
+        draft.tails[shard] = LogTail(uploads, start, at_ms, leader.calendar)
         draft.summaries.append(summary)
 
     def _keep_up(self, draft: _Draft) -> None:
@@ -355,8 +353,8 @@ class Writer:
         if (cause := self._feed.record(point.at_ms, self._plan.every_ms)) is not None:
             self._listener.on_warning(f"the backup is complete, but the cluster's monitoring lacks it: {cause}")
 
-    def _prune(self, now_ms: int) -> None:
-        prune(self._catalog, None if self._plan.keep_ms is None else now_ms - self._plan.keep_ms)
+    def _prune(self, running_ms: int, leader: BackupLogResponse) -> None:
+        prune(self._catalog, None if self._plan.keep_ms is None else running_ms - self._plan.keep_ms, leader.calendar)
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
@@ -429,5 +427,6 @@ class Writer:
             shards=list(parts),
             requires_encryption=self._readers[0].requires_encryption,
         )
+        point = in_order(point, previous, [tail.calendar for tail in tails.values()])
         self._commit(point)
         return point

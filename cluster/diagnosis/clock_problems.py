@@ -22,6 +22,11 @@ def find_clock_problems(leaders: Iterable[Report | None]) -> Iterator[Finding]:
         remedy += " within three minutes." if report.level >= CALENDAR_LEVEL else " once you finish the upgrade."
         what = f"The clock of {node} is {_distance(skew_s)} the cluster's calendar"
         yield Finding("clock-mismatch", "warning", what, remedy, node=node)
+    set_back = [each for each in reports if each.set_back_from_ms and each.clock_ms]
+    if behind_ms := max((it.set_back_from_ms - it.clock_ms - it.calendar_offset_ms for it in set_back), default=0):
+        what = f"The clocks were set back, and are {_distance(-behind_ms // 1000)} a date that the cluster had reached"
+        remedy = f"{CHECK}. Until then, the downtime of a reboot may not count. Schedules repeat no run."
+        yield Finding("clock-set-back", "note", what, remedy)
     for report in reports:
         # Only leaders of release 0.3.0 report this field.
         if (mismatch := report.clock_mismatch) is not None:

@@ -2,7 +2,8 @@
 
 A proposal takes effect only if the schedule has not changed since it was read (`storage.rules.schedules`), so a stale
 or repeated proposal is harmless. A fire time counts as *missed* if it is later than any failover takes, or fell within
-a pause. The plan's `catch_up` setting decides what happens to missed times.
+a pause. The plan's `catch_up` setting decides what happens to missed times. After the calendar was set back, a time
+that has fired does not fire again, and no time before it or before the schedule's start counts as missed.
 """
 
 from __future__ import annotations
@@ -11,14 +12,16 @@ from collections import deque
 from functools import lru_cache
 
 import msgspec
+import structlog
 
 from trimaran.cluster.leader.cron import Schedule as Timing
 from trimaran.cluster.leader.cron import ScheduleError, next_runs, parse_cron, parse_every
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.router import Router
+from trimaran.cluster.leader.wall_clocks import STEP_MS
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import encode_block
-from trimaran.storage.dates import read_calendar
+from trimaran.storage.dates import Calendar, read_calendar
 from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.limits import SCHEDULE_CATCH_UP_MAX, SCHEDULE_LATE_MS
 from trimaran.storage.operations.entry import encode_item
@@ -26,7 +29,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import FireSchedule
 from trimaran.storage.options import Plan
 from trimaran.storage.queries.schedules import due_schedules, next_alarm_ms
-from trimaran.storage.records import NEVER, Schedule
+from trimaran.storage.records import NEVER, Schedule, TrackedSchedule
 from trimaran.storage.rules.schedules import publish_of
 
 _STEPS_MAX = 64
@@ -35,6 +38,8 @@ _BYTES_MAX = 1024 * 1024
 """Bytes of scheduled messages per entry, which leaves space for other requests. The last message may exceed it."""
 _ROUTING_MAX = 1000
 """Maximum number of scheduled publishes that are being routed at a time."""
+
+_log = structlog.get_logger()
 
 
 class Occurrences:
@@ -61,7 +66,8 @@ class Occurrences:
         if due_ms is None or due_ms > now_ms:
             return []
         items: list[bytes] = []
-        date_ms = now_ms + read_calendar(self._state).offset_ms
+        calendar = read_calendar(self._state)
+        date_ms = now_ms + calendar.offset_ms
         steps_left = _STEPS_MAX
         bytes_left = _BYTES_MAX
         routing = set(self._routing)
@@ -73,7 +79,7 @@ class Occurrences:
         for schedule in due_schedules(self._state, date_ms, routing):
             if steps_left <= 0 or bytes_left <= 0 or len(self._routing) >= _ROUTING_MAX:
                 break
-            operation, steps = occurrence(schedule, date_ms, cause)
+            operation, steps = occurrence(schedule, date_ms, cause, calendar)
             steps_left -= steps
             block = b""
             if operation.occurrence_ms:
@@ -102,7 +108,9 @@ class Occurrences:
         self._is_in_flight = False
 
 
-def occurrence(schedule: Schedule, now_ms: int, cause: str = "") -> tuple[FireSchedule, int]:
+def occurrence(
+    schedule: TrackedSchedule, now_ms: int, cause: str = "", calendar: Calendar | None = None
+) -> tuple[FireSchedule, int]:
     """Return the operation for a schedule that is due at the date `now_ms`, and the number of computed fire times."""
     name = schedule.name
     version = schedule.version
@@ -114,21 +122,35 @@ def occurrence(schedule: Schedule, now_ms: int, cause: str = "") -> tuple[FireSc
         return FireSchedule(
             name, version, due_ms, NEVER, error=f"the leader cannot parse this schedule ({error}): save it again"
         ), 1
+    done = schedule.known_done
     if not due_ms:
-        first_ms = _next(timing, schedule.after_ms)
-        # That run was already sent before the calendar stepped back, so skip it.
-        if first_ms == schedule.last_ms:
-            first_ms = _next(timing, first_ms)
+        first_ms = _next(timing, schedule.after_ms, done)
+        if done and first_ms != _next(timing, schedule.after_ms, []):
+            _log.warning("a schedule skips runs that it has sent", schedule=name, seconds=(first_ms - now_ms) // 1000)
         return FireSchedule(name, version, 0, first_ms), 1
     missed_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
     if due_ms > missed_ms:
-        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, error=cause), 1
+        return FireSchedule(name, version, due_ms, _next(timing, due_ms, done), due_ms, error=cause), 1
+    if (settled_ms := _settled_until_ms(schedule, now_ms, calendar or Calendar())) >= due_ms:
+        return FireSchedule(name, version, due_ms, _next(timing, settled_ms, done)), 1
     if schedule.plan.catch_up == "none":
-        return FireSchedule(name, version, due_ms, _next(timing, missed_ms)), 1
+        return FireSchedule(name, version, due_ms, _next(timing, missed_ms, done)), 1
     if schedule.plan.catch_up == "all" and schedule.caught_up < SCHEDULE_CATCH_UP_MAX:
-        return FireSchedule(name, version, due_ms, _next(timing, due_ms), due_ms, True, cause), 1
+        return FireSchedule(name, version, due_ms, _next(timing, due_ms, done), due_ms, True, cause), 1
     last_ms, steps = last_until(timing, due_ms, missed_ms)
-    return FireSchedule(name, version, due_ms, _next(timing, missed_ms), last_ms, True, cause), steps + 1
+    return FireSchedule(name, version, due_ms, _next(timing, missed_ms, done), last_ms, True, cause), steps + 1
+
+
+def _settled_until_ms(schedule: TrackedSchedule, now_ms: int, calendar: Calendar) -> int:
+    """Return the date up to which no run can have been missed: that of the latest past run, or of the start.
+
+    The schedule may have started while the calendar was behind, so its start is dated by the highest offset that the
+    calendar had by then and has now reached again.
+    """
+    started_ms = schedule.started_ms or schedule.created_ms
+    earlier = Calendar(tuple(step for step in calendar.steps if step[0] <= started_ms + 1))
+    starts_ms = [started_ms + each for each in earlier.offsets_ms if each <= calendar.offset_ms + STEP_MS]
+    return max([0, *starts_ms, *(end_ms - 1 for first_ms, end_ms in schedule.known_done if first_ms <= now_ms)])
 
 
 @lru_cache(maxsize=10_000)
@@ -154,8 +176,12 @@ def next_times(schedule: Schedule, count: int) -> list[int]:
     return [schedule.next_ms, *next_runs(timing, schedule.next_ms, count - 1)]
 
 
-def _next(timing: Timing, after_ms: int) -> int:
+def _next(timing: Timing, after_ms: int, done: list[tuple[int, int]]) -> int:
+    """Return the first fire time after `after_ms` that is in none of the sorted periods."""
     found = timing.next_after(after_ms)
+    for first_ms, end_ms in done:
+        if found is not None and first_ms <= found < end_ms:
+            found = timing.next_after(end_ms - 1)
     return NEVER if found is None else found
 
 

@@ -2,7 +2,8 @@
 
 The calendar moves only as far as a majority of the wall clocks is off in the same direction. One wrong clock therefore
 has no effect, even while only two of three nodes run. A step back is taken at once, because it delivers nothing early.
-A step forward delivers messages and fires schedules, so it first has to last, unless a time service vouches for it.
+A step forward delivers messages and fires schedules, so it first has to last, unless a time service vouches for it
+or it undoes a step back.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Collection
 from math import inf
 
 from trimaran.cluster.raft.clock import STABLE_S, ClusterClock
+from trimaran.storage.dates import Calendar
 
 STEP_MS = 1000
 """The smallest difference for which the calendar steps. Smaller ones are slewed away."""
@@ -24,16 +26,20 @@ def reached_by_majority(values: Collection[float], voters: int) -> float:
 
 
 class WallClocks:
-    """The wall clocks as the leader `name` knows them in one term."""
+    """The wall clocks as the replica `name` knows them. A follower knows only its own."""
 
     def __init__(self, name: str, clock: ClusterClock) -> None:
         self._name = name
         self._clock = clock
+        self._pending = (inf, 0.0)
+        """The time since which a step forward has been due, and its size. An election does not restart that wait."""
+        self.start_term()
+
+    def start_term(self) -> None:
+        """Forget the clocks of an earlier term."""
         self._offsets_ms: dict[str, tuple[int, int]] = {}
         """The least and the most by which each wall clock is ahead of cluster time."""
-        self._compared_s = clock.uptime_s()
-        self._pending = (inf, 0.0)
-        """The time since which a step forward has been due, and its size."""
+        self._compared_s = self._clock.uptime_s()
         self._differing_since_s: dict[str, float] = {}
         self.skews_s: dict[str, int] = {}
         """How far each wall clock that lastingly differs is ahead of the calendar."""
@@ -50,9 +56,10 @@ class WallClocks:
         """Forget the wall clock of a disconnected node."""
         self._offsets_ms.pop(node, None)
 
-    def compare(self, offset_ms: int, voters: Collection[str]) -> int:
+    def compare(self, calendar: Calendar, voters: Collection[str]) -> int:
         """Slew cluster time, and return the step that the calendar must take now, or 0. Call this periodically."""
         now_s = self._clock.uptime_s()
+        offset_ms = calendar.offset_ms
         ahead_ms = {
             node: max(least_ms - offset_ms, min(most_ms - offset_ms, 0))
             for node, (least_ms, most_ms) in self._offsets_ms.items()
@@ -65,18 +72,32 @@ class WallClocks:
         self._note_differences(ahead_ms, step_ms, now_s)
         self._clock.slew(step_ms, min(now_s - self._compared_s, LASTING_S))
         self._compared_s = now_s
+        if forward_ms == -inf:
+            return 0
+        if self.has_lasted(step_ms) or step_ms < -STEP_MS:
+            return step_ms
+        if step_ms <= STEP_MS:
+            return 0
+        if abs(ahead_ms.get(self._name, inf) - step_ms) <= STEP_MS and self._clock.is_synchronized():
+            return step_ms
+        # If most of the step returns to an earlier offset, only the rest has to last.
+        returns_ms = [each - offset_ms for each in calendar.offsets_ms]
+        return min(step_ms, max((each for each in returns_ms if step_ms / 2 < each <= step_ms + STEP_MS), default=0))
+
+    def has_lasted(self, step_ms: int) -> bool:
+        """Record the step that is due now, and return whether it is a step forward that has lasted long enough."""
+        now_s = self._clock.uptime_s()
         if step_ms <= STEP_MS:
             self._pending = (inf, 0.0)
-            return step_ms if step_ms < -STEP_MS else 0
-        if abs(step_ms - self._pending[1]) > STEP_MS:
+        elif abs(step_ms - self._pending[1]) > STEP_MS:
             self._pending = (now_s, step_ms)
-        has_lasted = now_s - self._pending[0] >= min(step_ms / 1000, STABLE_S)
-        is_own = abs(ahead_ms.get(self._name, inf) - step_ms) <= STEP_MS
-        return step_ms if has_lasted or (is_own and self._clock.is_synchronized()) else 0
+        return now_s - self._pending[0] >= min(step_ms / 1000, STABLE_S)
 
     def _note_differences(self, ahead_ms: dict[str, int], step_ms: int, now_s: float) -> None:
         before = self._differing_since_s
-        since_s = {node: before.get(node, now_s) for node, each in ahead_ms.items() if abs(each) > STEP_MS}
+        # While the responses are slow, the calendar may lag behind correct clocks by as much.
+        limit_ms = STEP_MS + max((most_ms - least_ms for least_ms, most_ms in self._offsets_ms.values()), default=0)
+        since_s = {node: before.get(node, now_s) for node, each in ahead_ms.items() if abs(each) > limit_ms}
         self._differing_since_s = since_s
         # A pause of the nodes leaves the calendar behind correct clocks, until the step forward has lasted.
         lasting_s = LASTING_S + (step_ms / 1000 if STEP_MS < step_ms <= 1000 * STABLE_S else 0)

@@ -42,6 +42,7 @@ HELLO_BYTES_MAX = 4096
 """Maximum frame size until the peer is identified, which limits the memory that an unknown peer can use."""
 HELLO_TIMEOUT_S = 2.0
 """Timeout for a new connection to send its hello."""
+GATEWAY_HEARTBEAT_S = 1.0
 
 HELLO, REFUSED, RAFT, PING, OPERATIONS, CANCEL, OUTCOMES, REPORT, CONTROL_REQUEST, CONTROL_RESPONSE, REMOVED = range(
     1, 12
@@ -209,7 +210,9 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     is_stopping: whether it only waits for its node's gateways and pusher to finish.
     key_record: in shard 0, the applied record of storage keys and seal keys, as of `access_index`.
     clock_ms: on a serving leader, the cluster time; 0 from releases up to 0.3.0. calendar_offset_ms: how far the
-    calendar is ahead of it.
+    calendar is ahead of it. set_back_from_ms: on a leader, the highest date so far, if the calendar is far behind it.
+    silent_gateways: in shard 0, how many of its node's gateways do not respond. commit_s: the whole seconds that its
+    last commit took. Both are 0 from releases up to 0.4.0.
     """
 
     node: str
@@ -246,6 +249,9 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     key_record: KeyRecord = NO_RECORD
     clock_ms: int = 0
     calendar_offset_ms: int = 0
+    set_back_from_ms: int = 0
+    silent_gateways: int = 0
+    commit_s: int = 0
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -370,6 +376,12 @@ class PublishChecks(msgspec.Struct, array_like=True, frozen=True, tag=130):
     checks: SelfChecks
 
 
+class GatewayHeartbeat(msgspec.Struct, array_like=True, frozen=True, tag=133):
+    """Shows a gateway's own replica that the gateway with this `number` is serving. There is no response."""
+
+    number: int
+
+
 class KeyUsageRequest(msgspec.Struct, array_like=True, frozen=True, tag=131):
     """Reports when access keys were used. Unless `number` is 0, it requests a `KeyUsageResponse`.
 
@@ -467,6 +479,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its calendar time.
     data_shards: in shard 0, those of the applied map. is_encrypted: whether its store is.
     calendar: gives the dates of the entries. requires_encryption: in shard 0, whether the cluster does.
+    downtime_ms: the part of cluster time that was counted while all replicas were down.
     """
 
     number: int
@@ -479,6 +492,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     is_encrypted: bool = False
     calendar: Calendar = Calendar()
     requires_encryption: bool = False
+    downtime_ms: int = 0
 
 
 class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):
@@ -512,6 +526,7 @@ ControlRequest = (
     | AuditRequest
     | ResyncRequest
     | PublishChecks
+    | GatewayHeartbeat
     | KeyUsageRequest
     | ResourcesRequest
     | HandoverRequest

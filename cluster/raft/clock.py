@@ -6,9 +6,11 @@ late. Dates come from the calendar, which is cluster time plus a replicated offs
   * A follower adopts every timestamp of its leader, and counts on with its boot clock. A timestamp is old when it
     arrives, so no follower is ahead of the leader, and a new leader simply continues with its own clock.
   * A replica stores how its machine's clocks relate to cluster time (`ClockReference`). After a restart, that gives it
-    an estimate which includes the downtime, but no step that the wall clock made while the replica was running.
+    an estimate which includes the downtime, but neither an earlier step of the wall clock nor its correction.
   * A leader that has no cluster time resumes at the highest estimate that a majority has reached. One wrong clock
-    therefore cannot advance it.
+    therefore cannot advance it. An estimate from before the latest `Resumption` does not count.
+
+`tests/clocks` enumerates the sequences of events against these rules.
 """
 
 from __future__ import annotations
@@ -25,6 +27,19 @@ DOWNTIME_MS_MAX = 72 * 3_600_000
 """Longest downtime that counts on the word of an unconfirmed wall clock. It is longer than a weekend, and shorter than
 the shortest common retention period, the four days of SQS.
 """
+SET_BACK_MS = 60_000
+"""A wall clock that falls back by more than this was set back. A hardware clock may lose less during a reboot."""
+TOLERANCE_MS = 100
+"""How far a stored `ClockReference` may be off before it is written again, which costs a checkpoint."""
+UNKNOWN_MS = 1 << 60
+
+
+class Resumption(msgspec.Struct, array_like=True, frozen=True, order=True):
+    """The latest start of cluster time from estimates, which may have lost any amount of time."""
+
+    term: int = 0
+    downtime_ms: int = 0
+    """The sum of the downtimes that this and all earlier resumptions have counted."""
 
 
 class ClockReference(msgspec.Struct, array_like=True, frozen=True):
@@ -34,6 +49,29 @@ class ClockReference(msgspec.Struct, array_like=True, frozen=True):
     boot_offset_ms: int = 0
     boot_id: str = ""
     """The boot that `boot_offset_ms` applies to; empty if unknown."""
+    resumption: Resumption = Resumption()
+    behind_ms: int = 0
+    """How far the wall clock may be behind. So much of an apparent downtime may be its correction."""
+    has_time_service: bool = False
+    """Whether the wall clock has ever been synchronized."""
+
+    def step_ms(self, earlier: ClockReference) -> int:
+        """Return how far the wall clock has stepped forward since an earlier reference of the same boot."""
+        return self.wall_offset_ms - self.boot_offset_ms - (earlier.wall_offset_ms - earlier.boot_offset_ms)
+
+    def after(self, earlier: ClockReference, *, is_rebooted: bool, is_synchronized: bool) -> ClockReference:
+        """Return this reference with the evidence on the wall clock that follows from the one before."""
+        if is_synchronized:
+            behind_ms = 0
+        elif not is_rebooted:
+            step_ms = self.step_ms(earlier)
+            behind_ms = max(0, earlier.behind_ms - step_ms) if abs(step_ms) > TOLERANCE_MS else earlier.behind_ms
+        elif earlier.has_time_service or self.wall_offset_ms < earlier.wall_offset_ms - SET_BACK_MS:
+            behind_ms = UNKNOWN_MS  # the clock may also have missed the downtime, whose length is unknown
+        else:
+            behind_ms = earlier.behind_ms
+        has_time_service = is_synchronized or earlier.has_time_service
+        return msgspec.structs.replace(self, behind_ms=behind_ms, has_time_service=has_time_service)
 
 
 class ClusterClock:
@@ -49,6 +87,7 @@ class ClusterClock:
         self.boot_offset_ms = 0.0
         self.anchored = False
         """Whether cluster time is known here."""
+        self.resumption = Resumption()
 
     def now_ms(self) -> int:
         """Return the cluster time, or 0 if it is not known here."""
@@ -67,12 +106,12 @@ class ClusterClock:
 
     def reference(self, wall_ms: int) -> ClockReference:
         """Return the present relation of this machine's clocks to cluster time, which must be known."""
-        return ClockReference(wall_ms - self.now_ms(), round(self.boot_offset_ms), self._boot_id)
+        return ClockReference(wall_ms - self.now_ms(), round(self.boot_offset_ms), self._boot_id, self.resumption)
 
     def estimate_ms(
         self, reference: ClockReference, wall_ms: int, last_entry_ms: int, *, is_restored: bool
     ) -> int | None:
-        """Estimate cluster time after a restart, or return None if the wall clock shows an implausible downtime.
+        """Estimate cluster time after a restart, or return None if the wall clock cannot show the downtime.
 
         After a power cut, a wall clock may be years ahead until NTP corrects it. Following it would expire every
         message. In a restored cluster nothing expires before the operator has checked the clocks.
@@ -82,8 +121,9 @@ class ClusterClock:
             # The machine has not rebooted, so the boot clock shows the downtime. The wall clock still bounds the
             # estimate, because a container may get a boot clock with another origin.
             estimate_ms = min(estimate_ms, int(self.uptime_s() * 1000) - reference.boot_offset_ms)
-        elif 0 < last_entry_ms < estimate_ms - DOWNTIME_MS_MAX and not (
-            is_restored or self.uptime_s() >= STABLE_S or self.is_synchronized()
-        ):
+        elif (
+            0 < last_entry_ms < estimate_ms - DOWNTIME_MS_MAX
+            and not (is_restored or self.uptime_s() >= STABLE_S or self.is_synchronized())
+        ) or (estimate_ms := estimate_ms - reference.behind_ms) < last_entry_ms - SET_BACK_MS:
             return None
         return max(estimate_ms, last_entry_ms, 1)

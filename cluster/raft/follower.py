@@ -87,7 +87,7 @@ class FollowerRole:
         if message.prev_fingerprint and not lacks_prev:
             self._journal.check_same(prev_index, message.prev_fingerprint)
         self._follow(node, message.term)
-        self._host.on_leader_time(message.clock_ms)
+        self._host.on_leader_time(message.clock_ms, message.resumption)
         if lacks_prev:
             self._respond(node, message, ok=False)
             return
@@ -153,6 +153,7 @@ class FollowerRole:
             0 if clock_ms else host.estimate_time_ms(),
             self._syncs.last_us,
             self._syncs.slow_s > 0,
+            None if message.clock_ms else host.resumption(),
         )
         host.send(node, response)
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from trimaran.cluster.raft.clock import Resumption
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendResponse, Message
 from trimaran.cluster.raft.sync_times import SyncTimes
@@ -30,7 +31,10 @@ class Host(Protocol):
     def estimate_time_ms(self) -> int:
         """Return an estimate of the cluster time, which a follower reports while that is unknown."""
 
-    def on_leader_time(self, clock_ms: int) -> None:
+    def resumption(self) -> Resumption | None:
+        """Return the resumption that the cluster time, or the estimate of it, goes back to."""
+
+    def on_leader_time(self, clock_ms: int, resumption: Resumption | None) -> None:
         """Handle the cluster time that the leader sent with an `AppendEntries`."""
 
     def wall_ms(self) -> int:

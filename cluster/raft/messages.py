@@ -15,6 +15,7 @@ from typing import ClassVar
 
 import msgspec
 
+from trimaran.cluster.raft.clock import Resumption
 from trimaran.cluster.raft.membership import Membership
 from trimaran.storage.base.protocols import DamagedEntry, Patch
 
@@ -43,6 +44,7 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     was durable before it was elected. `prev_index` 0 precedes all entries and always matches. `clock_ms` is the
     leader's cluster time (0 if unknown). `echo` is its monotonic time in seconds, which the response returns.
     While the leader looks for the index at which the logs match, `prev_fingerprint` is that of its entry `prev_index`.
+    `resumption` belongs to `clock_ms`, and is None from releases up to 0.4.0.
     """
 
     urgent: ClassVar[bool] = True
@@ -55,6 +57,7 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     echo: float
     part: EntryPart | None = None
     prev_fingerprint: bytes = b""
+    resumption: Resumption | None = None
 
 
 class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
@@ -68,6 +71,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     part_end: bytes received of the entry after `match_index`, if the request carried a part of it.
     estimate_ms: while it has no cluster time, its estimate of that (`cluster.raft.clock`).
     commit_us, is_slow: how long its last commit took, or 0, and whether its disk is slow (`cluster.raft.sync_times`).
+    resumption: while the leader has no cluster time, the latest that this replica knows; None up to release 0.4.0.
     """
 
     urgent: ClassVar[bool] = False
@@ -85,6 +89,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     estimate_ms: int = 0
     commit_us: int = 0
     is_slow: bool = False
+    resumption: Resumption | None = None
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):

@@ -191,8 +191,9 @@ class Replication:
         follower.heartbeat_due = False
         prev_term = self._journal.term(prev_index)
         clock_ms = self._host.cluster_time_ms()
+        resumption = self._host.resumption()
         fingerprint = self._journal.fingerprint(prev_index) if follower.probing else b""
         message = AppendEntries(
-            self._term, prev_index, prev_term, entries, commit_index, clock_ms, now_s, part, fingerprint
+            self._term, prev_index, prev_term, entries, commit_index, clock_ms, now_s, part, fingerprint, resumption
         )
         self._host.send(name, message)

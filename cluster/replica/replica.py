@@ -31,7 +31,7 @@ from trimaran.cluster.network.wire import (
     MemberReport,
     Report,
 )
-from trimaran.cluster.raft.clock import ClusterClock
+from trimaran.cluster.raft.clock import ClusterClock, Resumption
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Digest, Message, ResetApproved, ResetRequest
@@ -438,7 +438,7 @@ class Replica:
 
     def _lead(self, leadership: Leadership, now_s: float) -> None:
         if not self.clock.anchored:
-            self._timekeeper.resume()
+            self._timekeeper.resume(self._connected)
         if self._is_serving:
             self._upgrades.propose(self.clock.now_ms(), now_s)
         if self._upgrades.holds_requests:
@@ -502,9 +502,13 @@ class Replica:
         """Return an estimate of the cluster time."""
         return self._timekeeper.estimate_ms()
 
-    def on_leader_time(self, clock_ms: int) -> None:
+    def resumption(self) -> Resumption:
+        """Return the latest resumption of cluster time that this replica knows."""
+        return self.clock.resumption
+
+    def on_leader_time(self, clock_ms: int, resumption: Resumption | None = None) -> None:
         """Synchronize the cluster clock with the leader's."""
-        self.clock.set(clock_ms)
+        self._timekeeper.follow(clock_ms, resumption)
 
     def wall_ms(self) -> int:
         """Return this machine's wall clock."""
@@ -609,6 +613,7 @@ class Replica:
             key_record=self.key_record,
             clock_ms=self.clock.now_ms() if serving else 0,
             calendar_offset_ms=self._outbox.calendar.offset_ms,
+            set_back_from_ms=self._timekeeper.set_back_from_ms,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

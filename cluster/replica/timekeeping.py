@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from math import inf
+from operator import attrgetter
+from typing import NamedTuple
 
 import msgspec
 import structlog
 
 from trimaran.cluster.leader.wall_clocks import WallClocks, reached_by_majority
-from trimaran.cluster.raft.clock import STABLE_S, ClockReference, ClusterClock
+from trimaran.cluster.raft.clock import SET_BACK_MS, STABLE_S, TOLERANCE_MS, ClockReference, ClusterClock, Resumption
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.storage.base.protocols import Store
@@ -21,12 +23,22 @@ from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.work.backup import is_cluster_paused
 
 REFERENCE_META = "clock"
-TOLERANCE_MS = 100
-"""How far the stored `ClockReference` may be off before it is written again, which costs a checkpoint."""
+ESTIMATES_S = 1.0
+"""How long a leader without cluster time waits for the estimate of a connected voter that the majority can spare."""
+NO_REFERENCE = Resumption(-1)
 IDLE_ENTRY_MS = 3_600_000
 """Interval at which an idle leader logs an empty entry, so that a restart can tell idleness from downtime."""
 
+_EVIDENCE = attrgetter("resumption", "behind_ms", "has_time_service")
 _log = structlog.get_logger()
+
+
+class _Estimate(NamedTuple):
+    """A voter's cluster time, or its estimate of that, relative to the leader's boot clock."""
+
+    ahead_ms: float
+    is_running: bool
+    resumption: Resumption | None
 
 
 class Timekeeper:
@@ -45,24 +57,38 @@ class Timekeeper:
         self._wall_ms = wall_ms
         stored = store.meta(REFERENCE_META)
         self._reference = None if stored is None else msgspec.msgpack.decode(stored, type=ClockReference)
+        clock.resumption = self._reference.resumption if self._reference else NO_REFERENCE
         self._stored_s = -inf
         self.boot_offset_ms_max = -inf
         """If cluster time falls further behind the boot clock, `poll` must run before the tick is committed."""
         self._has_warned = False
+        self.wall_clocks = WallClocks(name, clock)
         self.start_term()
 
     def start_term(self) -> None:
         """Forget what the followers of an earlier term have reported."""
-        self.wall_clocks = WallClocks(self._name, self._clock)
-        self._estimates_ms: dict[str, float] = {}
-        """While cluster time is not known here: how far each voter's estimate is ahead of the boot clock."""
+        self.wall_clocks.start_term()
+        self._estimates: dict[str, _Estimate] = {}
+        self._resume_s = self._clock.uptime_s() + ESTIMATES_S
         self._step_ms = self._step_index = self._last_entry_ms = 0
+        self.set_back_from_ms = 0
+        """The highest date of the calendar, while that is far behind it and no time service confirms the step."""
+
+    def follow(self, clock_ms: int, resumption: Resumption | None) -> None:
+        """Adopt the leader's cluster time, if it has one."""
+        clock = self._clock
+        clock.set(clock_ms)
+        resumption = resumption or max(clock.resumption, Resumption())
+        if clock_ms and resumption != clock.resumption:
+            clock.resumption = resumption
+            self.boot_offset_ms_max = -inf
 
     def on_response(self, node: str, response: AppendResponse) -> None:
         """Record the clocks that a follower reported. Releases up to 0.3.0 have no estimate but their wall clock."""
         if not self._clock.anchored:
             estimate_ms = response.clock_ms or response.estimate_ms or response.wall_ms
-            self._estimates_ms[node] = estimate_ms - 1000 * self._clock.uptime_s()
+            ahead_ms = estimate_ms - 1000 * self._clock.uptime_s()
+            self._estimates[node] = _Estimate(ahead_ms, bool(response.clock_ms), response.resumption)
         elif response.clock_ms:
             self.wall_clocks.record(node, response.wall_ms, response.clock_ms)
 
@@ -76,22 +102,32 @@ class Timekeeper:
         estimate_ms = self._clock.estimate_ms(reference, wall_ms, last_ms, is_restored=is_restored)
         if estimate_ms is None and not self._has_warned:
             self._has_warned = True
-            _log.warning(
-                "downtime is not counted",
-                seconds=(wall_ms - reference.wall_offset_ms - last_ms) // 1000,
-                cause="the machine has just booted, and its clock is not synchronized",
-                effect="if most nodes report this, leases, delays and lifetimes end that much later",
-            )
+            cause = "the machine has rebooted, and its clock is not synchronized, or may have been behind before"
+            _warn_of_lost_time(wall_ms - reference.wall_offset_ms - last_ms, cause)
         return estimate_ms or last_ms
 
-    def resume(self) -> None:
-        """On a leader without cluster time: start it, once a majority has given its estimate."""
+    def resume(self, connected: Container[str] = ()) -> None:
+        """On a leader without cluster time: start it, once the voters have given their estimates."""
+        clock = self._clock
         voters = self._engine.membership.voters
-        uptime_ms = 1000 * self._clock.uptime_s()
-        estimates_ms = [uptime_ms + each for node, each in self._estimates_ms.items() if node in voters]
-        if (agreed_ms := reached_by_majority([*estimates_ms, self.estimate_ms()], len(voters))) > -inf:
-            self._clock.set(max(int(agreed_ms), self._last_logged_ms()))
-            self.poll()
+        now_s = clock.uptime_s()
+        self._estimates[self._name] = _Estimate(self.estimate_ms() - 1000 * now_s, False, clock.resumption)
+        estimates = [each for node, each in self._estimates.items() if node in voters]
+        # A replica that has kept running needed no wall clock, so cluster time is not later than its time.
+        running_ms = [each.ahead_ms for each in estimates if each.is_running]
+        is_incomplete = any(node in connected and node not in self._estimates for node in voters)
+        if len(estimates) <= len(voters) // 2 or (is_incomplete and not running_ms and now_s < self._resume_s):
+            return
+        latest = max(each.resumption or NO_REFERENCE for each in estimates)
+        last_ms = self._last_logged_ms()
+        current_ms = [each.ahead_ms for each in estimates if each.resumption in (None, latest) or not last_ms]
+        if (agreed_ms := reached_by_majority(current_ms, len(voters))) == -inf:
+            cause = "too few of the running nodes took part in the cluster's previous start"
+            _warn_of_lost_time(int(1000 * now_s + max(current_ms)) - last_ms, cause)
+        now_ms = int(max(1000 * now_s + min([agreed_ms, *running_ms]), last_ms))
+        downtime_ms = latest.downtime_ms + (now_ms - last_ms if last_ms else 0)
+        self.follow(now_ms, Resumption(self._engine.current_term, downtime_ms))
+        self.poll()
 
     def poll(self) -> None:
         """Read this machine's clocks, and on a leader compare the wall clocks. Use it only within a tick."""
@@ -105,12 +141,18 @@ class Timekeeper:
         # If the process was descheduled between the readings, they would show a step that never happened.
         if clock.now_ms() - before_ms < TOLERANCE_MS // 2:
             self._store_reference(reference)
-        if engine.is_leader:
-            self._last_entry_ms = self._last_logged_ms()
-            self.wall_clocks.record(self._name, wall_ms, before_ms)
-            step_ms = self.wall_clocks.compare(read_calendar(self._store).offset_ms, engine.membership.voters)
-            # The step is relative to the applied calendar, which must therefore be the latest.
-            self._step_ms = step_ms if engine.has_applied_own_term and engine.applied_index >= self._step_index else 0
+        calendar = read_calendar(self._store)
+        if not engine.is_leader:
+            self.wall_clocks.has_lasted(wall_ms - before_ms - calendar.offset_ms)
+            return
+        self._last_entry_ms = self._last_logged_ms()
+        self.wall_clocks.record(self._name, wall_ms, before_ms)
+        step_ms = self.wall_clocks.compare(calendar, engine.membership.voters)
+        # The step is relative to the applied calendar, which must therefore be the latest.
+        self._step_ms = step_ms if engine.has_applied_own_term and engine.applied_index >= self._step_index else 0
+        highest_ms = calendar.highest_earlier_date_ms
+        is_set_back = highest_ms > before_ms + calendar.offset_ms + SET_BACK_MS and not clock.is_synchronized()
+        self.set_back_from_ms = highest_ms if is_set_back else 0
 
     def propose(self) -> None:
         """Log a step of the calendar if one is due, or an empty entry if the last one is old."""
@@ -137,17 +179,27 @@ class Timekeeper:
         """
         stored = self._reference
         now_s = self._clock.uptime_s()
-        is_due = stored is None or stored.boot_id != reference.boot_id
-        if stored is not None and not is_due:
-            lost_ms = reference.boot_offset_ms - stored.boot_offset_ms
-            step_ms = reference.wall_offset_ms - stored.wall_offset_ms - lost_ms
-            gained_ms = -lost_ms if now_s >= self._stored_s + STABLE_S else 0
-            is_due = max(abs(step_ms), lost_ms, gained_ms) > TOLERANCE_MS
+        is_rebooted = stored is None or stored.boot_id != reference.boot_id
+        is_rebooted |= not reference.boot_id and self._stored_s == -inf
+        stored = stored or reference
+        reference = reference.after(stored, is_rebooted=is_rebooted, is_synchronized=self._clock.is_synchronized())
+        lost_ms = reference.boot_offset_ms - stored.boot_offset_ms
+        gained_ms = -lost_ms if now_s >= self._stored_s + STABLE_S else 0
+        is_due = (
+            is_rebooted
+            or max(abs(reference.step_ms(stored)), lost_ms, gained_ms) > TOLERANCE_MS
+            or _EVIDENCE(reference) != _EVIDENCE(stored)
+        )
         if is_due and not is_cluster_paused(self._store):
             self._reference = reference
             self._stored_s = now_s
             self._store.set_meta(REFERENCE_META, msgspec.msgpack.encode(reference))
-        self.boot_offset_ms_max = (reference if is_due else stored or reference).boot_offset_ms + TOLERANCE_MS
+        self.boot_offset_ms_max = (reference if is_due else stored).boot_offset_ms + TOLERANCE_MS
 
     def _last_logged_ms(self) -> int:
         return self._engine.last_clock_ms() or clock_ms(self._store)
+
+
+def _warn_of_lost_time(lost_ms: int, cause: str) -> None:
+    effect = "leases, delays and lifetimes may end that much later"
+    _log.warning("downtime is not counted", seconds=max(0, lost_ms // 1000), cause=cause, effect=effect)

@@ -10,7 +10,7 @@ from trimaran.storage.limits import RECEIVE_BYTES_MAX
 from trimaran.storage.operations.refusals import SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import GetSchedule, ListSchedules, ScheduleInfo, ScheduleList
 from trimaran.storage.placement import listed
-from trimaran.storage.records import Schedule
+from trimaran.storage.records import Schedule, TrackedSchedule
 
 
 def answer(state: State, query: GetSchedule | ListSchedules) -> ScheduleInfo | ScheduleList | Refused:
@@ -33,7 +33,7 @@ def next_alarm_ms(state: State) -> int | None:
     return None if found is None else keys.read_alarm(found[0])[0]
 
 
-def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterator[Schedule]:
+def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterator[TrackedSchedule]:
     """Yield the due schedules, earliest first, except those named in `but`. Do not write to the state meanwhile."""
     for key, _ in state.scan(keys.ALARMS):
         due_ms, name = keys.read_alarm(key)
@@ -41,9 +41,9 @@ def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterat
             return
         if name in but:
             continue
-        schedule = find_schedule(state, name)
-        assert schedule is not None, "an alarm belongs to a schedule"
-        yield schedule
+        record = state.get(keys.schedule_key(name))
+        assert record is not None, "an alarm belongs to a schedule"
+        yield records.decode_tracked_schedule(record)
 
 
 def _list(state: State, query: ListSchedules) -> ScheduleList:

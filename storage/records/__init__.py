@@ -213,8 +213,10 @@ from trimaran.storage.records.tasks import (
     Redrive,
     RedriveFilter,
     Schedule,
+    TrackedSchedule,
     decode_redrive,
     decode_schedule,
+    decode_tracked_schedule,
 )
 from trimaran.storage.records.topics import (
     Original,
@@ -283,6 +285,7 @@ __all__ = [
     "SigningKey",
     "Subscription",
     "Topic",
+    "TrackedSchedule",
     "Trust",
     "Usage",
     "decode_access",
@@ -316,6 +319,7 @@ __all__ = [
     "decode_signing_key",
     "decode_subscription",
     "decode_topic",
+    "decode_tracked_schedule",
     "decode_usage",
     "encode",
 ]

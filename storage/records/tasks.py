@@ -47,6 +47,22 @@ class Schedule(msgspec.Struct, array_like=True):
     """The access key that created it."""
 
 
+class TrackedSchedule(Schedule):
+    """A `Schedule` as it is stored from level 11 on. Queries return only the fields of the base class."""
+
+    started_ms: int = 0
+    """The cluster time at which it last started anew after a change; 0 stands for `created_ms`."""
+    done: list[tuple[int, int]] | None = None
+    """Sorted periods of dates, without their ends, whose runs are done. None in a record of an earlier level."""
+
+    @property
+    def known_done(self) -> list[tuple[int, int]]:
+        """`done`, or else the last run."""
+        if self.done is not None:
+            return self.done
+        return [(self.last_ms, self.last_ms + 1)] if self.last_ms else []
+
+
 class RedriveFilter(msgspec.Struct, array_like=True, frozen=True):
     """JSON filters that select dead letters (`storage.filters.filter`). All must match; an empty one matches
     anything.
@@ -107,4 +123,5 @@ class Redrive(msgspec.Struct, array_like=True):
 
 
 decode_schedule = msgspec.msgpack.Decoder(Schedule).decode
+decode_tracked_schedule = msgspec.msgpack.Decoder(TrackedSchedule).decode
 decode_redrive = msgspec.msgpack.Decoder(Redrive).decode

@@ -3,7 +3,8 @@
 Replicas need not agree on calendars and time zones. A schedule's record holds its next due time. At that time, the
 leader proposes `FireSchedule` with the following due time. If the record is unchanged since the leader read it, one
 entry both sends the message and stores the new due time. Each run is therefore sent once, however often it is proposed
-and by whichever leader.
+and by whichever leader. The record also has the periods whose runs are done, which the leader skips if the calendar
+shows them again.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.limits import SCHEDULES_MAX
+from trimaran.storage.levels import PAST_RUNS_LEVEL
+from trimaran.storage.limits import SCHEDULE_PERIODS_MAX, SCHEDULES_MAX
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.publish import Publish, originals_of
@@ -30,7 +32,7 @@ from trimaran.storage.operations.schedules import (
 )
 from trimaran.storage.operations.send import Send
 from trimaran.storage.options import Options, Plan, Run
-from trimaran.storage.records import DEAD, NEVER, Schedule
+from trimaran.storage.records import DEAD, NEVER, Schedule, TrackedSchedule
 from trimaran.storage.rules.batches import EntryBlock
 from trimaran.storage.rules.messages import find_message
 from trimaran.storage.rules.publish import current_targets, publish
@@ -63,7 +65,7 @@ def put_schedule(work: UnitOfWork, operation: PutSchedule) -> Outcome:
         if refused is not None:
             return refused
         work.shard.schedules += 1
-        _write(work, Schedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner))
+        _write(work, TrackedSchedule(name, plan, work.now_ms, 0, after_ms=work.date_ms, owner=operation.owner))
         owners.changed(work.state, f"schedule:{name}", None, {}, by_program=operation.by_program)
         return SchedulePut(True, True, 0, work.date_ms)
     return _change(work, schedule, plan)
@@ -77,7 +79,7 @@ def pause_schedule(work: UnitOfWork, operation: PauseSchedule) -> Outcome:
     return _change(work, schedule, msgspec.structs.replace(schedule.plan, paused=operation.paused))
 
 
-def _change(work: UnitOfWork, schedule: Schedule, plan: Plan) -> SchedulePut:
+def _change(work: UnitOfWork, schedule: TrackedSchedule, plan: Plan) -> SchedulePut:
     if schedule.plan == plan:
         return SchedulePut(False, False, schedule.next_ms, schedule.after_ms)
     _cancel_alarm(work, schedule)
@@ -86,7 +88,7 @@ def _change(work: UnitOfWork, schedule: Schedule, plan: Plan) -> SchedulePut:
     return SchedulePut(False, True, schedule.next_ms, schedule.after_ms)
 
 
-def _replan(work: UnitOfWork, schedule: Schedule, plan: Plan) -> None:
+def _replan(work: UnitOfWork, schedule: TrackedSchedule, plan: Plan) -> None:
     """Replace the plan. A new timing starts now. An unchanged one continues, and runs during a pause count as
     missed.
     """
@@ -96,17 +98,30 @@ def _replan(work: UnitOfWork, schedule: Schedule, plan: Plan) -> None:
     is_resumed = old.paused and not plan.paused
     if is_resumed:
         schedule.resumed_ms = work.date_ms
+    if old.timing != plan.timing:
+        schedule.done = []
     if old.timing != plan.timing or (is_resumed and plan.catch_up == "none"):
         schedule.next_ms = 0
         schedule.after_ms = work.date_ms
+        schedule.started_ms = work.now_ms
         schedule.caught_up = 0
+
+
+def _add_done(schedule: TrackedSchedule, period: tuple[int, int]) -> None:
+    merged: list[tuple[int, int]] = []
+    for first_ms, end_ms in sorted([*schedule.known_done, period]):
+        if merged and first_ms <= merged[-1][1]:
+            merged[-1] = (merged[-1][0], max(merged[-1][1], end_ms))
+        else:
+            merged.append((first_ms, end_ms))
+    schedule.done = merged[-SCHEDULE_PERIODS_MAX:]
 
 
 def replan_due(work: UnitOfWork, start: bytes, steps_max: int) -> int:
     """Let up to `steps_max` schedules start from the date to which the calendar stepped back. Returns the steps."""
     found = list(islice(work.state.scan(keys.SCHEDULES, start), steps_max + 1))
     date_ms = work.date_ms
-    for schedule in [records.decode_schedule(record) for _, record in found[:steps_max]]:
+    for schedule in [records.decode_tracked_schedule(record) for _, record in found[:steps_max]]:
         if max(schedule.next_ms, schedule.after_ms, schedule.resumed_ms) > date_ms and schedule.next_ms != NEVER:
             _cancel_alarm(work, schedule)
             schedule.version += 1
@@ -147,6 +162,8 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
     schedule.caught_up = schedule.caught_up + 1 if operation.missed else 0
     if operation.due_ms and operation.occurrence_ms != operation.due_ms:
         schedule.missed_ms = operation.due_ms
+    if run_ms := operation.occurrence_ms:
+        _add_done(schedule, (run_ms, max(run_ms + 1, operation.next_ms)))
     what = _send(work, schedule, operation, bodies)
     _write(work, schedule)
     return ScheduleFired(what)
@@ -227,14 +244,17 @@ def _is_previous_pending(work: UnitOfWork, schedule: Schedule) -> bool:
 # --- records ----------------------------------------------------------------------------------------------------------
 
 
-def _find(work: UnitOfWork, name: str) -> Schedule | None:
+def _find(work: UnitOfWork, name: str) -> TrackedSchedule | None:
     found = work.state.get(keys.schedule_key(name))
-    return None if found is None else records.decode_schedule(found)
+    return None if found is None else records.decode_tracked_schedule(found)
 
 
-def _write(work: UnitOfWork, schedule: Schedule) -> None:
+def _write(work: UnitOfWork, schedule: TrackedSchedule) -> None:
     """Write a schedule and its alarm."""
-    work.state.put(keys.schedule_key(schedule.name), records.encode(schedule))
+    stored: Schedule = schedule
+    if work.level < PAST_RUNS_LEVEL:
+        stored = Schedule(*msgspec.structs.astuple(schedule)[: len(Schedule.__struct_fields__)])
+    work.state.put(keys.schedule_key(schedule.name), records.encode(stored))
     if has_alarm(schedule):
         work.state.put(keys.alarm_key(schedule.next_ms, schedule.name), PRESENT)
 

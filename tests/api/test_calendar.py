@@ -77,6 +77,14 @@ async def test_doctor_names_a_clock_that_the_calendar_has_not_followed(node, cap
     assert "The clock of test is 5.0 days ahead" in await cli(node, capsys, "doctor")
 
 
+async def test_doctor_notes_clocks_that_were_set_back_until_they_return(node, monkeypatch):
+    for days, is_noted in (-365, True), (365, False):
+        step_wall_clock(node, monkeypatch, days)
+        for _ in range(3):
+            await node.client.advance_time(1, [])
+        assert ("clock-set-back" in await problem_codes(node)) == is_noted
+
+
 async def test_clock_wait_of_an_older_leader_is_a_problem_and_fails_the_readiness_for_sends(node, monkeypatch):
     replica = node.client._replica
     report = replace(replica.report(), clock_mismatch=ClockMismatch(9 * 3600, 170))

@@ -219,3 +219,26 @@ def test_log_request_times_out_only_if_no_response_is_arriving(single, monkeypat
     with nullcontext() if is_arriving else pytest.raises(ClusterUnavailableError):
         follow(single, process)
     assert single.catalog.numbers() == ([1, 2] if is_arriving else [1])
+
+
+@pytest.mark.parametrize("error_ms", [-365 * 86_400_000, -3_600_000, 365 * 86_400_000])
+def test_backup_under_a_wrong_clock_deletes_and_hides_no_earlier_point(single, error_ms):
+    single.synchronized = {"a"}
+    points = []
+    for step_ms in (0, 0, error_ms, -error_ms):
+        single.wrong_ms["a"] += step_ms
+        single.now_s += 100
+        single.run(1.0)
+        points.append(single.back_up(keep_ms=1_800_000))
+        numbers = single.catalog.numbers()
+        assert numbers == [each.number for each in points]
+        assert [single.catalog.point_at(numbers, each.at_ms + 50_000) for each in points] == points
+
+
+def test_apparent_downtime_makes_no_point_old(single):
+    single.produce("q", 1)
+    numbers = [single.back_up().number for _ in range(2)]
+    single.stop("a")
+    single.wrong_ms["a"] += 86_400_000
+    numbers.append(single.serve().back_up(keep_ms=3_600_000).number)
+    assert single.catalog.numbers() == numbers

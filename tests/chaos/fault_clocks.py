@@ -122,6 +122,27 @@ class StepAndRestart(StepAll):
         return "rebooted" if self.is_rebooted else "restarted"
 
 
+class RepairedClocks(StepAll):
+    """All clocks are behind for a while. Their correction is no downtime, and repeats no run of a schedule."""
+
+    name, how = "repaired-clocks", "all wall clocks step back by 10 hours or a year, and are right after a reboot"
+    runs_alone, keeps_majority = True, False
+
+    async def inject(self) -> str:
+        self.before_s = self.fleet.offset_s
+        stepped = self.step(self.names, -self.rng.choice((10 * HOUR_S, YEAR_S)))
+        await self.await_repair()
+        return stepped
+
+    async def heal(self) -> None:
+        for name in self.names:
+            self.fleet.down(name)
+            self.fleet.machines[name].reboot()
+        self.step(self.names, self.before_s - self.fleet.offset_s)
+        for name in self.names:
+            self.fleet.up(name)
+
+
 class PausedMachines(StepAll):
     """Virtual machines are paused. Their wall clocks count the pause, and their boot clocks do not."""
 

@@ -5,6 +5,7 @@ This module does no I/O. Times are seconds of true time on one monotonic clock, 
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass
 from itertools import pairwise
 from math import inf
@@ -79,16 +80,18 @@ def check_timers(timers: list[Timer], eras: list[Era]) -> list[str]:
 def check_occurrences(occurrences_s: list[float], eras: list[Era]) -> list[str]:
     """Check the calendar times of all that a schedule has sent, in the order of the messages' IDs.
 
-    Each step back lets it go back once. Each step forward that is too long to catch up with lets it skip once.
+    Each step back lets it go back once. A step forward lets it skip once if it is too long to catch up with, and once
+    more if it may return to dates that the calendar has shown.
     """
     steps_s = [later.ahead_s - earlier.ahead_s for earlier, later in pairwise(eras)]
-    pairs, sent = list(pairwise(occurrences_s)), set(occurrences_s)
+    pairs, sent = list(pairwise(occurrences_s)), Counter(occurrences_s)
+    returns = sum(step_s > 0 > min(steps_s[: n + 1]) for n, step_s in enumerate(steps_s))
     rules = {
-        "sent an occurrence twice in a row": ([(a, b) for a, b in pairs if b == a], 0),
+        "sent an occurrence twice": ([each for each, count in sent.items() if count > 1], 0),
         "went back": ([(a, b) for a, b in pairs if b < a], sum(step_s < 0 for step_s in steps_s)),
         "skipped occurrences": (
             [(a, b) for a, b in pairs if b > a and a + INTERVAL_S not in sent],
-            sum(step_s > SCHEDULE_CATCH_UP_MAX * INTERVAL_S for step_s in steps_s),
+            sum(step_s > SCHEDULE_CATCH_UP_MAX * INTERVAL_S for step_s in steps_s) + returns,
         ),
     }
     return [

@@ -64,10 +64,8 @@ class Timers:
         await self._await_arrivals([each for each in self._timers if each.kind == AT and each.due_s < now_s + ahead_s])
 
         async def fires() -> bool:
-            return any(
-                each.arrived_s > now_s and now_s < each.due_s - ahead_s < each.arrived_s + 2 * INTERVAL_S
-                for each in self._occurrences.values()
-            )
+            # If the calendar has shown these dates before, their occurrences were sent then.
+            return any(now_s < each.due_s - ahead_s < time.monotonic() for each in self._occurrences.values())
 
         await eventually(fires, "the schedule follows the wall clocks", RECOVERY_S)
 

@@ -13,6 +13,7 @@ class Clocks:
         self.days = 0
         """The sum of all downtimes."""
         self.steps_back = 0
+        self.were_wrong = False
         self.error_s = 0
         """The sum of all steps, by which the wall clocks differ from real time."""
         self.shown_offsets_s = {FIRST_OFFSET_S}
@@ -53,6 +54,7 @@ class Clocks:
         self._earlier_errors.append((self.error_s, inf))
         self.error_s += step_s
         self.steps_back += step_s < 0
+        self.were_wrong |= step_s < 0
         self.settled_s = inf
 
     def settle(self) -> None:

@@ -82,6 +82,7 @@ class Computer:
         self.name, self.logs, self.home, self.is_large = name, logs, SITE / name, is_large
         self.prefix: tuple[str, ...] = ()
         (self.home / "bin").mkdir(parents=True)
+        self.has_time_service = False
         self.boot()
         self.delay_syncs(0)
 
@@ -100,6 +101,7 @@ class Computer:
         self._set("clock", offset_s)
 
     def set_synchronized(self, is_synchronized: bool) -> None:
+        self.has_time_service |= is_synchronized
         self._set("synchronized", is_synchronized)
 
     def delay_syncs(self, delay_s: float) -> None:

@@ -81,25 +81,23 @@ class ScheduleModel:
     last_s: float = 0.0
     may_fail_until_s: float = 0.0
     """The time of the calendar until which the disks were full."""
-    unrepeated_s: set[float] = field(default_factory=set)
-    """The last occurrence before each step back, which may be left out when the calendar reaches it again."""
+    sent_s: set[float] = field(default_factory=set)
 
     def occurred(self, time_s: float, calendar_max_s: float, steps_back: int) -> None:
         """Check the next message. `steps_back` is the number of times that the wall clocks have stepped back."""
         previous_s = time_s - OCCURRENCE_INTERVAL_S
         if time_s > calendar_max_s + CLOCK_TOLERANCE_S:
             raise Violation(f"schedule: early: an occurrence came {time_s - calendar_max_s:.0f} s before its time")
-        if time_s < self.last_s and steps_back > self.steps_back:
+        if time_s < self.last_s and steps_back > self.steps_back and time_s not in self.sent_s:
             self.steps_back, self.may_fail_until_s = steps_back, 0.0
-            self.unrepeated_s.add(self.last_s)
-        elif time_s <= self.last_s:
+        elif time_s <= self.last_s or time_s in self.sent_s:
             raise Violation(f"schedule: doubled: the occurrence {time_s:.0f} came after {self.last_s:.0f}")
         elif self.last_s:
-            previous_s -= OCCURRENCE_INTERVAL_S * (previous_s in self.unrepeated_s)
             excused_until_s = max(calendar_max_s - MISSED_S, self.may_fail_until_s) + CLOCK_TOLERANCE_S
-            if previous_s > max(self.last_s, excused_until_s):
+            if previous_s not in self.sent_s and previous_s > max(self.last_s, excused_until_s):
                 raise Violation(f"schedule: lost: the occurrence {time_s:.0f} came next after {self.last_s:.0f}")
         self.last_s = time_s
+        self.sent_s.add(time_s)
 
 
 @dataclass

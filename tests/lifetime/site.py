@@ -139,6 +139,7 @@ class Site:
 
     def set_wall_clocks(self, errors_s: Mapping[Machine, int] = {}) -> None:
         """Give all wall clocks the site's time, except for these errors."""
+        self.clocks.were_wrong |= bool(errors_s)
         for computer in (self.workstation, *self.machines):
             computer.set_wall_clock(offset_s := self.clocks.offset_s + errors_s.get(computer, 0))
             self.clocks.shown_offsets_s.add(offset_s)
@@ -149,6 +150,8 @@ class Site:
         `is_confirmed`: whether the clocks are synchronized, or the machines have been up for long, when nodes start.
         """
         assert not any(machine.node or machine.backup for machine in self.machines)
+        # A clock that may have been behind before the downtime does not show its length.
+        may_be_uncounted |= self.clocks.were_wrong or any(machine.has_time_service for machine in self.machines)
         is_counted = (is_confirmed or days <= UNCONFIRMED_DAYS_MAX) and not may_be_uncounted
         days = self.clocks.pass_days(days, is_counted=is_counted)
         self.set_wall_clocks()

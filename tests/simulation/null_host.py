@@ -18,7 +18,10 @@ class NullHost:
     def estimate_time_ms(self) -> int:
         return 0
 
-    def on_leader_time(self, clock_ms: int) -> None:
+    def resumption(self) -> None:
+        return None
+
+    def on_leader_time(self, clock_ms: int, resumption: object) -> None:
         pass
 
     def wall_ms(self) -> int:

@@ -444,9 +444,9 @@ class ObservedReplica(Replica):
             machine = self._store._process.machine
             self._has_read_clocks, machine.has_stepped, machine.clocks_read_in_boot = False, False, machine.boots
 
-    def _resume_time(self) -> None:
+    def _resume_time(self, connected: set[str]) -> None:
         """Excuse a gain of cluster time if most machines cannot know how long they were down."""
-        self._resume()
+        self._resume(connected)
         if self.clock.anchored:
             self.oracle.count("cluster time resumed")
             voters = self.engine.membership.voters

@@ -6,12 +6,12 @@ import pytest
 
 from tests.cluster.memory_cluster import START_MS, MemoryCluster
 from trimaran.cluster.leader import wall_clocks
-from trimaran.cluster.raft.clock import DOWNTIME_MS_MAX, STABLE_S
+from trimaran.cluster.raft.clock import DOWNTIME_MS_MAX, STABLE_S, ClusterClock
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.cluster.replica.timekeeping import IDLE_ENTRY_MS
 from trimaran.storage.block import encode_block
-from trimaran.storage.dates import read_calendar
-from trimaran.storage.levels import CALENDAR_LEVEL
+from trimaran.storage.dates import Calendar, read_calendar
+from trimaran.storage.levels import CALENDAR_LEVEL, PAST_RUNS_LEVEL
 from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import GetMessage
@@ -93,6 +93,7 @@ def calendar_error_ms(cluster, name="a"):
 @pytest.mark.parametrize("restart_after_s", [0.2, WAIT_S + 1])
 def test_clock_step_and_reboot_end_nothing_early(names, level, step_ms, restart_after_s):
     cluster = started(names, level)
+    cluster.synchronized = set(names if step_ms < 0 else ())  # otherwise the downtime may be a correction
     step(cluster, step_ms)
     start_periods(cluster, 12_000)
     began_s = cluster.now_s
@@ -252,6 +253,7 @@ def test_clocks_that_are_years_ahead_after_a_boot_and_then_corrected_end_nothing
     step(cluster, -730 * DAY_MS)
     cluster.run(WAIT_S + 1)
     restart(cluster)
+    cluster.run(WAIT_S)
     assert counts(cluster) == RUNNING
     assert abs(calendar_error_ms(cluster)) < wall_clocks.STEP_MS
 
@@ -346,3 +348,67 @@ def test_scrub_after_a_step_back_begins_later_than_the_one_before_and_ends_at_th
         reports.append(cluster.replicas["a"].report().scrub)
     assert 0 < reports[0].began_ms < reports[1].began_ms
     assert wall_ms(cluster) - 3000 < reports[1].ended_ms <= wall_ms(cluster)
+
+
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_boot_with_clocks_that_are_behind_and_their_repair_end_nothing(names):
+    cluster = started(names)
+    restart(cluster, down_ms=DAY_MS - 365 * DAY_MS, uptime_s=STABLE_S)
+    start_periods(cluster)
+    restart(cluster, down_ms=365 * DAY_MS, uptime_s=STABLE_S)
+    assert counts(cluster) == RUNNING
+    cluster.synchronized = set(names)
+    cluster.run(1.5)
+    restart(cluster, down_ms=HOUR_MS)
+    assert counts(cluster) == ENDED, "downtime counts again once the clocks are confirmed"
+
+
+def test_estimate_of_a_node_that_missed_the_last_start_does_not_count():
+    cluster = started()
+    for name in "abc":
+        cluster.crash(name)
+    step(cluster, 10 * HOUR_MS, "ac")
+    restart(cluster, only="ab")
+    start_periods(cluster)
+    cluster.crash("b")
+    step(cluster, 10 * HOUR_MS, "b")
+    restart(cluster, only="bc")
+    assert counts(cluster) == RUNNING
+
+
+@pytest.mark.parametrize("level", [CALENDAR_LEVEL, PAST_RUNS_LEVEL])
+@pytest.mark.parametrize("catch_up", ["one", "all"])
+def test_clock_that_is_behind_for_a_moment_repeats_no_run(level, catch_up):
+    cluster = started("a", level)
+    cluster.do(PutSchedule("s", Plan("q", b"", every_ms=DAY_MS, catch_up=catch_up)))
+    cluster.now_s += DAY_MS / 1000
+    for step_ms in (0, -30 * DAY_MS, 30 * DAY_MS):
+        step(cluster, step_ms)
+        cluster.run(1.0)
+    schedule = cluster.do(GetSchedule("s")).schedule
+    assert (schedule.sent, schedule.next_ms) == (1, schedule.last_ms + DAY_MS)
+
+
+def test_election_does_not_restart_the_wait_before_a_step_forward():
+    cluster = started()
+    step(cluster, DAY_MS)
+    cluster.run(WAIT_S - 1)
+    successor = min(set("abc") - {cluster.leader})
+    cluster.replicas[cluster.leader].engine.transfer(successor)
+    cluster.run(1.5)
+    assert cluster.leader == successor
+    assert abs(calendar_error_ms(cluster)) < 100
+
+
+@pytest.mark.parametrize(("own_ms", "reported"), [(1300, {}), (3000, {"a": 3})])
+def test_time_that_slow_responses_hide_is_no_clock_mismatch(own_ms, reported):
+    now_s = 0
+    clock = ClusterClock(lambda: now_s)
+    clock.set(START_MS)
+    clocks = wall_clocks.WallClocks("a", clock)
+    for _ in range(5):
+        now_s += 1
+        clocks.record("a", clock.now_ms() + own_ms, clock.now_ms())
+        clocks.record("b", clock.now_ms() + 1300 - 500, clock.now_ms() - 500)
+        assert clocks.compare(Calendar(), "abc") == 0
+    assert clocks.skews_s == reported

@@ -131,6 +131,7 @@ class Sender(Replication):
         store.begin()
         store.keep_from(3)
         host = SimpleNamespace(send=lambda _, message: self.sent.append(message), cluster_time_ms=lambda: 77)
+        host.resumption = lambda: None
         tuning = Tuning(batch_bytes=4, batch_entries=3, defer_s=1)
         super().__init__(Context("a", host, float, tuning, {"b", "c"}), self.journal)
         self.start(2, ())

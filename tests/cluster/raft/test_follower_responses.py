@@ -73,7 +73,7 @@ def test_response_reports_the_clocks_and_the_disk(clock_ms, estimate_ms, slow_s)
     expected = AppendResponse(1, True, 2, 2, 2, 7.0, 0, True, True, clock_ms, 0, estimate_ms, 1, bool(slow_s))
     assert node.sent == [("b", expected)]
     assert response(node, term=0) == (False, 0, 0)
-    node.on_leader_time.assert_called_once_with(44)
+    node.on_leader_time.assert_called_once_with(44, None)
 
 
 @pytest.mark.parametrize(

@@ -101,7 +101,9 @@ class Machine(Timekeeper):
 def test_cluster_time_resumes_where_a_majority_of_voters_has_arrived(reported, expected_ms):
     machine = Machine()
     for node, now_ms in ("learner", 0), ("b", expected_ms):
-        machine.on_response(node, SimpleNamespace(clock_ms=reported[0], estimate_ms=reported[1], wall_ms=reported[2]))
+        machine.on_response(
+            node, SimpleNamespace(clock_ms=reported[0], estimate_ms=reported[1], wall_ms=reported[2], resumption=None)
+        )
         machine.resume()
         assert (machine.clock.now_ms(), bool(machine.store.meta("clock"))) == (now_ms, bool(now_ms))
     assert Timekeeper("a", machine.clock, machine.engine, machine.store, lambda: 5500).estimate_ms() == expected_ms

@@ -72,6 +72,21 @@ async def step_clocks_back(life: Life) -> None:
     await _step_and_reboot(life, -1)
 
 
+@procedure(weight=0.5, applies=lambda life: life.site.clocks.allows(-9 * DAY_S), triggers=UNCOUNTED_DOWNTIME)
+async def repair_clocks(life: Life) -> None:
+    """The machines boot once with clocks that are days behind, and then with the right time."""
+    site = life.site
+    async with _timers(life):
+        for step_s in (-9 * DAY_S, 9 * DAY_S):
+            async with life.traffic.paused():
+                await _shut_down(life)
+                _step(life, [step_s])
+                for machine in site.members:
+                    machine.boot(HOUR_S)
+                await site.start(*site.shuffled())
+            await life.settle_clocks()
+
+
 @procedure(weight=0.5, triggers=CALENDAR_STEP)
 async def pause_machines(life: Life) -> None:
     """The virtual machines are paused, which only their wall clocks notice. Their nodes are restarted soon after."""
