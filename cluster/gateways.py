@@ -26,6 +26,7 @@ from trimaran.cluster.network.wire import (
     CANCEL_PAYLOAD,
     CONTROL_REQUEST,
     CONTROL_RESPONSE,
+    GATEWAY_HEARTBEAT_S,
     OPERATIONS,
     OUTCOMES,
     PING,
@@ -39,6 +40,7 @@ from trimaran.cluster.network.wire import (
     ControlResponse,
     DigestRequest,
     DigestResponse,
+    GatewayHeartbeat,
     HandoverRequest,
     Hello,
     KeyUsageRequest,
@@ -79,6 +81,9 @@ SHARDED_REPORT_S = 0.9
 """Minimum interval between a follower's routine reports in a sharded cluster, where every gateway hears from every
 replica. With the delay of a status check, it stays below the silence at which gateways show a replica as unreachable.
 """
+MISSED_HEARTBEATS = 5
+"""A gateway of this node is reported as silent once it has missed this many. A stall of the replica counts as one."""
+MISSED_AT_START = 30
 DIGEST_POLL_S = 0.02
 """Interval at which a running digest is polled for completion."""
 
@@ -120,6 +125,7 @@ class Gateways:
         audit: AuditLog,
         key_usage: KeyUsage,
         capacity: Callable[[], tuple[int, list[int]]] = lambda: (0, []),
+        own_gateways: int = 0,
     ) -> None:
         """Start with no gateways connected.
 
@@ -127,7 +133,7 @@ class Gateways:
         None. `add_member_error` explains why this node cannot add members, or is None if it can. `tick_soon()`
         schedules a tick now, and `tick_by(time)` schedules one no later than `time`. `audit` receives the gateways'
         audit records, and `key_usage` their uses of access keys. `capacity()` returns the free space and the ports for
-        further replicas on this node.
+        further replicas on this node. `own_gateways` is the number of gateways that send heartbeats.
         """
         self._node = node
         self._lifecycle = lifecycle
@@ -141,6 +147,8 @@ class Gateways:
         self._audit = audit
         self._key_usage = key_usage
         self._capacity = capacity
+        self._heartbeats_left = dict.fromkeys(range(own_gateways), MISSED_AT_START)
+        self._heartbeat_due_s = 0.0
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
         """The name of each gateway, and the metrics that it last reported."""
@@ -232,6 +240,9 @@ class Gateways:
             self._tick_soon()
 
     def _check_silence(self, now_s: float) -> None:
+        if now_s >= self._heartbeat_due_s:
+            self._heartbeat_due_s = now_s + GATEWAY_HEARTBEAT_S
+            self._heartbeats_left = {number: left - 1 for number, left in self._heartbeats_left.items()}
         if (leadership := self._lifecycle.replica.leadership) is None:
             return
         receives = leadership.receives
@@ -268,6 +279,8 @@ class Gateways:
                 _respond(gateway, self._resources(request.number))
             case PresenceUpdate():
                 self._presence.update(gateway, request)
+            case GatewayHeartbeat() if request.number in self._heartbeats_left:
+                self._heartbeats_left[request.number] = MISSED_HEARTBEATS
             case PublishChecks():
                 self._checks = request.checks
             case HandoverRequest():
@@ -391,6 +404,8 @@ class Gateways:
             trouble=trouble,
             checks=self._checks,
             is_stopping=is_stopping,
+            silent_gateways=sum(left < 0 for left in self._heartbeats_left.values()),
+            commit_s=0 if isinstance(replica, RepairStub) else replica.engine.syncs.last_us // 1_000_000,
         )
 
     def _with_members(self, report: Report) -> Report:

@@ -43,3 +43,5 @@ class ReplicaConfig(msgspec.Struct, frozen=True):
     shard_ports: list[int] = []
     storage_key: str = ""
     """The path of the key file, or empty."""
+    gateways: int = 0
+    """The number of this node's gateways."""

@@ -31,6 +31,7 @@ from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.handshake import Handshake
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
+from trimaran.cluster.replica.identity import FILE as IDENTITY_FILE
 from trimaran.cluster.replica.identity import store_name
 from trimaran.cluster.replica.levels import UnsupportedLevelError
 from trimaran.cluster.replica.lifecycle import Lifecycle, TickResult
@@ -40,6 +41,7 @@ from trimaran.cluster.replica.shards.assignment import FENCED_POLL_S, Assignment
 from trimaran.cluster.replica.stub import EngineStub, RepairStub
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime import machine_clock
+from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
 from trimaran.cluster.runtime.process import (
     EXIT_DISK_FAILED,
     EXIT_FAILED,
@@ -47,13 +49,20 @@ from trimaran.cluster.runtime.process import (
     fail,
     forever,
 )
-from trimaran.storage.base.disk import WrongSettingError, free_bytes
+from trimaran.storage.base.disk import UnusableError, WrongSettingError, free_bytes
 from trimaran.storage.base.key_file import read_keys
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.log.held_files import HeldFiles
 
 HANDOVER_TIMEOUT_S = 1.0
-"""How long a stopping leader tries to hand over before it stops anyway."""
+"""How long a stopping leader tries to hand over before it stops anyway, if the disks are fast."""
+HANDOVER_TIMEOUT_MAX_S = 5.0
+HANDOVER_SYNCS = 16
+"""The syncs that a handover may wait for, one after another: for pending entries, two votes, and the new term."""
+
+FILE_CHECK_S = 1.0
+FILES_PER_CHECK = 200
 
 TIMER_S = 0.001
 """Shortest timer delay. uvloop rounds much shorter delays down to zero, which would make the shard tick in a busy
@@ -75,8 +84,10 @@ _log = structlog.get_logger()
 class ReplicaProcess:
     """Connects one replica to its peers and to gateways, and schedules its ticks."""
 
-    def __init__(self, config: ReplicaConfig) -> None:
+    def __init__(self, config: ReplicaConfig, held_files_max: int = 0) -> None:
         self._config = config
+        identity = [] if config.replica else [Path(config.directory).parent / IDENTITY_FILE]
+        self._held = HeldFiles(held_files_max, [Path(config.directory) / "owner.lock", *identity])
         self._tuning = Tuning(
             heartbeat_s=config.heartbeat_ms / 1000,
             election_min_s=config.election_min_ms / 1000,
@@ -109,6 +120,7 @@ class ReplicaProcess:
             post=lambda node, message: self._peers.send(node, message),
             monotonic=time.monotonic,
             keys=self._keys,
+            check_files=self._held.check,
         )
         self._check_members()
         self._peers = Peers(
@@ -137,6 +149,7 @@ class ReplicaProcess:
             audit=AuditLog(Path(config.directory) / "audit.log"),
             key_usage=KeyUsage(Path(config.directory) / "key-usage.log"),
             capacity=self._capacity,
+            own_gateways=0 if config.replica else config.gateways,
         )
         self._elections = ElectionLog(self._name, self._metrics)
         self._local: set[Connection] = set()
@@ -150,7 +163,7 @@ class ReplicaProcess:
         self._timer: asyncio.TimerHandle | None = None
         self._wakeup_s = self._paused_until_s = -inf
         self._stopping: asyncio.Future[None] | None = None
-        self._closed = False
+        self._closed = self._is_listening = False
 
     @property
     def _replica(self) -> Replica | RepairStub:
@@ -180,6 +193,7 @@ class ReplicaProcess:
                 "store migration progress", copied_bytes=done, of_bytes=of
             ),
             on_checkpoint=self._metrics.saves.observe,
+            held=self._held,
         )
 
     def _create_replica(
@@ -255,6 +269,7 @@ class ReplicaProcess:
             except OSError as error:
                 raise OSError(error.errno, f"{listen}: {error.strerror or error}") from error
         self._ports[1].listen_unix(self._config.socket)
+        self._is_listening = True
         self._peers.start()
         self._follow_members()
         tls_watcher = forever(self._tls.watch()) if self._tls is not None else None
@@ -293,11 +308,41 @@ class ReplicaProcess:
         engine.transfer()
         self._stopping = asyncio.get_running_loop().create_future()
         self._tick_soon()
+        slow_s = max(HANDOVER_SYNCS * engine.syncs.last_us / 1e6, 2 * engine.allowance_s)
+        timeout_s = min(HANDOVER_TIMEOUT_S + slow_s, HANDOVER_TIMEOUT_MAX_S)
         try:
-            async with asyncio.timeout(HANDOVER_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 await self._stopping
         except TimeoutError:
-            _log.warning("handover timed out", waited_s=HANDOVER_TIMEOUT_S)
+            _log.warning("handover timed out", waited_s=round(timeout_s, 1))
+
+    async def watch_files(self) -> None:
+        """Repair the loss of the store's files and of the Unix socket, until cancelled."""
+        unchecked: list[str] = []
+        while True:
+            await sleep_until_aligned(FILE_CHECK_S)
+            unchecked = unchecked[FILES_PER_CHECK:] or list(self._held.known)
+            if not self._is_listening or self._closed:
+                continue
+            if self._held.lost(unchecked[:FILES_PER_CHECK]):
+                self._restore_files()
+            if not Path(self._config.socket).is_socket():  # noqa: ASYNC240
+                _log.error("the socket for gateways was deleted: creating it again", file=self._config.socket)
+                try:
+                    self._ports[1].listen_unix(self._config.socket)
+                except OSError as error:
+                    fail("storage failed", error, code=EXIT_DISK_FAILED, with_traceback=False)
+
+    def _restore_files(self) -> None:
+        lost = [f"{path} is {change}" for path, change in self._held.lost().items()]
+        remedy = "keep clean-up jobs and log rotation out of the data directory: its *.log files hold the messages"
+        _log.error("files of the store are lost: restoring them", count=len(lost), files=lost[:5], remedy=remedy)
+        try:
+            self._lifecycle.reopen()
+        except (StorageFailure, UnusableError) as error:
+            fail("storage failed", error, code=exit_code(error), with_traceback=False)
+        self._on_replica_replaced(TickResult.RESTARTED)
+        self._tick_soon()
 
     # --- ticking ------------------------------------------------------------------------------------------------------
 
@@ -336,7 +381,10 @@ class ReplicaProcess:
                 self._found_if_decided()
             change = self._lifecycle.tick()
         except StorageFailure as error:
-            fail("storage failed", error, code=exit_code(error))
+            if not self._held.lost():
+                fail("storage failed", error, code=exit_code(error))
+            self._restore_files()
+            return
         except UnsupportedLevelError as error:
             fail("this release is too old for the cluster", error, code=1, with_traceback=False)
         if change is not TickResult.NONE:
@@ -561,6 +609,6 @@ def _new_clock() -> ClusterClock:
     return ClusterClock(machine_clock.uptime_s, boot_id=boot_id, is_synchronized=machine_clock.is_synchronized)
 
 
-def exit_code(error: StorageFailure) -> int:
+def exit_code(error: StorageFailure | UnusableError) -> int:
     """Return the exit code for a storage error. A failed disk has its own code, because a restart would not help."""
     return EXIT_FAILED if isinstance(error, DamageError) else EXIT_DISK_FAILED

@@ -72,6 +72,8 @@ class Link:
         self.address = ""
         """The address of the latest connection."""
         self.heard_s = 0.0
+        self.commit_s = 0
+        """From the latest report. It outlasts the connection, which a very slow commit ends."""
         self.cause = ""
         """Why the last connection attempt failed, or why the connection was lost."""
 
@@ -270,6 +272,7 @@ class Links:
                 self._on_response(control_response_decoder.decode(payload))
             elif kind == REPORT:
                 link.report = report_decoder.decode(payload)
+                link.commit_s = link.report.commit_s
                 link.heard_s = time.monotonic()
                 self._on_report(name, link.report)
                 if self.leader is not None and self.leader.name == name:

@@ -30,6 +30,10 @@ def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatu
     report = link.report if link is not None else None
     trouble = report.trouble or report.shortage if report is not None else link.cause or None if link else None
     is_reachable = link is not None and report is not None and now_s - link.heard_s < STALE_S
+    if link is not None and link.commit_s and not is_reachable:
+        trouble = f"its disk is slow (its last commit took {link.commit_s} s)" + (f"; {trouble}" if trouble else "")
+    elif report is not None and report.silent_gateways and not (report.trouble or report.is_stopping):
+        trouble = f"{report.silent_gateways} of its gateways stopped responding, frozen or overloaded"
     return NodeStatus(
         member.name,
         member.address,

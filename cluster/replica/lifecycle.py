@@ -77,18 +77,21 @@ class Lifecycle:
         post: Callable[[str, Message], None],
         monotonic: Callable[[], float],
         keys: Sequence[StorageKey] = (),
+        check_files: Callable[[], None] = lambda: None,
     ) -> None:
         """Open the store and build the replica on it.
 
         `create_replica(membership, store, counters, damage)` builds a replica. `membership` comes from the node's
         configuration, and applies until a later one is known to have been in effect. It determines which peers are
         asked for help if the store does not open, and which members a replica starts with after a reset.
+        `check_files()` raises `StorageFailure` if apparent damage is only a deleted file, which `reopen` writes back.
 
         Raises the errors of `open_store`. `DamageError` is raised only if there are no peers to repair from.
         """
         self._name = name
         self._directory = directory
         self._keys = keys
+        self._check_files = check_files
         self._open_store = open_store
         self._create_replica = create_replica
         self._post = post
@@ -110,6 +113,10 @@ class Lifecycle:
             self.replica.scrub.verify_log()  # an upgrade may have corrected the check
 
     # --- opening ------------------------------------------------------------------------------------------------------
+
+    def reopen(self) -> None:
+        """Close and open the store, and replace the replica."""
+        self.replica = self._open()
 
     def _open(self, blocking_error: DamageError | None = None) -> Replica | RepairStub:
         """Open the store and build the replica on it. Return a stub if that fails, or for a `blocking_error`."""
@@ -232,8 +239,10 @@ class Lifecycle:
             self.replica = self._open()
             return TickResult.RESTARTED if has_polled else TickResult.INSTALLED
         except BadChecksumError as error:
+            self._check_files()
             self._on_bad_checksum(error)
         except DamageError as error:
+            self._check_files()
             self._on_damage(error)
         except AssertionError as error:
             # A damaged state can hide records. An exit would also stop the node's other replicas.
@@ -246,6 +255,8 @@ class Lifecycle:
 
     def _monitor(self, replica: Replica) -> None:
         if replica.scrub.damage is not None:
+            if self._damage.record is None:
+                self._check_files()
             self._damage.add(replica.scrub.damage, replica.scrub.damaged_entries)
         elif replica.damage is not None and self._damage.record is None:
             self._repairs.request_resync(replica.damage)
@@ -435,7 +446,8 @@ class Lifecycle:
 
     def close(self) -> None:
         """Close the store."""
-        if self.store is not None:
-            self.store.close()
-        self.store = self._pending_error = None
+        store = self.store
+        self.store = self._pending_error = None  # first, so that the watchdog allows for writing files back
+        if store is not None:
+            store.close()
         self._repairs.on_store_closed()

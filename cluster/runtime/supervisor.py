@@ -21,6 +21,7 @@ from typing import Any, Protocol
 import structlog
 
 from trimaran.cluster.runtime.forking import UNKNOWN_EXIT, Process, start
+from trimaran.cluster.runtime.frozen import kill_when_frozen
 from trimaran.cluster.runtime.process import EXIT_DISK_FAILED, EXIT_FAILED
 
 POLL_S = 0.25
@@ -38,8 +39,10 @@ _CRASHES = (
     -signal.SIGBUS,
     -signal.SIGABRT,
     -signal.SIGFPE,
+    -signal.SIGVTALRM,
 )
 
+_watchers: set[asyncio.Task[None]] = set()
 _log = structlog.get_logger()
 
 
@@ -117,7 +120,11 @@ async def supervise(
 
 
 async def _start(child: Child) -> Process:
-    return await start(child.argv, _ignore_ctrl_c, child.descriptors)
+    process = await start(child.argv, _ignore_ctrl_c, child.descriptors)
+    _watchers.add(watcher := asyncio.create_task(kill_when_frozen(process.pid, child.name)))
+    watcher.add_done_callback(_watchers.discard)
+    asyncio.create_task(process.wait()).add_done_callback(lambda _: watcher.cancel())
+    return process
 
 
 async def _keep_optional(optional: OptionalChildren, stop_s: float, failure: asyncio.Future[int]) -> None:

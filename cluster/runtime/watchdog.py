@@ -1,12 +1,16 @@
 """Exits a process whose event loop is stuck in an endless computation, so that it is restarted.
 
 Only the CPU time of the loop's thread counts. A slow disk, a busy machine or a paused VM never causes an exit.
+
+Native code that keeps the interpreter lock stops the watching thread too. A kernel timer of CPU time covers that case.
 """
 
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import os
+import signal
 import sys
 import threading
 import time
@@ -25,7 +29,7 @@ _CHECKS_PER_LIMIT = 10
 
 
 @contextmanager
-def watchdog(is_exempt: Callable[[], bool], limit_s: float = STUCK_CPU_S) -> Iterator[None]:
+def watchdog(is_exempt: Callable[[], bool] = lambda: False, limit_s: float = STUCK_CPU_S) -> Iterator[None]:
     """Watch the running loop. `is_exempt` is called in another thread, and says whether long work is expected now."""
     loop = asyncio.get_running_loop()
     thread_id = threading.get_ident()
@@ -38,6 +42,7 @@ def watchdog(is_exempt: Callable[[], bool], limit_s: float = STUCK_CPU_S) -> Ite
         since_s = time.clock_gettime(clock)
         loop.call_soon_threadsafe(responded.set)
         while not stopped.wait(limit_s / _CHECKS_PER_LIMIT):
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0 if is_exempt() else 2 * limit_s)
             cpu_s = time.clock_gettime(clock)
             if responded.is_set() or is_exempt():
                 since_s = cpu_s
@@ -48,6 +53,7 @@ def watchdog(is_exempt: Callable[[], bool], limit_s: float = STUCK_CPU_S) -> Ite
                 log.critical("the event loop is stuck: exiting", cpu_s=round(cpu_s - since_s), stack=stack)
                 os._exit(EXIT_FAILED)
 
+    faulthandler.register(signal.SIGVTALRM, chain=True)  # prints the stacks before the signal ends the process
     thread = threading.Thread(target=watch, name="watchdog", daemon=True)
     thread.start()
     try:
@@ -55,3 +61,4 @@ def watchdog(is_exempt: Callable[[], bool], limit_s: float = STUCK_CPU_S) -> Ite
     finally:
         stopped.set()
         thread.join()
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)

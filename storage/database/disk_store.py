@@ -54,11 +54,13 @@ from trimaran.storage.database.snapshots import SnapshotFile, start_snapshot
 from trimaran.storage.database.store_directory import find_segment_bytes, finish_conversion, open_state
 from trimaran.storage.database.store_repair import StoreRepair
 from trimaran.storage.log.encrypted_files import open_folder
+from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import encode_fingerprint
+from trimaran.storage.log.held_files import HeldFiles
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, DiskLog
 from trimaran.storage.log.tolerance import Tolerance
-from trimaran.storage.log.witness import Witness, read_witness
+from trimaran.storage.log.witness import WITNESS_FILE, Witness, read_witness
 
 SEGMENT_BYTES_MIN = 512 * 1024
 """Minimum segment size, which applies to stores with a small size limit."""
@@ -87,6 +89,7 @@ class DiskStore:
     size of a log segment follows from `bytes_max`, or with `keeps_segment_size` from the existing files.
     `identity` names the replica; a directory that was first opened with a different identity is rejected.
     An encrypted store needs its key among `keys`. A new store is encrypted with the first of them.
+    With `held`, a commit into a deleted file fails, and `close` writes deleted files back.
 
     `on_migration(old, new)` is called before a store of an older format is migrated, and
     `on_migration_progress(done_bytes, all_bytes)` periodically during the migration. `on_checkpoint(seconds)` is called
@@ -108,7 +111,10 @@ class DiskStore:
         on_migration: Callable[[int, int], None] = lambda old, new: None,
         on_migration_progress: Callable[[int, int], None] = lambda done_bytes, all_bytes: None,
         on_checkpoint: Callable[[float], None] = lambda seconds: None,
+        held: HeldFiles | None = None,
     ) -> None:
+        self._held = held
+        self._log_path = str(directory / STORE / LOG)
         self._on_checkpoint = on_checkpoint
         self._directory = directory
         self._guard = FailStop(directory)
@@ -127,7 +133,7 @@ class DiskStore:
             )
             self._open(identity, bytes_max, keys)
         except BaseException as error:
-            os.close(self._lock)
+            self._release()
             if isinstance(error, Error | OSError):
                 raise failure(f"{directory} cannot be opened: ", error) from error
             raise
@@ -141,7 +147,7 @@ class DiskStore:
             key = find_key(self._directory, keys)
             self.is_encrypted = key is not None
             self.key_id = "" if key is None else key.id
-            files = open_folder(self._directory / STORE / LOG, key)
+            files = open_folder(self._directory / STORE / LOG, key, self._held.open_log if self._held else Folder)
             witnessed = read_witness(self._directory / STORE)
             self._log = DiskLog(files, checkpoint, witnessed=witnessed, segment_bytes=self._segment_bytes)
             self._live = CheckpointLiveRanges(self._state.tables)
@@ -156,6 +162,8 @@ class DiskStore:
             self._state.close()
             raise
         self._witness = Witness(self._directory / STORE)
+        if self._held:
+            self._held.hold(str(self._directory / STORE / WITNESS_FILE))
         # Record the loss in the witness file now, because starting the next segment can destroy the other evidence of
         # it.
         if self._log.has_lost_data:
@@ -388,6 +396,8 @@ class DiskStore:
             self._witness_due_s = now_s + WITNESS_FRAME_S if log.has_changes else inf
             log.write(committed_index)
             log.sync()
+            if self._held:
+                self._held.check([f"{self._log_path}/{log.newest_name}"])
             # After a power cut, only the witness file or a checkpoint can show that a new segment has existed. So sync
             # the witness for a segment's first frame, unless a checkpoint follows.
             self._witness.record(log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s)
@@ -429,9 +439,16 @@ class DiskStore:
         self._log.close()
         self._witness.close()
         self._state.close()
-        os.close(self._lock)
-        self._lock = -1
         self._guard.stop(StorageFailure("the store is closed"))
+        self._release()
+
+    def _release(self) -> None:
+        try:
+            if self._held:
+                self._held.release()
+        finally:
+            os.close(self._lock)
+            self._lock = -1
 
     # --- disk space ---------------------------------------------------------------------------------------------------
 

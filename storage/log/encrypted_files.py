@@ -10,7 +10,7 @@ are used. The log's checksums then decide, as for any damage, whether it was tor
 from __future__ import annotations
 
 import mmap
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from trimaran.storage.base.cipher import OVERHEAD_BYTES, Cipher, StorageKey
@@ -25,9 +25,9 @@ _ZEROS = bytes(DATA_BYTES)
 _UNREADABLE_DATA = (UNREADABLE * DATA_BYTES)[:DATA_BYTES]
 
 
-def open_folder(path: Path, key: StorageKey | None) -> Files:
+def open_folder(path: Path, key: StorageKey | None, folder: Callable[[Path], Files] = Folder) -> Files:
     """Return the folder of a log, which is encrypted if there is a key."""
-    return Folder(path) if key is None else EncryptedFiles(Folder(path), Cipher(key.log_key))
+    return folder(path) if key is None else EncryptedFiles(folder(path), Cipher(key.log_key))
 
 
 def _on_disk(size: int) -> int:

@@ -208,6 +208,10 @@ class Folder:
         (self._path / name).unlink()
         self._opened.cache_clear()  # an open descriptor would keep the blocks allocated
 
+    def close_files(self) -> None:
+        """Close the cached files."""
+        self._opened.cache_clear()
+
     def sync_names(self) -> None:
         """Make the folder's entries durable."""
         sync_directory(self._path)

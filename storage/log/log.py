@@ -375,6 +375,11 @@ class DiskLog:
         """The files that hold entries. Their `check` method, which may run in the background, verifies them on disk."""
         return list(self._file_index.files)
 
+    @property
+    def newest_name(self) -> str:
+        """The name of the file that has the last frame."""
+        return "" if self._segment is None else self._segment.name
+
     def file_of(self, index: int) -> LogFile | None:
         """Return the file from which the entry at `index` is read, if any."""
         return self._file_index.find(index)

@@ -17,6 +17,7 @@ from tests.chaos.fault_clients import SilentClients, SlowClients
 from tests.chaos.fault_clocks import (
     ClockJump,
     PausedMachines,
+    RepairedClocks,
     StepAll,
     StepAndRestart,
     StepMost,
@@ -29,6 +30,7 @@ from tests.chaos.fault_keys import RotateKey
 from tests.chaos.fault_logs import CutLog, DeletedLog
 from tests.chaos.fault_members import GrowAndShrink, Replace
 from tests.chaos.fault_networks import Cut, CutAll, CutHalves, CutLeader, CutOneWay, CutRing, Loss, SlowLinks
+from tests.chaos.fault_parts import DeletedFiles, FrozenProcess
 from tests.chaos.fault_processes import (
     Freeze,
     Kill,
@@ -53,6 +55,7 @@ FAMILIES: dict[str, tuple[type[Fault], ...]] = {
     "clients": (SilentClients, SlowClients),
     "members": (Replace, GrowAndShrink),
     "releases": (SwitchRelease, SwitchBySnapshot),
+    "parts": (FrozenProcess, DeletedFiles),
     "keys": (RotateKey,),
     "clocks": (
         ClockJump,
@@ -60,6 +63,7 @@ FAMILIES: dict[str, tuple[type[Fault], ...]] = {
         StepMost,
         StepOne,
         StepAndRestart,
+        RepairedClocks,
         PausedMachines,
         WrongClockAtStart,
         WrongYearAtStart,

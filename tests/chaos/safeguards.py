@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from tests.chaos.fault_logs import LOG_IS_SHORT
+from tests.chaos.fault_parts import FROZEN, RESTORING
 from tests.chaos.fault_syncs import HANDED_OVER
 
 SAFEGUARDS = {
@@ -13,6 +14,8 @@ SAFEGUARDS = {
     "the replica is repaired": "flipped-bits",
     "snapshot installed": "switch-by-snapshot",
     "storage failed": "sync-fails",
+    FROZEN: "frozen-process",
+    RESTORING: "deleted-files",
     HANDED_OVER: "slow-leader-disk",
     "the calendar follows the wall clocks": "step-all-clocks",
     "downtime is not counted": "wrong-year-at-start",

@@ -10,7 +10,7 @@ import pytest
 
 from tests.api.test_serve import shard as shard_config
 from tests.cluster.disk_cluster import DiskCluster
-from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
+from trimaran.cluster.network.wire import GatewayHeartbeat, LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica_process import PAUSE_S, STALL_S, ReplicaProcess
 from trimaran.node.config import load
@@ -146,3 +146,23 @@ def test_deferred_local_reads_are_answered_in_the_next_tick(cluster: DiskCluster
             assert shard._scheduled
             shard._tick()
             assert gateway.send.call_count == answered
+
+
+def test_gateway_without_heartbeats_is_reported_but_not_after_one_stall(
+    cluster: DiskCluster, shard: ReplicaProcess
+) -> None:
+    def silent_after(seconds: float) -> int:
+        cluster.now_s += seconds
+        return shard._gateways.after_tick().silent_gateways
+
+    for _ in range(2):
+        shard._gateways._on_control_request(Mock(), GatewayHeartbeat(0))
+        assert [silent_after(seconds) for seconds in (600, *[1.1] * 6)] == [0] * 6 + [1]
+
+
+@pytest.mark.parametrize(("commit_us", "timeout_s"), [(0, 1.0), (100_000, 2.6), (4_000_000, 5.0)])
+async def test_handover_waits_longer_for_slow_disks(shard: ReplicaProcess, commit_us: int, timeout_s: float) -> None:
+    shard._replica.engine.syncs.last_us = commit_us
+    with patch("trimaran.cluster.replica_process.asyncio.timeout", side_effect=TimeoutError) as timeout:
+        await shard._hand_over()
+    timeout.assert_called_once_with(timeout_s)

@@ -124,9 +124,13 @@ class Node:
 
     def pusher(self) -> int | None:
         """Return the PID of the node's pusher, if that is running."""
+        return self.child("trimaran.node.pusher")
+
+    def child(self, module: str) -> int | None:
+        """Return the PID of a child that runs `module`, if there is one."""
         for pid in self.children():
             with suppress(OSError):
-                if b"trimaran.node.pusher" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                if module.encode() in Path(f"/proc/{pid}/cmdline").read_bytes():
                     return pid
         return None
 

@@ -24,6 +24,9 @@ from trimaran.api.native.overview.flow_recorder import FlowRecorder
 from trimaran.api.native.overview.problems import track_start_times
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
+from trimaran.cluster.network.wire import CONTROL_REQUEST, GATEWAY_HEARTBEAT_S, GatewayHeartbeat
+from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
+from trimaran.cluster.runtime.frozen import kill_when_frozen
 from trimaran.cluster.runtime.garbage_collection import collect_all_when_idle, collect_periodically, configure_collector
 from trimaran.cluster.runtime.process import (
     EXIT_INVALID_SETTINGS,
@@ -35,6 +38,7 @@ from trimaran.cluster.runtime.process import (
     raise_descriptor_limit,
     reuse_memory,
 )
+from trimaran.cluster.runtime.watchdog import watchdog
 from trimaran.cluster.shards.controller import Controller
 from trimaran.cluster.shards.upkeep import Upkeep
 from trimaran.node import without_seal_key
@@ -48,6 +52,8 @@ from trimaran.node.service_state import ServiceState
 FLOW_FILE = "flow.db"
 OWN_DESCRIPTORS = 64
 """File descriptors that a gateway needs in addition to its client connections."""
+STUCK_CPU_S = 120.0
+"""The watchdog's limit. In an overloaded gateway, one iteration of the loop may serve every connection."""
 
 _log = structlog.get_logger()
 
@@ -108,8 +114,9 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     address = Address.parse(config.http)
     await server.start(address.host, address.port)
     tasks = [forever(collect_all_when_idle(lambda: client.submitted)), forever(track_start_times(client))]
-    tasks.append(forever(collect_periodically()))
+    tasks += [forever(collect_periodically()), forever(_send_heartbeats(client, gateway.number))]
     if gateway.number == 0:
+        tasks.append(forever(kill_when_frozen(gateway.parent, "supervisor")))
         tasks.append(forever(FlowRecorder(client, FlowHistory(config.data / FLOW_FILE), server.tables).run()))
         definitions = StartupDefinitions(client, server, config)
         checker = SelfChecker(
@@ -134,12 +141,20 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     stopped = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopped.set)
-    await stopped.wait()
+    with watchdog(limit_s=STUCK_CPU_S):
+        await stopped.wait()
     await server.close()
     for task in tasks:
         task.cancel()
     await client.close()
     _log.info("gateway stopped")
+
+
+async def _send_heartbeats(client: ShardRouter, number: int) -> None:
+    while True:
+        if (connection := client.shard_0.links.own.connection) is not None:
+            connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(GatewayHeartbeat(number)))
+        await sleep_until_aligned(GATEWAY_HEARTBEAT_S)
 
 
 async def _stop_at_access_key(client: ShardRouter, config: Config) -> None:

@@ -20,7 +20,6 @@ from trimaran.api.push.pusher import Pusher
 from trimaran.api.push.sender import Sender
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.runtime.kill_timer import kill_when_frozen
 from trimaran.cluster.runtime.process import (
     configure_logging,
     die_with_parent,
@@ -29,13 +28,12 @@ from trimaran.cluster.runtime.process import (
     forever,
     raise_descriptor_limit,
 )
+from trimaran.cluster.runtime.watchdog import watchdog
 from trimaran.node.config import Config, push_proxy
 from trimaran.node.serve import GatewayConfig, seal_key, tls_files
 
 DESCRIPTORS = 16_384
 """Enough for the requests in flight, and for the idle connections of the last seconds."""
-FROZEN_S = 30
-"""No other node takes over from a frozen pusher, so after this time it is killed, and the supervisor restarts it."""
 GC_THRESHOLDS = (10_000, 2, 2)
 """Failed requests leave reference cycles in the HTTP client, so unlike in a gateway, no survivors are frozen."""
 
@@ -57,11 +55,11 @@ async def run(config: Config, process: GatewayConfig) -> None:
         AllowList.parse(config.push_allow), OwnPorts(router), push_proxy(config), config.push_response_bytes
     )
     pusher = Pusher(context, sender, SnsPayloads(context.signing_keys, config.public_url))
-    tasks = [forever(pusher.run()), forever(kill_when_frozen(FROZEN_S))]
+    task = forever(pusher.run())
     _log.info("pusher started", push_allow=config.push_allow, descriptors=raise_descriptor_limit(DESCRIPTORS))
-    await stopped.wait()
-    for task in tasks:
-        task.cancel()
+    with watchdog():
+        await stopped.wait()
+    task.cancel()
     await pusher.close(grace_s=config.push_drain_ms / 1000)
     await sender.close()
     await router.close()

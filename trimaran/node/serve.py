@@ -242,6 +242,7 @@ def _shard_config(config: Config, identity: Identity, unsealed: bool) -> Replica
         tls=tls_files(config, unsealed),
         auto_finish_upgrade=config.auto_finish_upgrade,
         shard_ports=shard_ports(config),
+        gateways=config.gateways,
         storage_key=str(config.storage_key.absolute()) if config.storage_key else "",
     )
 

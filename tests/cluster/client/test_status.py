@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from structlog.testing import capture_logs
 
+from trimaran.cluster.client.links import Link
 from trimaran.cluster.client.status import member_status
 from trimaran.cluster.diagnosis.problems import Finding, FindingTracker, find_problems, sort_by_severity
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus
@@ -110,3 +111,11 @@ def test_log_position_of_an_unreachable_node_is_unknown(silent_s: int, held_inde
     links = Mock()
     links.of.return_value.heard_s = 0
     assert member_status(MemberReport("n3", "c:1", True, 7), links, silent_s).held_index == held_index
+
+
+def test_unreachable_node_with_a_very_slow_commit_has_its_disk_named() -> None:
+    link = Link()
+    link.commit_s = 4
+    slow = member_status(MemberReport("n3", "c:1", True), Mock(of=lambda name: link), 100.0)
+    (found,) = find_problems([FINE, OTHERS[0], slow], ShardStatus(0, "n1", 3, 5, 5))
+    assert "n3: its disk is slow (its last commit took 4 s)" in found.remedy

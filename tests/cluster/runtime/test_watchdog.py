@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 
@@ -10,7 +11,7 @@ import pytest
 from trimaran.cluster.runtime.process import EXIT_FAILED
 
 PROGRAM = """
-import asyncio, time
+import asyncio, signal, time
 from trimaran.cluster.runtime.watchdog import watchdog
 
 def compute(seconds):
@@ -49,3 +50,10 @@ def test_endless_computation_exits_with_its_stack():
 )
 def test_other_long_work_continues(work, is_exempt):
     assert run(work, is_exempt).returncode == 0
+
+
+def test_endless_native_computation_exits_with_its_stack():
+    until_armed = "while not signal.getitimer(signal.ITIMER_VIRTUAL)[0]: await asyncio.sleep(0)"
+    result = run(f"{until_armed}\n        sum(range(10**10))")
+    assert result.returncode == -signal.SIGVTALRM
+    assert "in main" in result.stderr
