@@ -144,13 +144,14 @@ def occurrence(
 def _settled_until_ms(schedule: TrackedSchedule, now_ms: int, calendar: Calendar) -> int:
     """Return the date up to which no run can have been missed: that of the latest past run, or of the start.
 
-    The schedule may have started while the calendar was behind, so its start is dated by the highest offset that the
+    The schedule may have started while the calendar was behind, so its start also counts with each offset that the
     calendar had by then and has now reached again.
     """
     started_ms = schedule.started_ms or schedule.created_ms
     earlier = Calendar(tuple(step for step in calendar.steps if step[0] <= started_ms + 1))
     starts_ms = [started_ms + each for each in earlier.offsets_ms if each <= calendar.offset_ms + STEP_MS]
-    return max([0, *starts_ms, *(end_ms - 1 for first_ms, end_ms in schedule.known_done if first_ms <= now_ms)])
+    periods = [(calendar.date_of(started_ms),) * 2, *schedule.known_done]
+    return max([0, *starts_ms, *(end_ms - 1 for first_ms, end_ms in periods if first_ms <= now_ms)])
 
 
 @lru_cache(maxsize=10_000)

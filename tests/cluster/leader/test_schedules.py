@@ -11,6 +11,7 @@ from tests.cluster.memory_cluster import START_MS, STEP_S, MemoryCluster
 from trimaran.cluster.leader import schedules as occurrences
 from trimaran.cluster.leader.cron import parse_cron, parse_every
 from trimaran.cluster.leader.schedules import last_until
+from trimaran.storage.keys import schedule_key
 from trimaran.storage.limits import SCHEDULE_LATE_MS
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Done
@@ -21,7 +22,8 @@ from trimaran.storage.operations.schedules import DeleteSchedule, GetSchedule, P
 from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.options import Plan
 from trimaran.storage.queries.answer import answer
-from trimaran.storage.records import NEVER, Schedule
+from trimaran.storage.records import NEVER, Schedule, decode_tracked_schedule
+from trimaran.storage.rules import schedules as rules
 from trimaran.storage.settings import QueueSettings
 
 SECOND_MS = 1000
@@ -284,3 +286,21 @@ def test_scheduled_publish_reaches_every_subscriber_once() -> None:
     assert len(times) >= 3
     assert times == list(range(times[0], times[0] + SECOND_MS * len(times), SECOND_MS))
     assert sent(cluster, "other") == times
+
+
+def test_schedule_records_a_bounded_number_of_past_periods_until_its_timing_changes(monkeypatch) -> None:
+    monkeypatch.setattr(rules, "SCHEDULE_PERIODS_MAX", 2)
+    cluster = started()
+
+    def done():
+        return decode_tracked_schedule(cluster.stores[cluster.leader].get(schedule_key("s"))).done
+
+    put(cluster, catch_up="none")
+    cluster.run(3.0)
+    assert done() == [(sent(cluster)[0], standing(cluster).next_ms)]
+    for _ in range(2):
+        wait_for(cluster, 100)
+    assert len(done()) == 2
+    assert sent(cluster)[0] < done()[0][0]
+    put(cluster, every_ms=86_400_000)
+    assert done() == []
