@@ -43,14 +43,17 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
+from trimaran.storage.keys import idempotency_record_key
 from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STEPS_MAX
 from trimaran.storage.lookup import find_queue, spread
 from trimaran.storage.machine import EntryResult
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.entry import (
     Forget,
+    Keyed,
     Operation,
     Outcome,
+    decode_outcome,
     encode_entry,
     encode_item,
     is_query,
@@ -69,12 +72,19 @@ from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.origins import with_origins
 from trimaran.storage.queries.shards import is_misrouted
+from trimaran.storage.records import decode_idempotency_record
 
 
 class _Proposal(msgspec.Struct):
     requests: list[GatewayRequest | None]
     """The request for each of the entry's operations, or None for the leader's own operations."""
     proposed_s: float
+
+
+class _RefusedUnlessRetry(GatewayRequest, kw_only=True):
+    """A read of the outcome that is stored under a request's idempotency key."""
+
+    refusal: Refused
 
 
 class Leadership:
@@ -109,6 +119,7 @@ class Leadership:
         self._tuning = tuning
         self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
         """Requests that are waiting for an entry, by (session, seq). A resent request replaces the earlier copy."""
+        self._refused: list[_RefusedUnlessRetry] = []
         self._costly = CostlyRequests()
         self._layout = QueueLayout(partial(_has_per_message_cost, store), partial(spread, store))
         self._forgets: dict[int, bytes | memoryview] = {}
@@ -243,10 +254,10 @@ class Leadership:
                 self._outbox.reply(request, decided)
                 continue
             if request.is_damaged:
-                self._outbox.reply(request, Refused(refusals.DAMAGED))
+                self._refuse(request, Refused(refusals.DAMAGED))
                 continue
             if is_full and request.operation.adds_data:
-                self._outbox.reply(request, Refused(STORE_FULL, self._disk_space.reserve_bytes))
+                self._refuse(request, Refused(STORE_FULL, self._disk_space.reserve_bytes))
                 continue
             if is_full and (stripped := without_notes(request.operation)) is not request.operation:
                 request.operation = stripped
@@ -275,7 +286,7 @@ class Leadership:
                 break
             request, refused = routed.popleft()
             if refused is not None:
-                self._outbox.reply(request, refused)
+                self._refuse(request, refused)
                 continue
             chosen.append(request)
             bytes_left -= len(request.raw)
@@ -289,7 +300,21 @@ class Leadership:
             chosen += self.receives.served_by(sends, cost_left)
         if self.receives.dispatcher.may_time_out(now_s):
             self._reads.add_all(self.receives.pop_timed_out(now_s, self._engine.last_index))
+        while self._refused:  # a first attempt may be in any entry up to this one
+            self._refused[-1].index = self._engine.last_index + bool(chosen)
+            self._reads.add(self._refused.pop())
         return chosen
+
+    def _refuse(self, request: GatewayRequest, refusal: Refused) -> None:
+        """Refuse a request whose idempotency key the rules have not looked up. A retry gets its first outcome instead.
+
+        The retry does not enter the Raft log, since the disk may be full.
+        """
+        if request.key and request.receive is None:
+            fields = msgspec.structs.asdict(request) | {"raw": b"", "origin": None}
+            self._refused.append(_RefusedUnlessRetry(**fields, refusal=refusal))
+        else:
+            self._outbox.reply(request, refusal)
 
     def _has_moved(self, queue: str) -> bool:
         """Whether another shard serves a queue. Its receives enter the Raft log: only rules refuse them safely."""
@@ -377,7 +402,9 @@ class Leadership:
         """Answer a read from the applied state. Return False if it must wait longer."""
         receive = request.receive
         operation = request.operation
-        if (decided := self._check_level(operation)) is not None:
+        if type(request) is _RefusedUnlessRetry:
+            self._outbox.reply(request, _first_outcome(self._store, request) or request.refusal)
+        elif (decided := self._check_level(operation)) is not None:
             self._outbox.reply(request, decided)
         elif receive is not None and self._has_moved(receive.queue):
             self._enqueue(request)
@@ -450,6 +477,15 @@ class Leadership:
         if self._due_ms < inf and self._clock.anchored:
             wakeup_s = min(wakeup_s, now_s + max(self._due_ms - self._clock.now_ms(), 0) / 1000)
         return max(wakeup_s, self.lingers_until_s)
+
+
+def _first_outcome(store: Store, request: GatewayRequest) -> Outcome | None:
+    """Return the stored outcome of a retry with an idempotency key. That of a receive is useless without its bodies."""
+    keyed = request.operation
+    if type(keyed) is not Keyed or request.receive or not (found := store.get(idempotency_record_key(keyed.key))):
+        return None
+    record = decode_idempotency_record(found)
+    return decode_outcome(record.outcome) if record.fingerprint == keyed.fingerprint else None
 
 
 def _has_per_message_cost(store: Store, name: str) -> bool:

@@ -314,3 +314,31 @@ def test_full_disk_applies_settlements_but_drops_their_notes() -> None:
         ("leased", "half"),
         *[("", None)] * 3,
     ]
+
+
+@pytest.mark.parametrize("operation", [Send("q", 1), PutQueue("other", QueueSettings())])
+def test_full_store_gives_a_retry_its_first_outcome_without_an_entry(operation: Send | PutQueue) -> None:
+    cluster = serving()
+    block = encode_block([(b"x", b"")]) if isinstance(operation, Send) else b""
+    key, fingerprint, other = b"k" * 16, b"f" * 16, b"o" * 16
+    first = cluster.do(Keyed(key, fingerprint, operation), block)
+    assert not isinstance(first, Refused)
+    for name in cluster.names:
+        cluster.fill(name)
+    cluster.run(2 * SETTLE_S)
+    engine = cluster.replicas[cluster.leader].engine
+    last_index, full = engine.last_index, send(cluster)
+    assert isinstance(full, Refused)
+    assert cluster.do(Keyed(key, fingerprint, operation), block) == first
+    assert cluster.do(Keyed(other, fingerprint, operation), block) == full
+    assert cluster.do(Keyed(key, other, operation), block) == full
+    assert engine.last_index == last_index
+
+
+def test_damaged_retry_gets_the_outcome_of_a_first_attempt_that_is_not_applied_yet() -> None:
+    cluster = serving()
+    keyed, block = Keyed(b"k" * 16, b"f" * 16, Send("q", 1)), encode_block([(b"intact", b"")])
+    first = cluster.ask(keyed, block)
+    retry = cluster.do(keyed, block.replace(b"intact", b"broken"))
+    assert isinstance(retry, Sent)
+    assert retry == cluster.answer(first)
