@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
@@ -15,6 +17,7 @@ from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.aiohttp_internals import check_private_names
 from trimaran.api.http.client_sockets import limit_kernel_buffer, limit_unread_time, limited_address
+from trimaran.api.http.drain import LINGER_S
 from trimaran.api.http.encoder import WRITE_BYTES, ChunkedJson, SmallWrites
 from trimaran.api.http.half_close import GRACE_S, HalfClosedTransport
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
@@ -35,6 +38,8 @@ together.
 """
 CLOSE_DELAY_S = 1.0
 """How long a client has to read the error response before its connection is dropped."""
+UPLOAD_POLL_S = 0.05
+"""Interval at which a shutdown checks whether a request has arrived completely."""
 LARGE_READ_BYTES = 32 * 1024
 """After one read of this size, a TLS connection keeps up to 600 KiB of buffers until it closes."""
 LARGE_TLS_BUFFERS_MAX = 256
@@ -126,6 +131,8 @@ class Connection(RequestHandler):
             self._body = self._messages[-1][1]
             self._end_head()
         elif self._head_timer is None and self._waiter is not None and not self._waiter.done():
+            if len(data) <= 4 and not data.strip(b"\r\n"):
+                return  # a blank line after a request does not begin a head (RFC 9112, section 2.2)
             self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
             self._unchecked_bytes = 0
         self._unchecked_bytes += len(data)
@@ -155,6 +162,24 @@ class Connection(RequestHandler):
 
     def _owes_response(self) -> bool:
         return self._response_count < self._request_count
+
+    def _is_request_arriving(self) -> bool:
+        if self._head_timer is not None:
+            return self._unchecked_bytes > 0
+        return self._owes_response() and not self._body.is_eof()
+
+    async def shutdown(self, timeout: float | None = None) -> None:
+        """Let the current request arrive and finish, and close. All stages of a shutdown share one `timeout`."""
+        until_s = self._server.drain.begun_s + LINGER_S + (timeout or 0)
+        while not self._force_close and self._is_request_arriving():
+            if time.monotonic() >= until_s:
+                self.force_close()
+            await asyncio.sleep(UPLOAD_POLL_S)
+        self.close()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(max(until_s - time.monotonic(), 0) + CLOSE_DELAY_S):
+                await super().shutdown(timeout)
+        self.force_close()
 
     def _has_pipelined_request(self) -> bool:
         return bool(self._messages)

@@ -2,13 +2,14 @@
 
 New connections are refused, long polls return immediately, and every response has `Connection: close`. An idle
 keep-alive connection stays open briefly, so that a request already on its way gets such a response. After that,
-in-flight requests have until the request timeout to finish.
+in-flight requests, including those that are still arriving, have until the request timeout to finish.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
@@ -32,6 +33,7 @@ class Drain:
 
     def __init__(self) -> None:
         self.begun = asyncio.Event()
+        self.begun_s = 0.0
         self.polls: set[asyncio.Task[Any]] = set()
         self.all_closed = asyncio.Event()
         self._interrupted: set[asyncio.Task[Any]] = set()
@@ -39,6 +41,7 @@ class Drain:
     def begin(self) -> None:
         """Begin the shutdown, and end all long polls."""
         self.begun.set()
+        self.begun_s = time.monotonic()
         for poll in list(self.polls):
             self.interrupt(poll)
 

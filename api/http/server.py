@@ -81,6 +81,9 @@ class GuardedServer(web.Server):
         if not self._addresses[address]:
             del self._addresses[address]
 
+    def pre_shutdown(self) -> None:
+        """Do nothing. aiohttp would discard all further input, including the rest of a request."""
+
     def __call__(self) -> RequestHandler:
         """Create the protocol for a new connection."""
         return self._connect(self, loop=asyncio.get_running_loop(), **self._options)

@@ -22,6 +22,7 @@ HEAD = (
 )
 KEY = '"8e03978e-40d5-43e8-bc93-6894a57f9324"'
 LONG_POLL = HEAD + b'{"wait_ms":20000}'
+SEND = HEAD.replace(b"receive", b"messages") + b'{"body":"a ship"}'
 
 
 class Held:
@@ -166,3 +167,31 @@ async def test_drain_ends_as_soon_as_all_clients_have_disconnected(
     await ask(node, "GET", "/healthz")
     await node.http.close()
     await asyncio.wait_for(node.stop(), PATIENCE_S)
+
+
+@pytest.mark.parametrize("is_known_shape", [False, True])
+@pytest.mark.parametrize("cut", [20, -5], ids=["in the head", "in the body"])
+async def test_drain_waits_for_the_rest_of_a_request(node: Gateway, cut: int, is_known_shape: bool) -> None:
+    async with connected(node.port) as (idle, _), connected(node.port) as (reader, writer):
+        if is_known_shape:
+            writer.write(SEND)
+            await reader.readuntil(b"}")
+        writer.write(SEND[:cut])
+        await ask(node, "GET", "/healthz")
+        stopping = asyncio.create_task(node.stop())
+        assert await until_closed(idle) == b""
+        writer.write(SEND[cut:])
+        response = await until_closed(reader)
+        assert b"HTTP/1.1 201" in response
+        assert b"Connection: close" in response
+        await stopping
+
+
+@pytest.mark.parametrize("cut", [20, -5], ids=["in the head", "in the body"])
+async def test_drain_ends_a_stalled_upload_at_the_request_timeout(cut: int) -> None:
+    limits = {"request_timeout_ms": 100, "header_timeout_ms": 600_000, "body_timeout_ms": 600_000}
+    async with gateway(**limits) as node, connected(node.port) as (reader, writer):
+        writer.write(SEND[:cut])
+        await ask(node, "GET", "/healthz")
+        await asyncio.wait_for(node.stop(), PATIENCE_S)
+        assert await until_closed(reader) == b""

@@ -92,11 +92,13 @@ async def test_header_timeout_covers_a_second_head_that_trickles_in() -> None:
         assert await closed == b""
 
 
-async def test_idle_timeout_is_longer_than_the_header_timeout() -> None:
+@pytest.mark.parametrize("blank_line", [b"", b"\r\n"])
+async def test_idle_timeout_is_longer_than_the_header_timeout(blank_line: bytes) -> None:
     async with gateway(header_timeout_ms=50, idle_timeout_ms=400) as node, connected(node.port) as (reader, writer):
         for _ in range(2):
             writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
             assert (await reader.readuntil(b"}")).startswith(b"HTTP/1.1 200")
+        writer.write(blank_line)
         began_s = asyncio.get_running_loop().time()
         assert await until_closed(reader) == b""
         assert asyncio.get_running_loop().time() - began_s > 0.2
