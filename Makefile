@@ -144,6 +144,11 @@ simulate: $(VENV)/ready ## Simulate clusters with faults (SEEDS, SHARD_SEEDS)
 	$(BIN)/python -m tests.simulation.shards --steps
 	$(BIN)/python -m tests.simulation.shards --seeds $(SHARD_SEEDS)
 
+DEPTH ?= 6
+clocks: $(VENV)/ready ## Try every sequence of clock errors and restarts (DEPTH)
+	$(BIN)/python -m tests.clocks --nodes 1 --depth $(DEPTH)
+	$(BIN)/python -m tests.clocks --nodes 3 --depth $(DEPTH) --last start "minutes pass"
+
 CHAOS ?= --runs 14 --seconds 180
 GROW ?= --runs 3 --seconds 180
 chaos: $(VENV)/ready ## Inject real faults into real nodes; needs root (CHAOS, GROW)
@@ -228,6 +233,9 @@ bench-scale: $(VENV)/ready ## Measure a cluster that grows from 3 to 9 nodes (SC
 
 bench-deployed: $(VENV)/ready ## Compare requests with HTTPS, keys and encryption with bare ones (DEPLOYED)
 	$(BIN)/python -m benchmarks.deployed $(DEPLOYED)
+
+bench-overload: $(VENV)/ready ## Measure a crowd of new clients, and three times the capacity (OVERLOAD)
+	$(BIN)/python -m benchmarks.overload $(OVERLOAD)
 
 bench-oidc: $(VENV)/ready ## Compare temporary keys with a permanent one (OIDC)
 	$(BIN)/python -m benchmarks.temporary_keys $(OIDC)

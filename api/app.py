@@ -28,7 +28,7 @@ from trimaran.api.hot_path.connection import HotConnection, shortcut_for
 from trimaran.api.hot_path.shapes import Shortcuts
 from trimaran.api.http.decoder import DECODER, DecoderProcess
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
-from trimaran.api.http.https import Certificate, HttpsPort
+from trimaran.api.http.https import HANDSHAKES_MAX, Certificate, HttpsPort
 from trimaran.api.http.meter import METER, Meter, measured
 from trimaran.api.http.problem import problem_middleware
 from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
@@ -133,13 +133,10 @@ class HttpServer:
         self._streams = app[STREAMS]
         # The hot path bypasses middlewares, and an outer middleware (tracing) must see every request.
         self._shortcuts = Shortcuts((lambda *_: None) if outer_middlewares else shortcut_for)
-        connect = partial(HotConnection, shortcuts=self._shortcuts, batcher=Batcher(app, asyncio.create_task))
+        self._batcher = Batcher(app, asyncio.create_task)
+        connect = partial(HotConnection, shortcuts=self._shortcuts, batcher=self._batcher)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, connect)
         self._certificate = certificate
-        self._tls_timeouts = {
-            "handshake_s": settings.header_timeout_ms / 1000,
-            "unread_s": settings.body_timeout_ms / 1000,
-        }
         self._port: HttpsPort | None = None
         self._certificate_watch: asyncio.Task[None] | None = None
 
@@ -148,13 +145,13 @@ class HttpServer:
         await self._runner.setup()
         self.meter.process.start()
         if self._certificate is not None:
-            assert self._runner.server is not None
-            self._port = HttpsPort(self._runner.server, self._certificate, **self._tls_timeouts)
+            assert isinstance(self._runner.server, GuardedServer)
+            self._port = HttpsPort(self._runner.server, self._certificate, self._batcher.lag_s)
             self._certificate_watch = forever(self._certificate.watch())
             return await self._port.listen(host, port, shared=True)
         for each in listening_hosts(host):
-            site = web.TCPSite(self._runner, each, port, reuse_port=hasattr(socket, "SO_REUSEPORT"), backlog=1024)
-            await site.start()
+            shared = hasattr(socket, "SO_REUSEPORT")
+            await web.TCPSite(self._runner, each, port, reuse_port=shared, backlog=HANDSHAKES_MAX).start()
         return int(self._runner.addresses[0][1])
 
     @asynccontextmanager

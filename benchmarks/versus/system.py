@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Callable
@@ -102,7 +103,14 @@ class Wire(asyncio.Protocol):
     @classmethod
     async def open(cls, port: int, client: Client = BARE, host: str = LOOPBACK) -> Self:
         """Connect to a server on this machine."""
-        _, wire = await asyncio.get_running_loop().create_connection(cls, host, port, ssl=client.tls)
+        loop = asyncio.get_running_loop()
+        with socket.socket() as plain:  # TLS is set up only afterwards, so that an unanswered attempt is cheap
+            plain.setblocking(False)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await loop.sock_connect(plain, (host, port))
+            connected = socket.socket(fileno=plain.detach())
+        name = host if client.tls else None
+        _, wire = await loop.create_connection(cls, sock=connected, ssl=client.tls, server_hostname=name)
         wire.client = client
         wire.host = f"{host}:{port}".encode()
         if client.user:

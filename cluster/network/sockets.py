@@ -1,9 +1,9 @@
 """Dialling and accepting connections, with TLS if the node has certificates.
 
 A connection is *unidentified* until its hello arrives, and may use few resources until then. The TLS handshake and the
-hello share one deadline. The number of unidentified connections is limited, and a new one evicts the oldest, because a
-legitimate node identifies itself almost immediately. Input from an unidentified peer reaches only this module and the
-code that checks the hello.
+hello share one deadline. The number of unidentified connections is limited. At the limit, new ones wait in the kernel's
+queue, and evict only a connection whose peer has stalled. Time in that queue counts as a stall, so idle connections
+cannot clog it. Input from an unidentified peer reaches only this module and the code that checks the hello.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import islice
 from typing import Any
 
 import structlog
 
 from trimaran.cluster.network.connection import Connection
+from trimaran.cluster.network.tcp_state import has_peer_left, since_sent_s, stalled_s
 from trimaran.cluster.network.tls import Tls, describe_error
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S
 from trimaran.cluster.raft.names import node_of
@@ -30,8 +32,14 @@ UNIDENTIFIED_MAX = 64
 """Maximum number of unidentified connections: about as many as gateways and replicas open at once after a restart. Each
 may use the 256 KiB buffer that uvloop allocates for TLS, so together they use at most 20 MiB.
 """
+STALL_S = 1.0
+"""How long a node may take for one step of its handshake while other connections wait: half of their deadline."""
 BACKLOG = 1024
-"""Length of the kernel's accept queue."""
+"""Length of the kernel's accept queue, unless more connections may be unidentified."""
+CANDIDATES_MAX = 32
+"""Number of the oldest unidentified connections that are checked for a stall."""
+SLOT_POLL_S = 0.005
+"""Interval of that check while a new connection waits."""
 TLS_SHUTDOWN_TIMEOUT_S = 1.0
 """Timeout for the peer to shut down a TLS connection cleanly."""
 ACCEPT_RETRY_S = 0.1
@@ -137,11 +145,12 @@ def _reporting_loss(connection: Connection) -> Iterator[None]:
 class Listener(ABC):
     """Accepts connections until it is closed, and allows at most `unidentified_max` unidentified ones at a time."""
 
-    def __init__(self, unidentified_max: int) -> None:
+    def __init__(self, unidentified_max: int, stall_s: float) -> None:
+        self._stall_s = stall_s
         self._unidentified_max = unidentified_max
         self._sockets: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
-        self._unidentified: dict[asyncio.Task[None], None] = {}
+        self._unidentified: dict[asyncio.Task[None], socket.socket] = {}
         self._closed = False
 
     @abstractmethod
@@ -173,7 +182,7 @@ class Listener(ABC):
     def _serve(self, listening: socket.socket, address: Any) -> None:
         listening.setblocking(False)
         listening.bind(address)
-        listening.listen(BACKLOG)
+        listening.listen(max(BACKLOG, self._unidentified_max))
         self._tasks.append(forever(self._accept_on(listening)))
 
     async def close(self, timeout_s: float = 0.0) -> None:
@@ -187,23 +196,43 @@ class Listener(ABC):
         await _cancel(list(self._unidentified))
 
     async def _accept_on(self, listening: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
         while True:
             try:
-                accepted, address = await loop.sock_accept(listening)
+                accepted, address = await self._accept(listening)
             except ConnectionError:
                 continue  # the peer disconnected before it was accepted
             except OSError as error:
                 _log.error("cannot accept a connection", cause=error.strerror)
                 await asyncio.sleep(ACCEPT_RETRY_S)
                 continue
-            if len(self._unidentified) >= self._unidentified_max:
-                oldest = next(iter(self._unidentified))
-                del self._unidentified[oldest]
-                oldest.cancel("too many connections have not sent a hello")
+            try:
+                await self._wait_for_slot(accepted)
+            except asyncio.CancelledError:
+                accepted.close()
+                raise
             task = asyncio.create_task(self._identify(accepted, str(address[0]) if address else "local"))
-            self._unidentified[task] = None
+            self._unidentified[task] = accepted
             task.add_done_callback(lambda task: self._unidentified.pop(task, None))
+
+    async def _accept(self, listening: socket.socket) -> tuple[socket.socket, Any]:
+        return await asyncio.get_running_loop().sock_accept(listening)
+
+    def _limit(self) -> int:
+        return self._unidentified_max
+
+    async def _wait_for_slot(self, waiting: socket.socket) -> None:
+        """Wait until an unidentified connection has finished, or has stalled and is evicted."""
+        while len(self._unidentified) >= self._limit():
+            oldest = islice(self._unidentified.items(), CANDIDATES_MAX)
+            stalls_s = {task: stalled_s(accepted) for task, accepted in oldest}
+            task = max(stalls_s, key=stalls_s.__getitem__)
+            # Peers that each stall after their first message could otherwise hold up the queue for a long time.
+            allowed_s = self._stall_s / 10 if since_sent_s(waiting) > self._stall_s else self._stall_s
+            is_stalled = stalls_s[task] >= allowed_s
+            if is_stalled:
+                del self._unidentified[task]
+                task.cancel("too many connections have not sent a hello")
+            await asyncio.sleep(0 if is_stalled else SLOT_POLL_S)
 
 
 async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
@@ -216,7 +245,7 @@ class ShardListener(Listener):
     """A shard's listener. `make` creates each connection, which is unidentified until its hello is accepted."""
 
     def __init__(self, make: Callable[[], Connection], tls: Tls | None = None) -> None:
-        super().__init__(UNIDENTIFIED_MAX)
+        super().__init__(UNIDENTIFIED_MAX, STALL_S)
         self._make = make
         self._tls = tls
         self._refusals = RateLimitedWarning("connections refused")
@@ -240,6 +269,10 @@ class ShardListener(Listener):
 
     async def _identify(self, accepted: socket.socket, address: str) -> None:
         """Wait until the peer's hello is accepted or the connection ends."""
+        if self._tls is not None and has_peer_left(accepted):
+            accepted.close()
+            self._refusals.warn(last=address, cause="the peer disconnected before the handshake")
+            return
         connection = self._make()
         cause = ""
         loop = asyncio.get_running_loop()

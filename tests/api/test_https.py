@@ -159,6 +159,7 @@ async def test_invalid_certificate_files_keep_the_old_certificate_and_are_report
 
 async def test_stalled_handshakes_do_not_block_other_clients(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(https, "HANDSHAKES_MAX", 3)
+    monkeypatch.setattr(https, "STALL_S", 0.1)
     async with served(place, header_timeout_ms=600_000) as port:
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(5)]
         assert await serial(port, place.tls_context())

@@ -1,0 +1,297 @@
+"""Measure a cluster from `trimaran init` under a crowd of new clients, and under three times its capacity.
+
+    make bench-overload
+    make bench-overload OVERLOAD="--only crowd --clients 2000"
+
+crowd   Clients connect to the leader's node, send one message and stay connected: 100 at a time, and all at once.
+        Consumers on that node keep extending short leases.
+sends   Requests start at a fixed rate, each on an idle connection or else on a new one. A request that times out
+        closes its connection, and is retried with the same idempotency key. Retries count towards the rate. A cgroup
+        limits each node's CPU, so that one process can generate this load. That usually needs root.
+
+The exit code is 1 if a target is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import gc
+import os
+import resource
+import threading
+import time
+from collections import Counter, deque
+from contextlib import ExitStack, closing
+from itertools import count
+from pathlib import Path
+from statistics import mean
+from typing import Any, NamedTuple
+
+import uvloop
+
+from benchmarks.deployed import cluster, post, send
+from benchmarks.scale.cgroups import UnavailableError, limited
+from benchmarks.scale.measurements import cpu_s
+from benchmarks.versus.processes import leader_of
+from benchmarks.versus.system import random_id
+from benchmarks.versus.trimaran import Trimaran
+from trimaran.cli.terminal.output import print_table
+from trimaran.cluster.runtime.process import raise_descriptor_limit
+
+AT_A_TIME = 100
+CROWD_TIMEOUT_S = 60.0
+CONSUMERS = 10
+LEASE_MS = 10_000
+PEAK_CONNECTIONS = (256, 768)
+PEAK_S = 15.0
+"""Long enough to include checkpoints."""
+OVERLOAD = 3
+ATTEMPTS = 3
+
+
+class Row(NamedTuple):
+    """A figure, and the range that it must be in."""
+
+    title: str
+    value: float
+    lowest: float | None = None
+    highest: float | None = None
+
+    @property
+    def is_met(self) -> bool:
+        return self.value >= (self.lowest or 0) and (self.highest is None or self.value <= self.highest)
+
+    def cells(self) -> tuple[str, ...]:
+        target = f"≥ {self.lowest}" if self.lowest else "" if self.highest is None else f"≤ {self.highest}"
+        return self.title, f"{round(self.value, 2):,}", target, "" if self.is_met else "missed"
+
+
+def _processes(*nodes: int) -> list[int]:
+    return [int(pid) for node in nodes for pid in Path(f"/proc/{node}/task/{node}/children").read_text().split()]
+
+
+def _memory_mib(system: Trimaran) -> int:
+    """Return the resident memory of all nodes, without their mapped files."""
+    sizes = [Path(f"/proc/{pid}/statm").read_text().split() for pid in _processes(*system.sessions)]
+    return sum(int(resident) - int(shared) for _, resident, shared, *_ in sizes) * resource.getpagesize() >> 20
+
+
+async def _term(system: Trimaran) -> int:
+    with closing(await system.connect_as_admin()) as admin:
+        return int((await admin.request("GET", "/v1/cluster"))["shards"][0]["term"])
+
+
+def _new_key() -> bytes:
+    return b"Idempotency-Key: %b\r\n" % random_id()
+
+
+# --- a crowd of new clients ---
+
+
+async def _connect_all(system: Trimaran, node: int, clients: int, at_a_time: int) -> tuple[float, float, int]:
+    """Return the seconds that it took, the nodes' CPU seconds, and the number of clients that were not served."""
+    left = iter(range(clients))
+    failed = 0
+
+    async def work() -> None:
+        nonlocal failed
+        for _ in left:
+            try:
+                async with asyncio.timeout_at(began_s + CROWD_TIMEOUT_S):
+                    await send(connections.enter_context(closing(await system.connect(node))), _new_key())
+            except OSError:
+                failed += 1
+
+    now = asyncio.get_running_loop().time
+    pids = _processes(*system.sessions)
+    began_s, used_s = now(), cpu_s(pids)
+    with ExitStack() as connections:
+        await asyncio.gather(*(work() for _ in range(at_a_time)))
+        result = now() - began_s, cpu_s(pids) - used_s, failed
+    await asyncio.sleep(2)  # the node closes the connections
+    gc.collect()
+    return result
+
+
+async def _keep_leases(system: Trimaran, node: int, held: threading.Semaphore, ended: threading.Event) -> list[Row]:
+    """Run the consumers. They need an event loop that the crowd does not delay."""
+    took_s = [0.0]
+
+    async def loses_lease() -> bool:
+        with closing(await system.connect(node)) as connection:
+            await send(connection)
+            (message,) = (await post(connection, b"receive", {"max": 1, "lease_ms": LEASE_MS}))["messages"]
+            held.release()
+            while not ended.is_set():
+                await asyncio.sleep(1)
+                began_s = time.monotonic()
+                extended = await post(connection, b"extend", {"receipts": [message["receipt"]], "lease_ms": LEASE_MS})
+                took_s.append(time.monotonic() - began_s)
+                if extended["results"][0]["status"] != "extended":
+                    return True
+        return False
+
+    lost = sum(await asyncio.gather(*(loses_lease() for _ in range(CONSUMERS))))
+    return [Row("Leases lost", lost, highest=0), Row("Seconds for the slowest extension of a lease", max(took_s))]
+
+
+async def crowd(system: Trimaran, clients: int) -> list[Row]:
+    """Compare the two ways to connect, in an order that cancels a drift of the machine's speed."""
+    node = int((await leader_of(system))[1:]) - 1
+    held, ended = threading.Semaphore(0), threading.Event()
+    leases = asyncio.create_task(asyncio.to_thread(uvloop.run, _keep_leases(system, node, held, ended)))
+    try:
+        for _ in range(CONSUMERS):
+            await asyncio.to_thread(held.acquire, timeout=LEASE_MS / 1000)
+        turns = [await _connect_all(system, node, clients, each) for each in (AT_A_TIME, clients, clients, AT_A_TIME)]
+    finally:
+        ended.set()
+    seconds, used_s, failed = zip(*turns, strict=True)
+    return [
+        Row(f"Seconds for {clients:,} clients, {AT_A_TIME} at a time", mean(seconds[::3])),
+        Row("Time for all at once, relative to that", mean(seconds[1:3]) / mean(seconds[::3]), highest=1.3),
+        Row("The same for the nodes' CPU time", mean(used_s[1:3]) / mean(used_s[::3])),
+        Row("Clients cut off or refused", sum(failed), highest=0),
+        *await leases,
+    ]
+
+
+# --- more sends than the cluster can serve ---
+
+
+class Senders:
+    """Clients that share a pool of connections."""
+
+    def __init__(self, system: Trimaran, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._system = system
+        self._numbers = count()
+        self._retries: deque[tuple[bytes, int]] = deque()
+        self.idle: deque[Any] = deque()
+        self.counts: Counter[str] = Counter()
+
+    async def peak(self, connections: int) -> float:
+        """Return the sends per second of clients that each wait for their response."""
+        missing = range(connections - len(self.idle))
+        self.idle += await asyncio.gather(*(self._system.connect(next(self._numbers)) for _ in missing))
+        began_s = time.monotonic()
+
+        async def work(connection: Any) -> int:
+            done = 0
+            while time.monotonic() < began_s + PEAK_S:
+                await send(connection, _new_key())
+                done += 1
+            return done
+
+        return sum(await asyncio.gather(*map(work, self.idle))) / (time.monotonic() - began_s)
+
+    async def offer(self, per_s: float) -> None:
+        """Start requests at this rate until cancelled."""
+        began_s = time.monotonic()
+        descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 3 // 4
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                due = int((time.monotonic() - began_s) * per_s) - self.counts["offered"]
+                free = descriptors - self.counts["offered"] + self.counts["ended"]
+                for _ in range(min(due, free, int(per_s / 10))):  # a larger burst would delay the reading of responses
+                    self.counts["offered"] += 1
+                    tasks.create_task(self._attempt(*(self._retries.popleft() if self._retries else (_new_key(), 1))))
+                await asyncio.sleep(0.01)
+
+    async def _attempt(self, key: bytes, attempt: int) -> None:
+        connection = self.idle.popleft() if self.idle else None
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                if connection is None:
+                    connection = await self._system.connect(next(self._numbers))
+                    self.counts["connected"] += 1
+                await send(connection, key)
+            self.counts["completed"] += 1
+            self.idle.append(connection)
+            connection = None
+        except OSError:
+            self.counts["abandoned"] += connection is not None
+            if attempt < ATTEMPTS:
+                self._retries.append((key, attempt + 1))
+        finally:
+            self.counts["ended"] += 1
+            if connection is not None:
+                connection.transport.abort()
+
+
+async def sends(system: Trimaran, share: float, seconds: int, timeout_s: float) -> list[Row]:
+    """Find the peak rate, and then offer a multiple of it."""
+    senders = Senders(system, timeout_s)
+    with ExitStack() as limits:
+        for node in system.sessions if share else ():
+            limits.enter_context(limited(str(node), _processes(node), share))
+        peak = max([await senders.peak(connections) for connections in PEAK_CONNECTIONS])
+        began_s, used_s = time.monotonic(), time.process_time()
+        load = asyncio.create_task(senders.offer(OVERLOAD * peak))
+        memory_mib = [_memory_mib(system)]
+        for _ in range(seconds):
+            await asyncio.sleep(1)
+            memory_mib.append(_memory_mib(system))
+        took_s = time.monotonic() - began_s
+        per_s = {name: senders.counts[name] / took_s for name in ("offered", "completed", "connected", "abandoned")}
+        cores = (time.process_time() - used_s) / took_s
+        load.cancel()
+        await asyncio.wait([load])
+    for connection in senders.idle:
+        connection.close()
+    return [
+        Row("Peak sends per second", round(peak)),
+        Row("Offered, relative to the peak", per_s["offered"] / peak, lowest=2.9),
+        Row("Completed in time, relative to the peak", per_s["completed"] / peak, lowest=0.8),
+        Row("Sent but failed, relative to the peak", per_s["abandoned"] / peak),
+        Row("Handshakes per second", round(per_s["connected"])),
+        Row("Cores used by the load generator", cores),
+        Row("MiB of all nodes before the overload", memory_mib[0]),
+        Row("Most MiB during the overload", max(memory_mib)),
+        Row("The same, relative to its first half", max(memory_mib) / max(memory_mib[: seconds // 2 + 1]), highest=1.2),
+    ]
+
+
+def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    if "transport" not in context:  # uvloop reports an error if a handshake completes just as it is cancelled
+        loop.default_exception_handler(context)
+
+
+async def measure(options: argparse.Namespace) -> bool:
+    """Run each part on a new cluster, print its table, and return whether all targets are met."""
+    is_met = True
+    asyncio.get_running_loop().set_exception_handler(_report)
+    os.environ["TRIMARAN_CONNECTIONS_PER_ADDRESS_MAX"] = "10000"  # all clients have one address
+    for part in [options.only] if options.only else ["crowd", "sends"]:
+        async with cluster(is_deployed=True) as system:
+            await system.recreate_queue()
+            term = await _term(system)
+            if part == "crowd":
+                rows = await crowd(system, options.clients)
+            else:
+                rows = await sends(system, options.share, options.seconds, options.timeout)
+            rows.append(Row("Elections", await _term(system) - term, highest=0))
+        print_table((part, "result", "target", ""), [row.cells() for row in rows], numbers=("result", "target"))
+        is_met &= all(row.is_met for row in rows)
+    return is_met
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", choices=("crowd", "sends"))
+    parser.add_argument("--clients", type=int, default=5000, help="size of the crowd")
+    parser.add_argument("--seconds", type=int, default=60, help="duration of the overload")
+    parser.add_argument("--timeout", type=float, default=4.0, help="seconds after which a sender gives up")
+    parser.add_argument("--share", type=float, default=0.1, help="cores per node during the sends, or 0 for no limit")
+    raise_descriptor_limit(65_536)
+    gc.freeze()
+    gc.set_threshold(50_000)
+    try:
+        raise SystemExit(not uvloop.run(measure(parser.parse_args())))
+    except UnavailableError as error:
+        raise SystemExit(f"cannot limit the nodes' CPU: {error}. Run as root, or pass --share 0.") from None
+
+
+if __name__ == "__main__":
+    main()
