@@ -10,6 +10,7 @@ from unittest.mock import patch
 from tests.clocks import replica, shard
 from tests.clocks.shard import HOUR_MS, Log
 from tests.clocks.world import Node, Violation, World, clocks_of, settle, step_down
+from trimaran.cluster.leader import schedules
 from trimaran.cluster.raft import clock
 from trimaran.cluster.replica import timekeeping
 
@@ -109,7 +110,11 @@ def _prepared() -> Iterator[None]:
     """Turn off slewing, which has its own tests and would make all states differ. Leave no cached result behind."""
     gc.disable()
     try:
-        with patch.object(clock, "SLEW", 0), patch.object(timekeeping, "_log", _Silent()):
+        with (
+            patch.object(clock, "SLEW", 0),
+            patch.object(timekeeping, "_log", _Silent()),
+            patch.object(schedules, "_log", _Silent()),
+        ):
             yield
     finally:
         for each in (*vars(replica).values(), *vars(shard).values()):
