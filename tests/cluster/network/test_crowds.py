@@ -7,7 +7,7 @@ import socket
 import ssl
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -53,10 +53,20 @@ def connect(opened: ExitStack, port: int, data: bytes = b"") -> socket.socket:
     return client
 
 
-async def test_crowd_of_clients_completes_every_handshake(tmp_path: Path) -> None:
+async def test_crowd_of_clients_completes_every_handshake(tmp_path: Path, opened: ExitStack) -> None:
     place = Place(tmp_path / "ca")
+
+    async def ask(client: socket.socket) -> bytes:
+        reader, writer = await asyncio.open_connection(
+            sock=client, ssl=place.tls_context(), server_hostname="localhost"
+        )
+        with closing(writer):
+            writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            return await reader.readline()
+
     async with served(place) as port:
-        assert all(await asyncio.gather(*(serial(port, place.tls_context()) for _ in range(CROWD))))
+        for client in [connect(opened, port) for _ in range(CROWD)]:
+            assert b" 200 " in await ask(client)
 
 
 async def test_crowd_of_members_completes_every_handshake(tmp_path: Path) -> None:
