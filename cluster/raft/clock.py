@@ -120,10 +120,9 @@ class ClusterClock:
         if self._boot_id and reference.boot_id == self._boot_id:
             # The machine has not rebooted, so the boot clock shows the downtime. The wall clock still bounds the
             # estimate, because a container may get a boot clock with another origin.
-            estimate_ms = min(estimate_ms, int(self.uptime_s() * 1000) - reference.boot_offset_ms)
-        elif (
-            0 < last_entry_ms < estimate_ms - DOWNTIME_MS_MAX
-            and not (is_restored or self.uptime_s() >= STABLE_S or self.is_synchronized())
-        ) or (estimate_ms := estimate_ms - reference.behind_ms) < last_entry_ms - SET_BACK_MS:
+            return max(min(estimate_ms, int(self.uptime_s() * 1000) - reference.boot_offset_ms), last_entry_ms, 1)
+        is_long = 0 < last_entry_ms < estimate_ms - DOWNTIME_MS_MAX
+        if is_long and not (is_restored or self.uptime_s() >= STABLE_S or self.is_synchronized()):
             return None
-        return max(estimate_ms, last_entry_ms, 1)
+        estimate_ms -= reference.behind_ms
+        return None if estimate_ms < last_entry_ms - SET_BACK_MS else max(estimate_ms, last_entry_ms, 1)
