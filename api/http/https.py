@@ -11,6 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import structlog
+
 from trimaran.client.pem import as_ascii
 from trimaran.cluster.network.sockets import Listener
 from trimaran.cluster.network.tcp_state import has_peer_left, since_sent_s
@@ -28,7 +30,8 @@ HANDSHAKES_MIN = 256
 STALL_S = 5.0
 """How long a client may take for one step of its handshake while other connections wait."""
 LONG_WAIT_S = 1.0
-"""A connection that is accepted this late, and whose client has left, indicates an overload."""
+ABANDONED_MIN = 16
+"""So many connections in a row whose clients left during a long wait indicate an overload. Fewer are health checks."""
 OVERLOAD_S = 5.0
 OVERLOAD_S_MAX = 30.0
 """An overload ends 5 s after its last sign, or at this age: a slow disk causes lag too, and the pauses cause waits."""
@@ -148,7 +151,7 @@ class HttpsPort(Listener):
             with suppress(BlockingIOError):
                 for left in reversed(range(SKIPPED_MAX)):
                     has_left = has_peer_left(accepted)
-                    if self._shows_overload(since_sent_s(accepted), has_left):
+                    if self._shows_overload(since_sent_s(accepted), SKIPPED_MAX - left if has_left else 0):
                         self._extend_overload()
                     if not has_left:
                         return accepted, address
@@ -156,16 +159,17 @@ class HttpsPort(Listener):
                     if left:
                         accepted, address = listening.accept()
 
-    def _shows_overload(self, waited_s: float, has_left: bool) -> bool:
+    def _shows_overload(self, waited_s: float, abandoned: int) -> bool:
         since_end_s = time.monotonic() - self._overload_until_s
         if 0 <= since_end_s < OVERLOAD_S:  # the queue is still short, so a long wait since then is evidence enough
             return LONG_WAIT_S <= waited_s < since_end_s
-        return has_left and waited_s >= LONG_WAIT_S
+        return abandoned >= ABANDONED_MIN and waited_s >= LONG_WAIT_S
 
     def _extend_overload(self) -> None:
         now_s = time.monotonic()
         if now_s >= self._overload_until_s:
             self._overload_since_s = now_s
+            structlog.get_logger().warning("the gateway is overloaded: delaying new connections")
         self._overload_until_s = min(now_s + OVERLOAD_S, self._overload_since_s + OVERLOAD_S_MAX)
         self._set_backlog(OVERLOAD_BACKLOG, self._overload_until_s - now_s)
 

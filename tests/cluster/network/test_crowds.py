@@ -124,9 +124,11 @@ async def test_overload_shortens_the_accept_queue_for_a_while(
     async with served(place) as port:
         lengths: list[int] = []
         monkeypatch.setattr(socket.socket, "listen", lambda _, length: lengths.append(length))
-        for long_wait_s, expected in ((600, []), (0, [https.OVERLOAD_BACKLOG, https.HANDSHAKES_MAX])):
+        many, shortened = https.ABANDONED_MIN, [https.OVERLOAD_BACKLOG, https.HANDSHAKES_MAX]
+        for long_wait_s, count, expected in ((600, many, []), (0, many - 1, []), (0, many, shortened)):
             monkeypatch.setattr(https, "LONG_WAIT_S", long_wait_s)  # a TCP health check leaves without a long wait
-            connect(opened, port).close()
+            for _ in range(count):
+                connect(opened, port).close()
             assert await serial(port, place.tls_context())
             await eventually(lambda expected=expected: lengths == expected)
 
@@ -134,7 +136,7 @@ async def test_overload_shortens_the_accept_queue_for_a_while(
 async def test_overload_ends_although_the_lag_continues(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, opened: ExitStack
 ) -> None:
-    for name, value in {"LONG_WAIT_S": 0, "OVERLOAD_S": 600, "OVERLOAD_S_MAX": 0.2}.items():
+    for name, value in {"LONG_WAIT_S": 0, "ABANDONED_MIN": 1, "OVERLOAD_S": 600, "OVERLOAD_S_MAX": 0.2}.items():
         monkeypatch.setattr(https, name, value)
     monkeypatch.setattr(Batcher, "lag_s", lambda _: 1.0)
     place = Place(tmp_path / "ca")
