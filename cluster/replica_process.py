@@ -87,7 +87,7 @@ class ReplicaProcess:
     def __init__(self, config: ReplicaConfig, held_files_max: int = 0) -> None:
         self._config = config
         identity = [] if config.replica else [Path(config.directory).parent / IDENTITY_FILE]
-        self._held = HeldFiles(held_files_max, [Path(config.directory) / "owner.lock", *identity])
+        self._held = HeldFiles(held_files_max, [Path(config.directory) / "owner.lock", *identity], _wait_for_space)
         self._tuning = Tuning(
             heartbeat_s=config.heartbeat_ms / 1000,
             election_min_s=config.election_min_ms / 1000,
@@ -607,6 +607,12 @@ class ReplicaProcess:
 def _new_clock() -> ClusterClock:
     boot_id = machine_clock.boot_id()
     return ClusterClock(machine_clock.uptime_s, boot_id=boot_id, is_synchronized=machine_clock.is_synchronized)
+
+
+def _wait_for_space() -> None:
+    remedy = "free space outside the data directory, and do not stop this node: it may hold the last copy"
+    _log.critical("the disk is too full to write back deleted files", remedy=remedy)
+    time.sleep(5 * FILE_CHECK_S)
 
 
 def exit_code(error: StorageFailure | UnusableError) -> int:

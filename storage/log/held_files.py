@@ -7,9 +7,10 @@ are copied back from their descriptors, and the store is opened again with the u
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -24,8 +25,14 @@ _PATTERNS = (f"{STATE}/data.mdb", f"{STATE}/lock.mdb", f"{KEY_MARKER}*", f"{LOG}
 class HeldFiles:
     """The files of one replica's store. It has none while the store is closed."""
 
-    def __init__(self, descriptors_max: int = 0, others: Iterable[Path] = ()) -> None:
-        """Files beyond `descriptors_max` are only checked. `others` are files beside the store that never change."""
+    def __init__(
+        self, descriptors_max: int = 0, others: Iterable[Path] = (), wait_for_space: Callable[[], None] | None = None
+    ) -> None:
+        """Files beyond `descriptors_max` are only checked. `others` are files beside the store that never change.
+
+        With `wait_for_space`, a copy onto a full disk is retried until it succeeds.
+        """
+        self._wait_for_space = wait_for_space
         self._descriptors_max = descriptors_max
         self._others = list(others)
         self._descriptors: dict[str, int] = {}
@@ -102,7 +109,12 @@ class HeldFiles:
             while paths := [path for path, change in self.lost().items() if self._is_restorable(path, change)]:
                 for path in paths:
                     self.check([self._store])  # a store that was moved or replaced as a whole is left as it is
-                    self._write_back(Path(path))
+                    try:
+                        self._write_back(Path(path))
+                    except OSError as error:
+                        if self._wait_for_space is None or error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                            raise
+                        self._wait_for_space()
             self.check([self._store])
         except OSError as error:
             raise StorageFailure(f"a deleted file of {self._store} cannot be written back: {error}") from error
@@ -122,6 +134,7 @@ class HeldFiles:
         copy = path.with_name("written-back")
         copy.touch(0o600)
         with open(self._descriptors[str(path)], "rb", closefd=False) as source, copy.open("wb") as target:
+            source.seek(0)
             shutil.copyfileobj(source, target)
             target.flush()
             os.fsync(target.fileno())

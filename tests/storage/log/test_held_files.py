@@ -97,3 +97,17 @@ def test_own_changes_are_no_losses_and_free_their_descriptors(tmp_path):
     with pytest.raises(StorageFailure, match="replaced"):
         folder.rename("2.spare", "2.kept")
     held.release()
+
+
+def test_write_back_waits_for_free_space(tmp_path, monkeypatch):
+    def copy_a_part(source, target):
+        target.write(source.read(1000))
+        raise OSError(errno.ENOSPC, "full")
+
+    store = filled(tmp_path, HeldFiles(100, wait_for_space=monkeypatch.undo))
+    path = min(tmp_path.rglob("*.log"))
+    content = path.read_bytes()
+    path.unlink()
+    monkeypatch.setattr(shutil, "copyfileobj", copy_a_part)
+    store.close()
+    assert path.read_bytes() == content
