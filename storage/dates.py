@@ -41,11 +41,6 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
         """All offsets that the calendar has had, oldest first."""
         return [0, *(offset_ms for _, offset_ms in self.steps)]
 
-    @property
-    def highest_earlier_date_ms(self) -> int:
-        """The highest date that the calendar has reached before its latest step, or 0."""
-        return max((step[0] + before for step, before in zip(self.steps, self.offsets_ms, strict=False)), default=0)
-
     def largest_step_ms(self, after_ms: int, until_ms: int) -> int:
         """Return the size of the largest step that arrived between two dates, or 0."""
         steps = zip(self.steps, self.offsets_ms, strict=False)

@@ -22,11 +22,10 @@ def find_clock_problems(leaders: Iterable[Report | None]) -> Iterator[Finding]:
         remedy += " within three minutes." if report.level >= CALENDAR_LEVEL else " once you finish the upgrade."
         what = f"The clock of {node} is {_distance(skew_s)} the cluster's calendar"
         yield Finding("clock-mismatch", "warning", what, remedy, node=node)
-    set_back = [each for each in reports if each.set_back_from_ms and each.clock_ms]
-    if behind_ms := max((it.set_back_from_ms - it.clock_ms - it.calendar_offset_ms for it in set_back), default=0):
-        what = f"The clocks were set back, and are {_distance(-behind_ms // 1000)} a date that the cluster had reached"
-        remedy = f"{CHECK}. Until then, the downtime of a reboot may not count. Schedules repeat no run."
-        yield Finding("clock-set-back", "note", what, remedy)
+    for node in sorted({node_of(each.node) for each in reports if each.may_clock_be_behind}):
+        what = f"The clock of {node} may be behind: it was set back, or has not been synchronized since its boot"
+        remedy = f"{CHECK}. Until then, a reboot of all machines may make leases, delays and lifetimes end late."
+        yield Finding("clock-may-be-behind", "note", what, remedy, node=node)
     for report in reports:
         # Only leaders of release 0.3.0 report this field.
         if (mismatch := report.clock_mismatch) is not None:

@@ -12,7 +12,6 @@ from collections import deque
 from functools import lru_cache
 
 import msgspec
-import structlog
 
 from trimaran.cluster.leader.cron import Schedule as Timing
 from trimaran.cluster.leader.cron import ScheduleError, next_runs, parse_cron, parse_every
@@ -38,8 +37,6 @@ _BYTES_MAX = 1024 * 1024
 """Bytes of scheduled messages per entry, which leaves space for other requests. The last message may exceed it."""
 _ROUTING_MAX = 1000
 """Maximum number of scheduled publishes that are being routed at a time."""
-
-_log = structlog.get_logger()
 
 
 class Occurrences:
@@ -124,10 +121,7 @@ def occurrence(
         ), 1
     done = schedule.known_done
     if not due_ms:
-        first_ms = _next(timing, schedule.after_ms, done)
-        if done and first_ms != _next(timing, schedule.after_ms, []):
-            _log.warning("a schedule skips runs that it has sent", schedule=name, seconds=(first_ms - now_ms) // 1000)
-        return FireSchedule(name, version, 0, first_ms), 1
+        return FireSchedule(name, version, 0, _next(timing, schedule.after_ms, done)), 1
     missed_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
     if due_ms > missed_ms:
         return FireSchedule(name, version, due_ms, _next(timing, due_ms, done), due_ms, error=cause), 1

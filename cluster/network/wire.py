@@ -210,7 +210,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     is_stopping: whether it only waits for its node's gateways and pusher to finish.
     key_record: in shard 0, the applied record of storage keys and seal keys, as of `access_index`.
     clock_ms: on a serving leader, the cluster time; 0 from releases up to 0.3.0. calendar_offset_ms: how far the
-    calendar is ahead of it. set_back_from_ms: on a leader, the highest date so far, if the calendar is far behind it.
+    calendar is ahead of it. may_clock_be_behind: whether its wall clock could not show a downtime.
     silent_gateways: in shard 0, how many of its node's gateways do not respond. commit_s: the whole seconds that its
     last commit took. Both are 0 from releases up to 0.4.0.
     """
@@ -249,7 +249,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     key_record: KeyRecord = NO_RECORD
     clock_ms: int = 0
     calendar_offset_ms: int = 0
-    set_back_from_ms: int = 0
+    may_clock_be_behind: bool = False
     silent_gateways: int = 0
     commit_s: int = 0
 

@@ -108,6 +108,10 @@ class ClusterClock:
         """Return the present relation of this machine's clocks to cluster time, which must be known."""
         return ClockReference(wall_ms - self.now_ms(), round(self.boot_offset_ms), self._boot_id, self.resumption)
 
+    def is_same_boot(self, reference: ClockReference) -> bool:
+        """Return whether the machine has certainly not rebooted since `reference`."""
+        return bool(self._boot_id) and reference.boot_id == self._boot_id
+
     def estimate_ms(
         self, reference: ClockReference, wall_ms: int, last_entry_ms: int, *, is_restored: bool
     ) -> int | None:
@@ -117,7 +121,7 @@ class ClusterClock:
         message. In a restored cluster nothing expires before the operator has checked the clocks.
         """
         estimate_ms = wall_ms - reference.wall_offset_ms
-        if self._boot_id and reference.boot_id == self._boot_id:
+        if self.is_same_boot(reference):
             # The machine has not rebooted, so the boot clock shows the downtime. The wall clock still bounds the
             # estimate, because a container may get a boot clock with another origin.
             return max(min(estimate_ms, int(self.uptime_s() * 1000) - reference.boot_offset_ms), last_entry_ms, 1)

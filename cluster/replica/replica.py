@@ -613,7 +613,7 @@ class Replica:
             key_record=self.key_record,
             clock_ms=self.clock.now_ms() if serving else 0,
             calendar_offset_ms=self._outbox.calendar.offset_ms,
-            set_back_from_ms=self._timekeeper.set_back_from_ms,
+            may_clock_be_behind=self._timekeeper.may_be_behind,
         )
 
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:

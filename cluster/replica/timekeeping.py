@@ -71,8 +71,11 @@ class Timekeeper:
         self._estimates: dict[str, _Estimate] = {}
         self._resume_s = self._clock.uptime_s() + ESTIMATES_S
         self._step_ms = self._step_index = self._last_entry_ms = 0
-        self.set_back_from_ms = 0
-        """The highest date of the calendar, while that is far behind it and no time service confirms the step."""
+
+    @property
+    def may_be_behind(self) -> bool:
+        """Whether the wall clock may be so far behind that a reboot would lose a noticeable part of its downtime."""
+        return self._reference is not None and self._reference.behind_ms > SET_BACK_MS
 
     def follow(self, clock_ms: int, resumption: Resumption | None) -> None:
         """Adopt the leader's cluster time, if it has one."""
@@ -121,7 +124,10 @@ class Timekeeper:
         latest = max(each.resumption or NO_REFERENCE for each in estimates)
         last_ms = self._last_logged_ms()
         current_ms = [each.ahead_ms for each in estimates if each.resumption in (None, latest) or not last_ms]
-        if (agreed_ms := reached_by_majority(current_ms, len(voters))) == -inf:
+        agreed_ms = reached_by_majority(current_ms, len(voters))
+        if agreed_ms == -inf and clock.resumption == latest and self._reference and clock.is_same_boot(self._reference):
+            agreed_ms = min(current_ms)  # this machine's boot clock proves the downtime
+        elif agreed_ms == -inf:
             cause = "too few of the running nodes took part in the cluster's previous start"
             _warn_of_lost_time(int(1000 * now_s + max(current_ms)) - last_ms, cause)
         now_ms = int(max(1000 * now_s + min([agreed_ms, *running_ms]), last_ms))
@@ -150,9 +156,6 @@ class Timekeeper:
         step_ms = self.wall_clocks.compare(calendar, engine.membership.voters)
         # The step is relative to the applied calendar, which must therefore be the latest.
         self._step_ms = step_ms if engine.has_applied_own_term and engine.applied_index >= self._step_index else 0
-        highest_ms = calendar.highest_earlier_date_ms
-        is_set_back = highest_ms > before_ms + calendar.offset_ms + SET_BACK_MS and not clock.is_synchronized()
-        self.set_back_from_ms = highest_ms if is_set_back else 0
 
     def propose(self) -> None:
         """Log a step of the calendar if one is due, or an empty entry if the last one is old."""

@@ -278,6 +278,10 @@ class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=115):
     queues: list[StuckQueue]
 
 
+RAN_AHEAD = "ran_ahead"
+"""The cause for a schedule that pauses, because it sent the present runs before the calendar was set back."""
+
+
 class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
     """A schedule whose last run sent nothing."""
 
@@ -286,7 +290,7 @@ class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
     """Its destination; empty if it publishes to `topic`."""
     topic: str
     cause: str
-    """A refusal code, or a sentence from the leader."""
+    """A refusal code, `RAN_AHEAD`, or a sentence from the leader."""
     last_sent_ms: Instant
     """The time of its last successful run; 0 if there was none."""
     has_ended: bool

@@ -15,9 +15,10 @@ from itertools import islice
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.dates import read_calendar
-from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES
+from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES, SCHEDULE_LATE_MS
 from trimaran.storage.lookup import find_queue, state_of
 from trimaran.storage.operations.search import (
+    RAN_AHEAD,
     FailingSchedule,
     FailingSchedules,
     FindFailingSchedules,
@@ -29,6 +30,7 @@ from trimaran.storage.operations.search import (
     StuckQueue,
 )
 from trimaran.storage.placement import listed
+from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import DEAD, NEVER, NO_EXTRAS, Chunk, Queue, Segment
 
 WINDOW = 16
@@ -169,17 +171,19 @@ def _failing_schedules(state: State, after: str) -> FailingSchedules:
     bytes_left = PAGE_BYTES
     last = after
     is_owned = listed(state)
+    soon_ms = clock_ms(state) + read_calendar(state).offset_ms + SCHEDULE_LATE_MS
     for key, record in state.scan(keys.SCHEDULES, after.encode() + b"\0"):
         if bytes_left <= 0:
             return FailingSchedules(found, last)
         # A body is only copied, which is much cheaper than decoding, so its bytes count for a sixteenth.
         bytes_left -= LIST_RECORD_BYTES + len(record) // 16
-        schedule = records.decode_schedule(record)
+        schedule = records.decode_tracked_schedule(record)
         last = key[1:].decode()
         plan = schedule.plan
-        if schedule.error and not plan.paused and schedule.error_ms >= schedule.changed_ms and is_owned(last):
+        cause = schedule.error if schedule.error_ms >= schedule.changed_ms else ""
+        if any(first_ms <= soon_ms < schedule.last_ms < end_ms for first_ms, end_ms in schedule.done or ()):
+            cause = RAN_AHEAD
+        if cause and not plan.paused and is_owned(last):
             has_ended = schedule.next_ms == NEVER
-            found.append(
-                FailingSchedule(last, plan.queue, plan.topic, schedule.error, schedule.last_sent_ms, has_ended)
-            )
+            found.append(FailingSchedule(last, plan.queue, plan.topic, cause, schedule.last_sent_ms, has_ended))
     return FailingSchedules(found, None)

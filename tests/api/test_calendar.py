@@ -82,7 +82,20 @@ async def test_doctor_notes_clocks_that_were_set_back_until_they_return(node, mo
         step_wall_clock(node, monkeypatch, days)
         for _ in range(3):
             await node.client.advance_time(1, [])
-        assert ("clock-set-back" in await problem_codes(node)) == is_noted
+        assert ("clock-may-be-behind" in await problem_codes(node)) == is_noted
+
+
+@pytest.mark.parametrize(("catch_up", "is_paused"), [("all", True), ("one", False)])
+async def test_doctor_names_a_schedule_that_has_run_ahead(node, capsys, monkeypatch, catch_up, is_paused):
+    await filled(node)
+    plan = {"every_ms": DAY_MS, "queue": "q", "catch_up": catch_up, "message": {"body": "x"}}
+    assert (await ask(node, "PUT", "/v1/schedules/daily", plan)).status == 201
+    await node.client.advance_time(DAY_MS / 1000, [])
+    for days in (5, -5):
+        step_wall_clock(node, monkeypatch, days)
+        for passing_s in (1, STABLE_S, 1, 1):
+            await node.client.advance_time(passing_s, [])
+    assert ("Schedule daily sends nothing" in await cli(node, capsys, "doctor")) == is_paused
 
 
 async def test_clock_wait_of_an_older_leader_is_a_problem_and_fails_the_readiness_for_sends(node, monkeypatch):

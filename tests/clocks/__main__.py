@@ -12,13 +12,16 @@ parser.add_argument("--depth", type=int, default=6)
 parser.add_argument("--last", nargs="+", metavar="EVENT", help="try only these as the last event")
 arguments = parser.parse_args()
 only = {arguments.depth - 1: arguments.last}
-has_failed = False
+
+
+def report(depth, result):
+    lines = [f"{depth} events: {result.transitions:,} transitions, {time.process_time():.0f} s of CPU time so far"]
+    lines += [f"  {promise}: {sequence}" for promise, sequence in result.violations.items()]
+    sys.stderr.writelines(f"  {line}\n" for line in lines)
+    if result.violations:
+        sys.exit(1)
+
+
 for has_time_service in (False, True):
-    began_s = time.process_time()
-    result = search(arguments.nodes, arguments.depth, has_time_service=has_time_service, only=only)
-    kind = f"{arguments.nodes} nodes {'with' if has_time_service else 'without'} a time service"
-    sys.stderr.write(f"{kind}: {result.transitions:,} transitions in {time.process_time() - began_s:.0f} s\n")
-    for promise, sequence in result.violations.items():
-        has_failed = True
-        sys.stderr.write(f"  {promise}: {sequence}\n")
-sys.exit(has_failed)
+    sys.stderr.write(f"{'With' if has_time_service else 'Without'} a time service:\n")
+    search(arguments.nodes, arguments.depth, has_time_service=has_time_service, only=only, on_step=report)

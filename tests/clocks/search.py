@@ -10,7 +10,6 @@ from unittest.mock import patch
 from tests.clocks import replica, shard
 from tests.clocks.shard import HOUR_MS, Log
 from tests.clocks.world import Node, Violation, World, clocks_of, settle, step_down
-from trimaran.cluster.leader import schedules
 from trimaran.cluster.raft import clock
 from trimaran.cluster.replica import timekeeping
 
@@ -110,11 +109,7 @@ def _prepared() -> Iterator[None]:
     """Turn off slewing, which has its own tests and would make all states differ. Leave no cached result behind."""
     gc.disable()
     try:
-        with (
-            patch.object(clock, "SLEW", 0),
-            patch.object(timekeeping, "_log", _Silent()),
-            patch.object(schedules, "_log", _Silent()),
-        ):
+        with patch.object(clock, "SLEW", 0), patch.object(timekeeping, "_log", _Silent()):
             yield
     finally:
         for each in (*vars(replica).values(), *vars(shard).values()):
@@ -122,7 +117,7 @@ def _prepared() -> Iterator[None]:
         gc.enable()
 
 
-def search(size: int, depth: int, *, has_time_service=False, only=None) -> Result:
+def search(size: int, depth: int, *, has_time_service=False, only=None, on_step=lambda *_: None) -> Result:
     """Try every sequence of `depth` events. `only` limits some steps, by their index, to the named events."""
     violations: dict[str, str] = {}
     transitions, seen = 0, set()
@@ -144,6 +139,7 @@ def search(size: int, depth: int, *, has_time_service=False, only=None) -> Resul
                         if (key := (*sorted(each.nodes, key=hash), *each[1:])) not in seen:
                             seen.add(key)
                             frontier.append((each, longer))
+            on_step(step + 1, Result(transitions, violations))
     return Result(transitions, violations)
 
 

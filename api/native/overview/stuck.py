@@ -26,7 +26,13 @@ from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.search import FailingSchedule, FindFailingSchedules, FindStuckMessages, StuckMessage
+from trimaran.storage.operations.search import (
+    RAN_AHEAD,
+    FailingSchedule,
+    FindFailingSchedules,
+    FindStuckMessages,
+    StuckMessage,
+)
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import MINUTE_MS
 
@@ -216,6 +222,10 @@ def _failing_schedule(failing: FailingSchedule) -> Finding:
     target = failing.queue or failing.topic
     _, cause, _ = REFUSALS.get(failing.cause, (0, failing.cause, ""))
     command = f"trimaran schedules show {shlex.quote(name)}"
+    if failing.cause == RAN_AHEAD:
+        what = f"Schedule {name} sends nothing, because it sent the present runs before the clocks were set back"
+        remedy = "Check the clocks. If they are right, wait for its next run, or delete it and create it again."
+        return StuckFinding("schedule-failing", "warning", what, remedy, command, schedule=name)
     match failing.cause:
         case refusals.QUEUE_NOT_FOUND if failing.queue:
             remedy = "Create the queue, or point the schedule at another."

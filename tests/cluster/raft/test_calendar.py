@@ -412,3 +412,15 @@ def test_time_that_slow_responses_hide_is_no_clock_mismatch(own_ms, reported):
         clocks.record("b", clock.now_ms() + 1300 - 500, clock.now_ms() - 500)
         assert clocks.compare(Calendar(), "abc") == 0
     assert clocks.skews_s == reported
+
+
+def test_boot_clock_proves_a_downtime_although_the_other_node_missed_the_last_start():
+    cluster = started()
+    restart(cluster, only="ab")
+    start_periods(cluster)
+    for name in "ab":
+        cluster.crash(name)
+    cluster.now_s += 3600
+    cluster.start("a", "c")
+    cluster.run(2.5)
+    assert counts(cluster) == ENDED

@@ -57,7 +57,9 @@ class Rig:
         self.upgrades = part(
             Upgrades, holds_requests=False, migration=self.migration, propose=lambda *_: self.note("upgrade")
         )
-        self.time = part(Timekeeper, boot_offset_ms_max=0, set_back_from_ms=0, wall_clocks=part(WallClocks, skews_s={}))
+        self.time = part(
+            Timekeeper, boot_offset_ms_max=0, may_be_behind=False, wall_clocks=part(WallClocks, skews_s={})
+        )
         parts = self.engine, self.leader, self.outbox, self.disk, self.scrub, self.backups, self.upgrades, self.time
         for each in parts:
             monkeypatch.setattr(replica_module, each.__class__.__name__, lambda *_, made=each, **__: made)
