@@ -78,11 +78,9 @@ class WallClocks:
             return step_ms
         if step_ms <= STEP_MS:
             return 0
-        if abs(ahead_ms.get(self._name, inf) - step_ms) <= STEP_MS and self._clock.is_synchronized():
-            return step_ms
-        # If most of the step returns to an earlier offset, only the rest has to last.
-        returns_ms = [each - offset_ms for each in calendar.offsets_ms]
-        return min(step_ms, max((each for each in returns_ms if step_ms / 2 < each <= step_ms + STEP_MS), default=0))
+        is_own = abs(ahead_ms.get(self._name, inf) - step_ms) <= STEP_MS
+        is_return = any(step_ms / 2 < each - offset_ms <= step_ms + STEP_MS for each in calendar.offsets_ms)
+        return step_ms if is_return or (is_own and self._clock.is_synchronized()) else 0
 
     def has_lasted(self, step_ms: int) -> bool:
         """Record the step that is due now, and return whether it is a step forward that has lasted long enough."""

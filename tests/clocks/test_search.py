@@ -49,6 +49,11 @@ MISSING_RULES = {
         *("never due", 1, False, ["clock a year behind", "new schedules", "clock right"]),
         (schedules, "_settled_until_ms", lambda *_: 0),
     ),
+    "start of a schedule, after two steps back": (
+        *("never due", 1, False),
+        ["off", "clock seconds ahead", "start", "clock seconds behind", "clock a year behind", "clock right"],
+        (schedules, "_settled_until_ms", lambda *_: 0),
+    ),
     "start of a schedule, after a false downtime": (
         *("never due", 1, False),
         ["clock a year behind", "off", "clock a year ahead", "start", "clock a year behind", "clock right"],
