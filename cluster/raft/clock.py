@@ -42,13 +42,18 @@ class Resumption(msgspec.Struct, array_like=True, frozen=True, order=True):
     """The sum of the downtimes that this and all earlier resumptions have counted."""
 
 
-class ClockReference(msgspec.Struct, array_like=True, frozen=True):
+class ClockOffsets(msgspec.Struct, array_like=True, frozen=True):
     """How far one machine's wall clock and boot clock are ahead of cluster time."""
 
     wall_offset_ms: int
     boot_offset_ms: int = 0
     boot_id: str = ""
     """The boot that `boot_offset_ms` applies to; empty if unknown."""
+
+
+class ClockReference(ClockOffsets, frozen=True):
+    """The offsets, and the evidence on them. It is not replicated, and release 0.4.0 reads only the offsets."""
+
     resumption: Resumption = Resumption()
     behind_ms: int = 0
     """How far the wall clock may be behind. So much of an apparent downtime may be its correction."""

@@ -24,7 +24,7 @@ types may not, because stores of older releases are decoded with them.
     N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
     E NUMBER ID          u64        a restore skipped the ids from ID up to this one, which is excluded
     C …                             workflows (`storage.records.workflows`), which also have chunks under their numbers
-    j NAME               Schedule   a schedule: its plan and the results of its runs
+    j NAME               Schedule   a schedule: its plan and the results of its runs; a TrackedSchedule from level 11
     a DUE NAME           -          an alarm: the leader fires the schedule at DUE (calendar milliseconds)
     z NUMBER TASK        Redrive    a task that moves dead letters of a queue
     Z DUE NUMBER TASK    -          the task's next step is due at DUE; the leader proposes it, not a timer

@@ -13,7 +13,7 @@ from trimaran.cluster import metrics
 from trimaran.cluster.network import wire
 from trimaran.cluster.raft import membership
 from trimaran.cluster.raft import messages as raft_messages
-from trimaran.cluster.raft.clock import ClockReference
+from trimaran.cluster.raft.clock import ClockOffsets, ClockReference
 from trimaran.cluster.replica import identity
 from trimaran.storage import keys, machine, properties, records, settings
 from trimaran.storage import limits as _limits
@@ -98,7 +98,8 @@ STORED = {
     "record: lifetime": records.Lifetime,
     "record: dated lifetime": records.DatedLifetime,
     "record: calendar": Calendar,
-    "meta: clock reference": ClockReference,
+    "meta: clock reference": ClockOffsets,
+    "meta: clock reference with evidence": ClockReference,
     "record: membership": membership.Membership,
     "record: migration": records.Migration,
     "record: last backup": records.LastBackup,
@@ -114,6 +115,7 @@ STORED = {
     "record: redrive": records.Redrive,
     "record: routes": records.Routes,
     "record: schedule": records.Schedule,
+    "record: tracked schedule": records.TrackedSchedule,
     "record: session": records.Session,
     "record: shard": records.Shard,
     "record: shard map": shards.ShardMap,
