@@ -19,6 +19,8 @@ ROLES = (*READ_ONLY_ROLES, "producer", "consumer", SUBSCRIBER, "manager", ADMIN)
 """All roles, least privileged first. A manager has the rights of all roles before it, and an admin has all rights.
 """
 ALL_QUEUES = "*"
+KINDS = ("queues", "topics", "schedules")
+"""The kinds of resource to which a grant's pattern can be limited, as in `queues/orders`, from level 11 on."""
 PATTERN = re.compile(r"[A-Za-z0-9_.*-]{1,100}", re.ASCII)
 """The syntax of a pattern: a queue name with `*` wildcards."""
 KEY_ID = re.compile(rf"[A-Z0-9]{{16,{ACCESS_KEY_ID_MAX}}}", re.ASCII)
@@ -30,6 +32,17 @@ ISSUER_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}", re.ASCII)
 def is_pattern(text: str) -> bool:
     """Whether `text` is a valid pattern for queue names."""
     return PATTERN.fullmatch(text) is not None and text.count("*") <= ACCESS_PATTERN_STARS_MAX
+
+
+def split_kind(pattern: str) -> tuple[str, str]:
+    """Split a grant's pattern into its kind, which is empty if it applies to all kinds, and its pattern for names."""
+    kind, slash, rest = pattern.partition("/")
+    return (kind, rest) if slash and kind in KINDS else ("", pattern)
+
+
+def is_grant_pattern(text: str) -> bool:
+    """Whether `text` is a valid pattern for a grant: a pattern for names, which may follow a kind and a slash."""
+    return is_pattern(split_kind(text)[1])
 
 
 def matches(pattern: str, name: str) -> bool:
