@@ -409,3 +409,64 @@ async def test_worker_and_its_supervisor_renew_their_streams_during_a_long_task(
             os.killpg(worker.pid, signal.SIGKILL)
         await worker.wait()
         await app.close()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+def test_token_file_may_have_any_unicode_encoding(token_file, encoding):
+    token_file.write_text(f"{JWT}\r\n", encoding)
+    assert TemporaryKey(KEY, token_file=token_file)._read_token() == JWT
+
+
+async def test_kombu_reconnects_without_a_token(site, token_file):
+    from kombu import Connection
+
+    import trimaran.kombu  # noqa: F401 - it makes the transport known
+
+    def send():
+        with Connection(site.url.replace("http", "trimaran")) as connection:
+            connection.connect()
+            connection.SimpleQueue("jobs").put("a")
+
+    await asyncio.to_thread(send)
+    token_file.unlink()
+    await asyncio.to_thread(send)
+    assert await counts(site.node) == (2, 0)
+
+
+OUTAGE = """
+@app.task(name="lose")
+async def lose():
+    os.remove("token")
+
+@app.task(name="branch", timeout=90)
+def branch():
+    pathlib.Path("finish").touch()
+    work.function()
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("source", ["token=token", pytest.param("token_file='token'", marks=pytest.mark.extended)])
+async def test_later_processes_of_a_worker_run_without_a_token(site, tmp_path, source):
+    """The second task runs in a task process of a replacement, and forks."""
+    app = App(queue="jobs")
+    (tmp_path / "shop.py").write_text(WORKER.replace("token=token", source) + OUTAGE)
+    command = python("trimaran.cli.main", "work", "shop:app", "--max-tasks", "1")
+    worker = await asyncio.create_subprocess_exec(*command, cwd=tmp_path, process_group=0)
+    try:
+        for name in ("lose", "branch"):
+            await app.task(name=name)(lambda: None).aenqueue()
+
+            async def has_ended():
+                return worker.returncode is not None or await counts(site.node) == (0, 0)
+
+            await eventually(has_ended, "the task ends", 90)
+        assert worker.returncode is None
+        assert await counts(site.node, "forked") == (1, 0)
+        worker.terminate()
+        assert await worker.wait() == 0
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(worker.pid, signal.SIGKILL)
+        await worker.wait()
+        await app.close()

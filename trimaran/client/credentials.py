@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Callable
@@ -12,8 +13,8 @@ from trimaran.client.errors import AccessDenied
 KEY_VARIABLE = "TRIMARAN_KEY"
 KEY_ID_VARIABLE = "TRIMARAN_KEY_ID"
 TOKEN_FILE_VARIABLE = "TRIMARAN_TOKEN_FILE"
-_FILE_BYTES_MAX = 64 * 1024
-"""More than a node accepts as a token."""
+_FILE_BYTES_MAX = 128 * 1024
+"""More than a node accepts as a token, also in UTF-16."""
 _JWT = re.compile(r"[\w=-]+\.[\w=-]+\.[\w=-]*", re.ASCII)
 _JWT_IN_TEXT = re.compile(r"eyJ[\w=-]+\.eyJ", re.ASCII)
 """The header and the claims are JSON objects, so their Base64 begins with `eyJ`."""
@@ -31,6 +32,7 @@ class TemporaryKey:
         key_id: The id of an access key that trusts the token.
         token_file: The path of a file with the token. It is read for every exchange.
         token: Instead of a file, a function that returns a current token. It is called in a thread, so it may block.
+            Clients that are given the same `TemporaryKey` share a key while the function fails.
 
     Raises:
         ValueError: `key_id` is malformed, or there is not exactly one of `token_file` and `token`.
@@ -51,6 +53,18 @@ class TemporaryKey:
             raise ValueError("token must be a function that returns a current token, because tokens expire")
         if _JWT_IN_TEXT.search(str(self.token_file)):
             raise ValueError(f"token_file or {TOKEN_FILE_VARIABLE} is a token: give the path of a file that holds it")
+        # One function may return the tokens of several people, so it does not identify a source.
+        self._name_source(os.urandom(16).hex())
+
+    def _name_source(self, function_name: str) -> None:
+        """Name the token function for `_source`. Copies of this object keep the name, also in other processes."""
+        vars(self)["_function_name"] = function_name
+
+    @property
+    def _source(self) -> str:
+        """Identifies the credentials whose clients may use each other's temporary keys."""
+        name = f"file {os.fspath(self.token_file)}" if self.token_file else vars(self).get("_function_name", id(self))
+        return f"{self.key_id} {name}"
 
     def __repr__(self) -> str:
         """Omit the function's own representation, which may show its arguments."""
@@ -73,7 +87,8 @@ class TemporaryKey:
             remedy = f"Set {TOKEN_FILE_VARIABLE} or token_file to the path of a file with an OIDC token"
             try:
                 with open(os.path.expanduser(self.token_file or ""), "rb") as file:
-                    token = file.read(_FILE_BYTES_MAX).decode("utf-8-sig", errors="replace")
+                    content = file.read(_FILE_BYTES_MAX)
+                token = content.decode(json.detect_encoding(content), errors="replace")
             except OSError as error:
                 raise no_temporary_key(f"{source} cannot be read: {error.strerror}", remedy) from None
         if not isinstance(token, str):

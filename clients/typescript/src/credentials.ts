@@ -23,11 +23,18 @@ export interface Credentials {
   discard(authorization: string | undefined): boolean;
 }
 
-export function credentialsOf(key: Key, nodes: Nodes): Credentials {
-  if (typeof key === "object" && ("token" in key || "tokenFile" in key)) return new TemporaryKeys(key, nodes);
+export function credentialsOf(key: Key, nodes: Nodes, urls: string[]): Credentials {
+  if (typeof key === "object" && ("token" in key || "tokenFile" in key)) return new TemporaryKeys(key, nodes, urls);
   if (typeof key === "function") return { current: async () => basic(await key()), discard: () => true };
   const authorization = basic(key);
   return { current: () => authorization, discard: () => false };
+}
+
+/** Windows PowerShell writes UTF-16. A token is ASCII, so the position of a zero byte shows the byte order. */
+function decode(content: Buffer): string {
+  const zero = content.indexOf(0);
+  if (zero < 0 || content.length % 2) return content.toString();
+  return (zero % 2 ? content : content.swap16()).toString("utf16le");
 }
 
 function basic(key: unknown): string {
@@ -36,19 +43,37 @@ function basic(key: unknown): string {
   return `Basic ${Buffer.from(key.trim()).toString("base64")}`;
 }
 
+interface IssuedKey {
+  authorization: string;
+  lifetimeMs: number;
+  renewAt: number;
+  expiresAt: number;
+}
+
+// The program's latest keys, which a client borrows if its own exchange fails. One function may return the tokens of
+// several people, so only clients with the same `key` object share its keys.
+const keysOfFiles = new Map<string, IssuedKey>();
+const keysOfFunctions = new WeakMap<TemporaryKey, Map<string, IssuedKey>>();
+
 /** There is no timer: a request that finds the key due starts its renewal, and goes on with the old key. */
 class TemporaryKeys implements Credentials {
   readonly #source: TemporaryKey;
   readonly #nodes: Nodes;
-  #key: { authorization: string; lifetimeMs: number; renewAt: number; expiresAt: number } | undefined;
+  readonly #shared: Map<string, IssuedKey>;
+  /** This client's entries in `#shared`, one for each node, so that no key reaches another cluster. */
+  readonly #places: string[];
+  #key: IssuedKey | undefined;
   #exchanging: Promise<string> | undefined;
 
-  constructor(source: TemporaryKey, nodes: Nodes) {
+  constructor(source: TemporaryKey, nodes: Nodes, urls: string[]) {
     if (!/^[a-z0-9]+$/i.test(source.id)) {
       throw new TrimaranError("key.id or TRIMARAN_KEY_ID must be the id of an access key, without a secret.");
     }
     this.#source = source;
     this.#nodes = nodes;
+    this.#shared = "token" in source ? (keysOfFunctions.get(source) ?? new Map<string, IssuedKey>()) : keysOfFiles;
+    if ("token" in source) keysOfFunctions.set(source, this.#shared);
+    this.#places = urls.map((url) => `${source.id} ${url} ${"token" in source ? "" : source.tokenFile}`);
   }
 
   current(): string | Promise<string> {
@@ -70,10 +95,14 @@ class TemporaryKeys implements Credentials {
   #renew(): Promise<string> {
     this.#exchanging ??= this.#exchange()
       .catch((error: unknown) => {
-        const isRefusal = error instanceof APIError && error.type === "token-not-trusted";
+        if (error instanceof APIError && error.type === "token-not-trusted") throw error;
+        for (const key of this.#places.map((place) => this.#shared.get(place))) {
+          if (key && (!this.#key || key.expiresAt > this.#key.expiresAt)) this.#key = key;
+        }
+        if (this.#key && performance.now() < this.#key.expiresAt) return this.#key.authorization;
         const isThrottled = error instanceof APIError && error.status === 429;
         // Once a token has worked, a bad one is an outage of its source, which a consumer must outlast.
-        if (error instanceof Unavailable || isRefusal || !(this.#key || isThrottled)) throw error;
+        if (error instanceof Unavailable || !(this.#key || isThrottled)) throw error;
         throw new Error(`cannot get a temporary key: ${(error as Error).message}`, { cause: error });
       })
       .finally(() => (this.#exchanging = undefined));
@@ -90,12 +119,13 @@ class TemporaryKeys implements Credentials {
     const lifetimeMs = document.lifetime_ms;
     const renewAt = startedAt + lifetimeMs * (0.5 + 0.15 * Math.random());
     this.#key = { authorization, lifetimeMs, renewAt, expiresAt: startedAt + lifetimeMs };
+    for (const place of this.#places) this.#shared.set(place, this.#key);
     return authorization;
   }
 
   async #readToken(): Promise<string> {
     const source = this.#source;
-    const read = async () => ("token" in source ? await source.token() : await readFile(source.tokenFile, "utf8"));
+    const read = async () => ("token" in source ? await source.token() : decode(await readFile(source.tokenFile)));
     const name = "token" in source ? "The function key.token" : "The file in key.tokenFile or TRIMARAN_TOKEN_FILE";
     let token: string;
     try {

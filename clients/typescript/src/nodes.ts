@@ -75,7 +75,7 @@ export class Nodes {
   constructor({ urls, key, ca, attemptTimeoutMs, retryTimeoutMs }: Settings) {
     this.#connections = new Connections(ca);
     this.#urls = urls;
-    this.#credentials = key === undefined ? undefined : credentialsOf(key, this);
+    this.#credentials = key === undefined ? undefined : credentialsOf(key, this, urls);
     this.attemptTimeoutMs = attemptTimeoutMs;
     this.#retryTimeoutMs = retryTimeoutMs;
   }

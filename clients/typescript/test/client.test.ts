@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { type TestContext, test } from "node:test";
@@ -322,4 +323,29 @@ test("a send that waits for a connection can be aborted, and close waits for sen
   for (let body = 0; body < 100; body++) void healthy.queue.send(body).then((id) => sent.push(id));
   await healthy.client.close();
   assert.equal(sent.length, 100);
+});
+
+test("a new client borrows the program's temporary key while there is no token", async (context) => {
+  const issued = { id: "ID", secret: "s", lifetime_ms: 3_600_000 };
+  const { urls } = await imitate(context, () => [200, issued]);
+  const other = await imitate(context, () => [200, issued]);
+  const use = (options: ClientOptions) => {
+    const client = new Client({ urls, retryTimeoutMs: 0, ...options });
+    return client.request("GET", "/v1/queues").finally(() => client.close());
+  };
+  const tokenFile = `token-${process.pid}`;
+  const wide = Buffer.from("\ufeffa.b.c\r\n", "utf16le");
+  for (const [id, content] of Object.entries({ little: wide, big: Buffer.from(wide).swap16() })) {
+    await writeFile(tokenFile, content);
+    await use({ key: { id, tokenFile } });
+    await rm(tokenFile);
+    await use({ key: { id, tokenFile } });
+  }
+  const tokens = ["a.b.c"];
+  const key = { id: "big", token: () => tokens.pop() ?? "" };
+  await use({ key });
+  await use({ key });
+  await assert.rejects(use({ key: { ...key } }), /JSON Web Token/);
+  await assert.rejects(use({ key, urls: other.urls }), /JSON Web Token/);
+  await assert.rejects(use({ key: { id: "other", tokenFile } }), /ENOENT/);
 });

@@ -15,7 +15,7 @@ import trimaran.client
 from tests.client.rules.clock import Clocks
 from tests.client.rules.cluster import Cluster, Sender
 from trimaran.client import background, nodes
-from trimaran.client.transport import temporary_keys
+from trimaran.client.transport import program_keys, temporary_keys
 
 MODULES = [import_module(each.name) for each in pkgutil.walk_packages(trimaran.client.__path__, "trimaran.client.")]
 VARIABLES = ("URL", "KEY", "KEY_ID", "TOKEN_FILE", "CA", "STREAM", "RETURN_AFTER")
@@ -41,6 +41,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
             monkeypatch.setattr(module, name, replacements[name])
     monkeypatch.setattr(background, "INLINE_SLICE_S", 100)
     monkeypatch.setattr(nodes, "_jitter", cluster.uniform)
+    program_keys._keys.clear()
     monkeypatch.setattr(temporary_keys, "_random", cluster)
     monkeypatch.setattr(aiohttp.connector, "monotonic", cluster.loop.time)
     monkeypatch.setattr(aiohappyeyeballs, "start_connection", cluster.connect)

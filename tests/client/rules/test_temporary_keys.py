@@ -221,3 +221,35 @@ def test_stream_that_is_not_provided_costs_no_key(cluster: Cluster) -> None:
     cluster.script("stream", problem(404))
     Consumer(cluster, cluster.client(key=KEY, stream=True))
     assert keys_used(cluster, "receive") == "k1 k1"
+
+
+@pytest.mark.parametrize("reply", [problem(401, "invalid-token"), NOT_DONE])
+@pytest.mark.parametrize("nodes", ["b", "cb"])
+def test_new_client_borrows_the_key_of_its_program_in_an_outage(cluster: Cluster, reply: Reply, nodes: str) -> None:
+    cluster.script(EXCHANGE, OK, reply)
+    cluster.run(cluster.client("ab", key=KEY).queue("q").send("x"))
+    queue = cluster.client(nodes, key=KEY, retry_timeout=0).queue("q")
+    for _ in range(3):
+        cluster.run(queue.send("x"))
+        cluster.advance(6)
+    assert keys_used(cluster) == "k1 k1 k1 k2"
+
+
+@pytest.mark.parametrize(
+    ("node", "key", "cause", "idle_s", "error"),
+    [
+        pytest.param("b", KEY, "invalid-token", 0, AccessDenied, id="other cluster"),
+        pytest.param("a", TemporaryKey("parent", token=KEY.token), "invalid-token", 0, AccessDenied, id="other object"),
+        pytest.param("a", TemporaryKey("parent", token_file="missing"), "", 0, AccessDenied, id="other source"),
+        pytest.param("a", KEY, "token-not-trusted", 0, AccessDenied, id="not trusted"),
+        pytest.param("a", KEY, "invalid-token", 100, Unavailable, id="expired"),
+    ],
+)
+def test_new_client_borrows_no_unsuitable_key(
+    cluster: Cluster, node: str, key: TemporaryKey, cause: str, idle_s: int, error: type
+) -> None:
+    cluster.run(cluster.client("a", key=KEY).queue("q").send("x"))
+    cluster.always[EXCHANGE] = problem(401, cause)
+    cluster.advance(idle_s)
+    assert type(*cluster.gather(cluster.client(node, key=key, retry_timeout=0).queue("q").send("x"))) is error
+    assert keys_used(cluster) == "k1"

@@ -1,7 +1,8 @@
 """Exchanges a client's token for temporary keys, and renews them before they expire.
 
 There is no timer. A request that finds the key due starts a renewal and goes on with the old key, and an open stream
-waits for each renewal. An idle client therefore makes no exchange.
+waits for each renewal. An idle client therefore makes no exchange. A client whose exchange fails borrows the
+key of another client of the program.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import msgspec
 from trimaran.client.credentials import TemporaryKey, no_temporary_key
 from trimaran.client.errors import AccessDenied, APIError, without_password
 from trimaran.client.threads import call_in_thread
+from trimaran.client.transport import program_keys
 from trimaran.client.transport.attempts import (
     JSON,
     RESPONSE_TIMEOUT_S,
@@ -97,7 +99,7 @@ class TemporaryKeys:
             if now_s >= self._renew_s:
                 self._start(_RENEWAL, self._renew(http, self._key))
             return self._key
-        task = self._start(url, self._exchange(http, url))
+        task = self._start(url, self._exchange_or_borrow(http, url))
         await asyncio.wait({task})  # Cancelling one request must not cancel the exchange of the others.
         if task.cancelled():
             raise RetryableError("the client was closed")
@@ -117,6 +119,7 @@ class TemporaryKeys:
         """Stop using a key that a node has refused. A suspended process or a clock step makes a key expire early."""
         if self._key is key:
             self._key = None
+            program_keys.expire(key.id)
 
     async def close(self) -> None:
         """Abandon the exchanges in flight. The key is kept, because a closed client can be used again."""
@@ -146,21 +149,45 @@ class TemporaryKeys:
             except Exception as error:  # No request waits for this task, so any error is only logged.
                 cause = f"{without_password(url)}: {error}"
         self._renew_s = time.monotonic() + key.retry_s
+        self._warn(key, cause)
+
+    def _warn(self, key: IssuedKey, cause: str) -> None:
         if not self._has_warned:
             self._has_warned = True
             left_s = max(0.0, key.expires_s - time.monotonic())
             log.warning("cannot renew the temporary key, which expires in %.0f s; retrying. %s", left_s, cause)
 
-    async def _exchange(self, http: aiohttp.ClientSession, url: str) -> IssuedKey:
+    async def _exchange_or_borrow(self, http: aiohttp.ClientSession, url: str) -> IssuedKey:
         try:
-            return await self._exchange_once(http, url)
+            return await self._exchange(http, url)
+        except RetryableError:
+            # This node may be frozen, so the request takes a borrowed key to the next one, if there is one.
+            if (key := self._borrow()) is None or len(self._urls) > 1:
+                raise
+            return key
         except AccessDenied as denied:
+            if denied.error_type != NOT_TRUSTED and (key := self._borrow()) is not None:
+                self._warn(key, str(denied))
+                return key
             # Once a token has worked, a bad one is an outage of its source, which workers and consumers must outlast.
             if self._renew_s == -math.inf or denied.error_type == NOT_TRUSTED:
                 raise
             raise RetryableError(f"cannot get a temporary key: {denied}") from denied
 
-    async def _exchange_once(self, http: aiohttp.ClientSession, url: str) -> IssuedKey:
+    def _borrow(self) -> IssuedKey | None:
+        """Use the program's latest key, if it is valid. Even an expired one sets `_renew_s`: a token has worked."""
+        known = program_keys.all_keys()
+        latest = max(filter(None, (known.get((self._credentials._source, url)) for url in self._urls)), default=None)
+        if latest is None:
+            return None
+        key = IssuedKey(*latest[1:], expires_s=latest[0])
+        self._renew_s = time.monotonic() + key.retry_s
+        if time.monotonic() >= key.expires_s:
+            return None
+        self._key = key
+        return key
+
+    async def _exchange(self, http: aiohttp.ClientSession, url: str) -> IssuedKey:
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 token = await call_in_thread(self._credentials._read_token, "trimaran-token")
@@ -171,6 +198,8 @@ class TemporaryKeys:
         key.expires_s = started_s + key.lifetime_ms / 1000
         self._renew_s = started_s + key.lifetime_ms / 1000 * _random.uniform(*RENEWAL_SHARES)
         self._has_warned = False
+        shared = key.expires_s, key.id, key.secret, key.lifetime_ms
+        program_keys.remember({(self._credentials._source, each): shared for each in self._urls})
         return key
 
 

@@ -25,11 +25,18 @@ def connection_for_supervisor(app: App) -> dict[str, Any]:
             raise ValueError(
                 "the worker's supervisor cannot import the token function: define it at the top level of a module"
             ) from None
+        share_keys(key)
     return {
         "urls": given["urls"] or os.getenv("TRIMARAN_URL"),
         "key": key,
         "ca": given["ca"] or os.getenv("TRIMARAN_CA"),
     }
+
+
+def share_keys(key: str | TemporaryKey | None) -> None:
+    """Give the application's token function one name in all processes of a worker, so that they share its keys."""
+    if isinstance(key, TemporaryKey):
+        key._name_source("application")
 
 
 def _call(pickled: bytes, path: list[str]) -> str:

@@ -24,6 +24,7 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.errors import TrimaranError
 from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.subscription import Subscription
+from trimaran.client.transport import program_keys
 from trimaran.client.workers import return_after_s, worker_params
 from trimaran.tasks.runtime import monitoring, reload, worker_process
 from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal
@@ -185,6 +186,8 @@ class Supervisor:
                     process.heard_s = self._heard_s = time.monotonic()
                     if stats is not None:
                         self._stats.merge(stats)
+                case ("keys", keys):
+                    program_keys.remember(keys)
                 case ("outbox", metrics):
                     process.outbox_metrics = metrics
                 case ("loaded", connection):

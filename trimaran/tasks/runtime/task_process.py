@@ -24,6 +24,7 @@ from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.runtime import logs
+from trimaran.tasks.runtime.connection import share_keys
 from trimaran.tasks.runtime.hook_calls import StartHookFailed, call_start_hooks, call_stop_hooks, conclude
 from trimaran.tasks.runtime.journal import JournalWriter
 from trimaran.tasks.runtime.options import WorkerOptions, find_app
@@ -218,6 +219,7 @@ def main(parent: Parent, options: WorkerOptions) -> None:
         os.setsid()
     logs.install_default_handler()
     app = find_app(options.target)
+    share_keys(app.key)
     logs.set_levels(options.log_level)
     ignore_signals()
     run_loop(_serve(parent, options, app))

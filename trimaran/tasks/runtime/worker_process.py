@@ -5,6 +5,7 @@ It sends these events to the supervisor:
 - `("loaded", connection)` when it has imported the application, with the arguments for a client.
 - `("ready", queues)` when it starts to fetch.
 - `("heartbeat", running, stats)` several times a second.
+- `("keys", keys)` when its temporary keys have changed. Later processes inherit them from the supervisor.
 - `("outbox", metrics)` with each heartbeat, if it runs a relay and metrics are served.
 - `("retiring", reason)` when it takes no more tasks and should be replaced.
 - `("failed", is_usage_error, text)` if it cannot work at all.
@@ -32,6 +33,7 @@ import msgspec
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
+from trimaran.client.transport import program_keys
 from trimaran.outbox import metrics as outbox_metrics
 from trimaran.outbox.relay import Relay
 from trimaran.outbox.watcher import Watcher
@@ -39,7 +41,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
 from trimaran.tasks.runtime import logs
-from trimaran.tasks.runtime.connection import connection_for_supervisor
+from trimaran.tasks.runtime.connection import connection_for_supervisor, share_keys
 from trimaran.tasks.runtime.hook_calls import StartHookFailed, conclude
 from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal, JournalWriter
 from trimaran.tasks.runtime.monitoring import Stats
@@ -144,6 +146,7 @@ class SupervisedWorker(Worker):
         )
         self._options = options
         self._parent = parent
+        self._sent_keys: program_keys.Keys = {}
         self._turn = turn
         self._is_temporary = is_temporary
         self._inherited = journal
@@ -196,6 +199,7 @@ class SupervisedWorker(Worker):
 
     def send_heartbeat(self) -> None:
         """Send the number of running tasks, and the statistics since the previous heartbeat."""
+        self._send_keys()
         stats = self._runner.stats
         self._parent.send("heartbeat", self._busy, stats)
         if stats is not None:
@@ -203,9 +207,15 @@ class SupervisedWorker(Worker):
             if self._relay is not None:
                 self._parent.send("outbox", outbox_metrics.render(self._watcher.highest(self._relay.lag)))
 
+    def _send_keys(self) -> None:
+        if (keys := program_keys.all_keys()) != self._sent_keys:
+            self._sent_keys = keys
+            self._parent.send("keys", keys)
+
     async def _start_fetching(self, client: AsyncClient) -> None:
         client.leases.is_shared = True
         await asyncio.gather(*(self._adopt(client, entry) for entry in self._inherited.entries()))
+        self._send_keys()
         self._parent.send("ready", list(self._queues))
         if self._is_temporary:
             self._stop.set()
@@ -283,6 +293,7 @@ def main(parent: Parent, options: WorkerOptions, journal: Journal, turn: Turn, i
     logs.install_default_handler()
     try:
         app = find_app(options.target)
+        share_keys(app.key)
         connection = connection_for_supervisor(app)
         relay = Relay(app.outbox, **app.connection) if app.outbox and options.relays_outbox else None
     except (ValueError, TrimaranError) as error:
