@@ -129,8 +129,14 @@ GRANTS_LEVEL = 10
 
 ALL_OWNERS_LEVEL = 11
 """A definitions file can own a quota, and a program can own a schedule or a push target."""
+PATTERN_KINDS_LEVEL = 11
+"""The field `patterns` may have kinds, and every node accepts a declaration from a key that may only read."""
 PAST_RUNS_LEVEL = 11
 """A schedule records the periods whose runs are done, so that a step back of the calendar repeats none."""
+KEY_EDITS_LEVEL = 11
+"""An access key can be edited, a temporary key can name its trust, and the revocation of the last key is recorded."""
+NARROW_KEYS_LEVEL = 11
+"""A trust may have several conditions, and a grant's pattern may begin with a kind of resource."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

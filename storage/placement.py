@@ -8,7 +8,7 @@ from functools import lru_cache
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.records.shards import Placement, ShardMap, Step, decode_placement, decode_shard_map
-from trimaran.storage.roles import matcher
+from trimaran.storage.roles import QUEUES, matcher
 
 NAMES_CACHED_MAX = 50_000
 """Number of names whose shard is cached. The cache is bounded because clients can ask for any name."""
@@ -77,11 +77,11 @@ def read_shard_map(state: State) -> ShardMap:
     return ShardMap() if record is None else decode_shard_map(record)
 
 
-def listed(state: State, patterns: Sequence[str] = ()) -> Callable[[str], object]:
+def listed(state: State, patterns: Sequence[str] = (), kind: str = QUEUES) -> Callable[[str], object]:
     """Return a predicate for the names that match `patterns` and that this shard serves.
 
     After a split, a shard still holds the other shard's resources until it has deleted them.
     """
-    is_match = matcher(patterns)
+    is_match = matcher(patterns, kind)
     ownership = find_ownership(state)
     return is_match if ownership is None else lambda name: is_match(name) and ownership.owns(name)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import NamedTuple
 
+from trimaran.storage.roles import QUEUES
+
 
 class Right(Enum):
     """A permission that a role can grant."""
@@ -39,3 +41,5 @@ class Need(NamedTuple):
 
     right: Right
     name: str | None = None
+    kind: str = QUEUES
+    """The resource's kind (`storage.roles.KINDS`), or empty if it has none."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, ACCESS_KEYS_MAX, ACCESS_PATTERN_STARS_MAX
-from trimaran.storage.subscription_queues import MARK, matched_name
+from trimaran.storage.subscription_queues import MARK, is_subscription_queue, matched_name
 
 ADMIN = "admin"
 READ_ONLY_ROLES = ("monitor", "viewer")
@@ -19,14 +19,21 @@ ROLES = (*READ_ONLY_ROLES, "producer", "consumer", SUBSCRIBER, "manager", ADMIN)
 """All roles, least privileged first. A manager has the rights of all roles before it, and an admin has all rights.
 """
 ALL_QUEUES = "*"
-KINDS = ("queues", "topics", "schedules")
+QUEUES = "queues"
+TOPICS = "topics"
+SCHEDULES = "schedules"
+KINDS = (QUEUES, TOPICS, SCHEDULES)
 """The kinds of resource to which a grant's pattern can be limited, as in `queues/orders`, from level 11 on."""
+KIND_OF = {"queue": QUEUES, "push": QUEUES, "topic": TOPICS, "subscription": TOPICS, "schedule": SCHEDULES}
+"""The kind that covers each resource. Others, such as registrations, match only patterns without a kind."""
 PATTERN = re.compile(r"[A-Za-z0-9_.*-]{1,100}", re.ASCII)
 """The syntax of a pattern: a queue name with `*` wildcards."""
 KEY_ID = re.compile(rf"[A-Z0-9]{{16,{ACCESS_KEY_ID_MAX}}}", re.ASCII)
 """The syntax of an access key id, as AWS clients expect it."""
 ISSUER_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}", re.ASCII)
 """The syntax of the name by which a trust refers to an issuer of tokens."""
+CONDITION_SEPARATOR = "*"
+"""Joins the claims, and the values, of a trust with several conditions. No release accepts it in a single value."""
 
 
 def is_pattern(text: str) -> bool:
@@ -50,9 +57,25 @@ def matches(pattern: str, name: str) -> bool:
     return matches_whole(pattern, matched_name(name))
 
 
-def admits(patterns: Sequence[str], name: str) -> bool:
-    """Whether the field `patterns` of an operation admits a name. Without patterns, it admits all."""
-    return not patterns or any(matches(pattern, name) for pattern in patterns)
+def of_kind(patterns: Sequence[str], kind: str) -> list[str]:
+    """Return the patterns for names that a grant's patterns have for one kind."""
+    return [rest for own, rest in map(split_kind, patterns) if own in ("", kind)]
+
+
+def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
+    """Whether a grant's patterns, or the field `patterns` of an operation, admit a resource. An empty list does."""
+    if MARK in name and is_subscription_queue(name):
+        name, kind = matched_name(name), TOPICS if kind == QUEUES else kind
+    for pattern in patterns:
+        own, _, rest = pattern.rpartition("/")
+        if (not own or own == kind) and (rest == name or ("*" in rest and matches_whole(rest, name))):
+            return True
+    return not patterns
+
+
+def before_kinds(patterns: Sequence[str]) -> list[str]:
+    """Return a consumer's patterns for a shard below level 11. They then also admit subscription queues."""
+    return [pattern.removeprefix(f"{QUEUES}/") for pattern in patterns]
 
 
 def matches_whole(pattern: str, name: str) -> bool:
@@ -73,13 +96,13 @@ def matches_whole(pattern: str, name: str) -> bool:
     return True
 
 
-def matcher(patterns: Sequence[str]) -> Callable[[str], object]:
-    """Return a fast predicate for whether any of the patterns matches a name. With no patterns, every name matches."""
-    match = _compile(tuple(patterns or [ALL_QUEUES])).match
-    return lambda name: match(matched_name(name) if MARK in name else name)
+def matcher(patterns: Sequence[str], kind: str = QUEUES) -> Callable[[str], object]:
+    """Return a fast predicate that is equivalent to `admits`."""
+    match = _compile(tuple(patterns or [ALL_QUEUES]), kind).match
+    return lambda name: admits(patterns, name, kind) if MARK in name else match(name)
 
 
 @lru_cache(maxsize=ACCESS_KEYS_MAX)
-def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
+def _compile(patterns: tuple[str, ...], kind: str) -> re.Pattern[str]:
     """Compile patterns into one regular expression. The expressions of `fnmatch` do not backtrack either."""
-    return re.compile("|".join(map(fnmatch.translate, patterns)))
+    return re.compile("|".join(map(fnmatch.translate, of_kind(patterns, kind))) or "(?!)")

@@ -11,11 +11,13 @@ from typing import Any
 
 import msgspec
 
+from trimaran.api.input.grants import write_trust
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
+    AccessKeyEdited,
     AccessKeyList,
     CreateAccessKey,
     ListAccessKeys,
@@ -185,6 +187,9 @@ def _new_values(operation: Operation, outcome: Outcome) -> Values:
 def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tuple[Detail, ...]:
     """Return the values that a successful operation has set, changed or removed."""
     new = _new_values(operation, outcome)
+    if isinstance(outcome, AccessKeyEdited):
+        old = _edited(outcome.old, outcome.key, "removed")
+        new = _edited(outcome.key, outcome.old, "added")
     if isinstance(operation, PutTopic):
         old = {name: value for name, value in old.items() if name in new}
     if isinstance(operation, PutQueue) and operation.instead_of is None and old.get("paused"):
@@ -228,12 +233,24 @@ def _settings(settings: QueueSettings) -> Values:
 def _key(key: AccessKey) -> Values:
     """Give each further grant and each trust a value of its own, because a long value is cut off."""
     grants = [f"{','.join(grant.roles)}:{','.join(grant.queues)}" for grant in key.more_grants]
-    trusts = [f"{trust.issuer}:{trust.claim}={trust.value}" for trust in key.trusts]
+    trusts = [write_trust(trust.issuer, trust.conditions) for trust in key.trusts]
     return (
         _fields(key, ("note", "roles", "queues"))
         | {f"trusts.{number}": text for number, text in enumerate(trusts, 1)}
         | {f"grants.{number}": text for number, text in enumerate(grants, 2)}
     )
+
+
+def _edited(key: AccessKey, other: AccessKey, label: str) -> Values:
+    """Describe one side of an edit. The parts that `other` lacks are also listed singly, as a long value is cut off."""
+    grants, other_grants = (
+        [f"{role}:{pattern}" for grant in each.grants for role in grant.roles for pattern in grant.queues]
+        for each in (key, other)
+    )
+    trusts = {trust: write_trust(trust.issuer, trust.conditions) for trust in key.trusts}
+    own = [text for trust, text in trusts.items() if trust not in other.trusts] + sorted({*grants} - {*other_grants})
+    singly = {f"{label}.{number}": text for number, text in enumerate(own, 1)}
+    return {"note": key.note, "grants": grants, "trusts": list(trusts.values())} | singly
 
 
 def _subscription(source: object) -> Values:

@@ -19,16 +19,17 @@ from trimaran.api.access import sigv4
 from trimaran.api.access.audit import AUDIT, CHANGE, Change
 from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_from_browser, is_local, is_on_this_machine
 from trimaran.api.access.cross_site import reject_cross_site
+from trimaran.api.access.declarations import DECLARING_ROUTES
 from trimaran.api.access.first_key import keyless_callers, keyless_remedy
 from trimaran.api.access.key_cache import KEYS, KeyCache, KeySet, UnknownKeysError
 from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import (
     AUDITED_RIGHTS,
-    NAMED_RESOURCES,
     NODE_LOCAL_RIGHTS,
     AccessErrors,
     AccessKey,
     Grant,
+    needs_in_path,
 )
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.http.memory_budget import reservation_of
@@ -37,6 +38,7 @@ from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS, read_bytes
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.subscription_queues import is_subscription_queue
 
 SERVICE = "trimaran"
 """The service name in signatures of native API requests."""
@@ -81,8 +83,7 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
     status = ABANDONED
     refusal = ""
     try:
-        _check_route(request, right)
-        response = await handler(request)
+        response = await _handle_change(request, right, handler)
         status = response.status
         return response
     except Problem as problem:
@@ -99,6 +100,21 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
         raise
     finally:
         request.app[AUDIT].record(request, status, refusal)
+
+
+async def _handle_change(request: web.Request, right: Right, handler: Handler) -> web.StreamResponse:
+    """Run the handler of a route that changes something. A key that may only read can still declare a resource."""
+    resource = request.match_info.route.resource
+    reads = DECLARING_ROUTES.get((request.method, "" if resource is None else resource.canonical), right)
+    grant = request[GRANT]
+    need = needs_in_path(right, request.match_info)[0]
+    _check_route(request, reads if grant.allows(need._replace(right=reads)) else right)
+    try:
+        return await handler(request)
+    except Problem as problem:
+        if problem.status in (400, 404, 413, 415) and not grant.allows(need):  # no existing resource is like that
+            raise forbidden(grant, need) from None
+        raise
 
 
 def _only_checks(request: web.Request) -> bool:
@@ -118,8 +134,7 @@ def _check_route(request: web.Request, right: Right) -> None:
         if needs_keys or request.method not in READ_METHODS:
             raise grant.error
     if grant.key is not None:
-        named = [request.match_info[each] for each in NAMED_RESOURCES if each in request.match_info]
-        for need in [Need(right, name) for name in named] or [Need(right)]:
+        for need in needs_in_path(right, request.match_info):
             if not grant.allows(need):
                 raise forbidden(grant, need)
 
@@ -159,14 +174,17 @@ def too_many(excess: Excess) -> Problem:
 def forbidden(grant: Grant, need: Need) -> Problem:
     """Return the problem for a request that its key does not allow."""
     assert grant.key is not None
-    where = "" if need.name is None else f" on {need.name[:100]}"
+    has_kinds = need.kind and any("/" in pattern for each in grant.key.grants for pattern in each.queues)
+    where = "" if need.name is None else f" on {need.kind + '/' if has_kinds else ''}{need.name[:100]}"
+    if need.name and is_subscription_queue(need.name):
+        where = f" on {need.name}, which belongs to a topic. That topic's managers have it"
     right = need.right.name.lower().replace("_", " ")
     return Problem(
         403,
         "forbidden",
         "The access key does not allow this",
         f"{grant.key.id}, {grant.key.summary}, lacks the right to {right}{where}.",
-        remedy="Use a key with this right. An admin can create one with `trimaran keys create`.",
+        remedy="Use a key with this right. An admin can give it with `trimaran keys edit` or `trimaran keys create`.",
     )
 
 

@@ -16,6 +16,7 @@ from trimaran.api.input.container import in_container
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.network.wire import Notice
 from trimaran.storage import records
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.refusals import ACCESS_KEY_EXISTS, Refused
@@ -45,6 +46,13 @@ def keyless_remedy() -> str:
             "TRIMARAN_KEY), or run trimaran keys create --role admin in it, with docker exec or kubectl exec."
         )
     return "Create the first key on a node's own machine: trimaran keys create --role admin."
+
+
+def keyless_notices(key_set: KeySet) -> list[Notice]:
+    """Report a cluster that has had access keys, and now serves requests without one."""
+    what = "Authentication is off, because the last access key was revoked: local programs have full access"
+    is_off = key_set.all_revoked and not key_set.keys
+    return [Notice("authentication-off", "note", what, keyless_remedy(), "")] if is_off else []
 
 
 class FirstKeyCache(KeyCache):
@@ -90,6 +98,14 @@ class FirstKeyCache(KeyCache):
         """See `KeyCache.explain_refusal`."""
         is_first = hmac.compare_digest(secret, self._first.secret.encode()) and key_id == self._first.id
         return UNUSED if is_first else super().explain_refusal(key_id, secret)
+
+    def restored_id(self) -> str:
+        """See `KeyCache.restored_id`. If the setting has a new secret, a revocation does end the stored one."""
+        stored = self._key_set.keys.get(self._first.id)
+        with suppress(SealError):
+            if stored is not None and self.unseal(stored) != self._first.secret:
+                return ""
+        return self._first.id
 
     async def _create(self) -> None:
         # This read is linearizable. A report of the leader could be outdated, and so bring back a revoked key.

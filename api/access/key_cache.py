@@ -19,10 +19,11 @@ from trimaran.api.access.sealing import SealError, SealFile, sealed_with
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage import records
-from trimaran.storage.operations.access_keys import AccessKeyList, ListAccessKeys
+from trimaran.storage.operations.access_keys import AccessKeyList, EmptiedAccessKeyList, ListAccessKeys
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.rights import Need, Right
 
 REFETCH_INTERVAL_S = 0.2
 """Shortest interval between refetches for unknown key ids. An unknown key may have been created a moment ago, so its
@@ -55,6 +56,14 @@ class KeySet(NamedTuple):
     error: ClusterError | None = None
     throttle: Throttle | None = None
     is_stored: bool = True
+    all_revoked: bool = False
+
+    def updated(self, key: AccessKey) -> AccessKey | None:
+        """Return an authenticated key with its present grants, or None if it is revoked or its trust is gone."""
+        record = self.keys.get(key.id)
+        if record is None or (key.temporary is not None and not record.admits(key.temporary.trust)):
+            return None
+        return key._replace(grants=record.grants)
 
 
 NO_KEYS = KeySet({}, 0)
@@ -76,7 +85,7 @@ class KeyCache:
         self._fetching: asyncio.Task[None] | None = None
         self._refetched_s = -REFETCH_INTERVAL_S
         self._refetching: asyncio.Task[None] | None = None
-        self._opened: dict[bytes, AccessKey] = {}
+        self._opened: dict[bytes, tuple[records.AccessKey, AccessKey]] = {}
 
     async def current(self, *, local: bool = False) -> KeySet:
         """Return the current keys. Raises `ClusterError`.
@@ -102,7 +111,7 @@ class KeyCache:
         return self._key_set
 
     async def withhold_if_revoked(self, grant: Grant, operation: Operation, outcome: Outcome) -> bool:
-        """Return whether to withhold a response because its key was revoked while the request waited.
+        """Return whether to withhold a response because its key was revoked or narrowed while the request waited.
 
         In that case, release the messages that a receive has leased.
         """
@@ -110,7 +119,10 @@ class KeyCache:
         if grant.key is None or not inner.traits.waits or self._client.shard_0.access_index() is None:
             return False
         try:
-            if grant.key.id in (await self.current()).keys:
+            key_set = await self.current()
+            if key_set.changed_index == grant.access_index:
+                return False
+            if key_set.updated(grant.key) and not self.lost_right(grant, inner):
                 return False
         except ClusterError:
             return False  # the request was authorized, and losing the leader is no reason to withhold its response
@@ -123,6 +135,18 @@ class KeyCache:
             self._client.release_messages(inner, outcome)
         return True
 
+    def lost_right(self, grant: Grant, operation: Operation) -> tuple[Grant, Need] | None:
+        """Return the present grant and a right that an edit has taken from a waiting operation, if there is one."""
+        if grant.key is None or (key := self._key_set.updated(grant.key)) is None:
+            return None
+        present = Grant(key)
+        for need in operation.required_rights():
+            # With either of the last two rights, the response includes a consumer's note or a result.
+            for alternatives in ([need], [need._replace(right=Right.READ), need._replace(right=Right.SEND)]):
+                if any(map(grant.allows, alternatives)) and not any(map(present.allows, alternatives)):
+                    return present, alternatives[0]
+        return None
+
     async def find(self, key_id: str, key_set: KeySet) -> AccessKey | None:
         """Return the stored or temporary key with this id, or None. It may have expired. Raises `ClusterError`."""
         stored_id = temporary_keys.stored_id(key_id)
@@ -132,7 +156,13 @@ class KeyCache:
         if stored_id == key_id:
             return self.open(record)
         # A key without a trust has shown its secret, with which a client could claim to be any holder.
-        return temporary_keys.recompute(self.open(record), key_id) if record.trusts else None
+        key = temporary_keys.recompute(self.open(record), key_id) if record.trusts else None
+        if key is None or key.temporary is None or record.admits(key.temporary.trust):
+            return key
+        if key_set.error is not None:
+            return None
+        await self.refetch()  # the trust may have been added a moment ago
+        return self._key_set.updated(key)
 
     async def find_record(self, key_id: str, key_set: KeySet) -> records.AccessKey | None:
         """Return a stored key, or None. An unknown id causes a refetch, to find new keys. Raises `ClusterError`."""
@@ -147,6 +177,10 @@ class KeyCache:
     def explain_refusal(self, key_id: str, secret: bytes) -> str:
         """Return the message for a caller whose id and secret match no access key."""
         return "There is no such access key, or the secret is wrong."
+
+    def restored_id(self) -> str:
+        """Return the id of the key whose secret this node would make valid again in a cluster without keys, if any."""
+        return ""
 
     def note_of(self, key_id: str) -> str:
         """Return the note of a cached key; empty if the key is unknown."""
@@ -174,14 +208,14 @@ class KeyCache:
     def open(self, key: records.AccessKey) -> AccessKey:
         """Return a stored key with its decrypted secret. Raises `ClusterError`."""
         opened = self._opened.get(key.sealed)
-        if opened is None:
+        if opened is None or opened[0] != key:
             try:
                 secret = self.unseal(key)
             except SealError as error:
                 _log.error("cannot decrypt an access key", key=key.id, cause=str(error))
                 raise ClusterError("not_done", f"this node cannot verify access keys: {error}") from error
-            opened = self._opened[key.sealed] = AccessKey(key.id, secret, key.grants)
-        return opened
+            opened = self._opened[key.sealed] = key, AccessKey(key.id, secret, key.grants)
+        return opened[1]
 
     async def _fetch(self) -> None:
         """Fetch the keys from the cluster. Concurrent callers share one fetch."""
@@ -226,7 +260,8 @@ class KeyCache:
         self.seal_file.stored_ids = frozenset(sealed_with(key.sealed) for key in found.keys)
         limiting = [quota for quota in found.quotas if quota.requests_per_s]
         throttle = Throttle(limiting, lambda: max(1, len(self._client.status().nodes))) if limiting else None
-        return KeySet({key.id: key for key in found.keys}, found.changed_index, None, throttle)
+        all_revoked = isinstance(found, EmptiedAccessKeyList)
+        return KeySet({key.id: key for key in found.keys}, found.changed_index, None, throttle, all_revoked=all_revoked)
 
 
 def consume_exception(task: asyncio.Task[None]) -> None:

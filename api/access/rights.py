@@ -7,7 +7,7 @@ operation, from any API, requires the rights that its `required_rights` lists fo
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import NamedTuple, TypeVar
 
@@ -20,7 +20,8 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.records import KeyGrant
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, SUBSCRIBER, matches
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, KIND_OF, QUEUES, SUBSCRIBER, TOPICS, admits, of_kind
+from trimaran.storage.subscription_queues import MARK
 
 _ALL = frozenset(Right)
 _MONITOR = frozenset({Right.OBSERVE, Right.LOOK})
@@ -57,6 +58,18 @@ def _rights(roles: tuple[str, ...]) -> frozenset[Right]:
     return frozenset().union(*(ROLES[role] for role in roles))
 
 
+def _patterns_of(grant: KeyGrant, right: Right) -> tuple[str, ...]:
+    """Return the patterns on which a grant gives a right. A consumer has none of its own in a subscription queue."""
+    if right in _rights(tuple("monitor" if role == "consumer" else role for role in grant.roles)):
+        return grant.queues
+    return tuple(f"{QUEUES}/{each}" for each in of_kind(grant.queues, QUEUES)) if right in _rights(grant.roles) else ()
+
+
+def needs_in_path(right: Right, path: Mapping[str, str]) -> list[Need]:
+    """Return the needs for a right on the resources that a route's path parameters name, or else on any resource."""
+    return [Need(right, path[each], KIND_OF.get(each, "")) for each in NAMED_RESOURCES if each in path] or [Need(right)]
+
+
 class Holder(NamedTuple):
     """The person or workload that has a temporary key."""
 
@@ -73,6 +86,8 @@ class Temporary(NamedTuple):
     holder: Holder
     expires_s: int
     """Seconds since 1970, by the gateway's wall clock."""
+    trust: bytes = b""
+    """The digest of the trust that admitted the holder; empty if the id names none."""
 
 
 class AccessKey(NamedTuple):
@@ -145,25 +160,27 @@ class Grant(NamedTuple):
         """Whether the caller has a temporary key whose lifetime is over. Code that keeps a grant must check this."""
         return self.key is not None and self.key.has_expired()
 
-    def may(self, right: Right, name: str) -> bool:
+    def may(self, right: Right, name: str, kind: str = QUEUES) -> bool:
         """Whether the caller has `right` on the resource `name`."""
-        return self.allows(Need(right, name))
+        return self.allows(Need(right, name, kind))
 
     def patterns(self, right: Right) -> list[str]:
-        """Return the patterns of the names on which the caller has `right`; none if that is every name."""
+        """Return the patterns, with their kinds, on which the caller has `right`; none if it has it everywhere."""
         if self.key is None:
             return []
-        found = [pattern for grant in self.key.grants if right in _rights(grant.roles) for pattern in grant.queues]
+        found = [pattern for grant in self.key.grants for pattern in _patterns_of(grant, right)]
         return [] if ALL_QUEUES in found else list(dict.fromkeys(found)) or [_NO_NAME]
 
     def allows(self, need: Need) -> bool:
         """Whether one grant has the right on the resource. Without a name, that says nothing about any resource."""
         if self.key is None:
             return True
-        right, name = need
+        right, name, kind = need
+        if name is not None and MARK in name:
+            return admits(self.patterns(right), name, kind)
         for grant in self.key.grants:
             if right in _rights(grant.roles) and (
-                name is None or ALL_QUEUES in grant.queues or any(matches(pattern, name) for pattern in grant.queues)
+                name is None or ALL_QUEUES in grant.queues or admits(grant.queues or [_NO_NAME], name, kind)
             ):
                 return True
         return False
@@ -188,11 +205,11 @@ class Grant(NamedTuple):
         return operation
 
     def _patterns_for(self, operation: Operation) -> list[str]:
-        right, name = operation.required_rights()[0]
+        right, name, kind = operation.required_rights()[0]
         if right is not Right.SUBSCRIBE:
             return self.patterns(operation.patterns_right)
         # A topic's manager may change all its subscriptions, and a subscriber only those of the queues that it manages.
-        return [] if self.allows(Need(Right.MANAGE, name)) else self.patterns(Right.MANAGE)
+        return [] if self.allows(Need(Right.MANAGE, name, kind)) else self.patterns(Right.MANAGE)
 
     def without_throttle(self) -> Grant:
         """Return the grant for the later operations of a request that has been counted for rate quotas."""
@@ -214,9 +231,12 @@ class Grant(NamedTuple):
         if self.key is None:
             return None
         needed = operation.required_rights()
-        if type(put := operation.inner) is PutSubscription and not self.may(Right.MANAGE, put.topic):
+        if type(put := operation.inner) is PutSubscription and not self.may(Right.MANAGE, put.topic, TOPICS):
             needed.append(Need(Right.MANAGE, put.queue))
-        return next((need for need in needed if not self.allows(need)), None)
+        for need in needed:
+            if not self.allows(need):
+                return need
+        return None
 
 
 class AccessErrors(NamedTuple):

@@ -11,12 +11,13 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 from trimaran.api.access.sealing import Sealer, SealError, SealFile, sealed_with
-from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY
+from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY, Finding
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
 from trimaran.cluster.network.wire import NodeKeys, Notice, SelfChecks
 from trimaran.storage.base.seal_file import id_of
 from trimaran.storage.records import AccessKey
+from trimaran.storage.records.push import PushTarget
 
 # /readyz needs no access key, so these reasons name no node and no file.
 UNREADABLE = "its seal key is missing, unreadable or retired, so it cannot verify access keys"
@@ -71,6 +72,18 @@ def check_seal_key(
         remedy = "It would not work after a restart. Copy the file from another node, or from your own copy."
         notices.append(Notice("seal-key-unreadable", "critical", what, remedy, status.node))
     return SelfChecks(own, None, notices)
+
+
+def check_against_targets(seal: SealFile, targets: Sequence[PushTarget]) -> list[Finding]:
+    """Report a replaced file whose key has sealed push targets. Before the first access key, no record protects it."""
+    try:
+        dropped = {id_of(key) for key in seal.held_keys() if key not in seal.needed_keys()}
+    except SealError:
+        return []
+    if seal.history().current or not (needed := dropped & {sealed_with(each.settings.endpoint) for each in targets}):
+        return []
+    what = f"This node's seal key file no longer has the key {min(needed)}, which push targets need"
+    return [Finding("seal-keys-differ", "warning", what, "Restore the previous file, or set those targets again.")]
 
 
 def _comparable(checks: SelfChecks, own: bytes) -> bytes:

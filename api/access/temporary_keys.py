@@ -3,7 +3,7 @@
     id     = TRS | the stored key's id without TRI | base32 of: expiry, 5 bytes | holder's digest | holder's name
     secret = HMAC-SHA256 of the id, under the stored key's secret
 
-The secret covers the whole id, so a holder can change neither its expiry nor its name.
+A zero byte and a trust's digest may follow the name. The secret covers the whole id, so a holder can change no part.
 """
 
 from __future__ import annotations
@@ -32,19 +32,26 @@ _SERVICE_ACCOUNT_BYTE = "\x01"
 def holder_of(issuer: str, subject: str, name: str) -> Holder:
     """Return the holder for a token's `subject`. `issuer` is the issuer's name in the settings."""
     digest = hashlib.blake2b(f"{issuer}\n{subject}".encode(errors="surrogatepass"), digest_size=_DIGEST_BYTES)
-    packed = _pack("".join(each if each.isprintable() else "?" for each in f"{issuer}:{name}"))
-    if len(packed) > NAME_BYTES_MAX:
-        middle = f"~{digest.hexdigest()[:6]}~"  # keeps the names of two holders apart
-        kept = (NAME_BYTES_MAX - len(middle)) // 2
+    printable = "".join(each if each.isprintable() else "?" for each in f"{issuer}:{name}")
+    return _shortened(Holder(printable, digest.digest()), NAME_BYTES_MAX)
+
+
+def _shortened(holder: Holder, bytes_max: int) -> Holder:
+    packed = _pack(holder.name)
+    if len(packed) > bytes_max:
+        middle = f"~{holder.digest.hex()[:6]}~"  # keeps the names of two holders apart
+        kept = (bytes_max - len(middle)) // 2
         packed = f"{packed[:kept].decode(errors='ignore')}{middle}{packed[-kept:].decode(errors='ignore')}".encode()
-    return Holder(_unpack(packed), digest.digest())
+    return Holder(_unpack(packed), holder.digest)
 
 
-def derive(stored: AccessKey, holder: Holder, expires_s: int) -> AccessKey:
-    """Return the temporary key of a holder."""
-    facts = expires_s.to_bytes(_EXPIRY_BYTES) + holder.digest + _pack(holder.name)
+def derive(stored: AccessKey, holder: Holder, expires_s: int, trust: bytes = b"") -> AccessKey:
+    """Return the temporary key of a holder. `trust` is the digest of the trust that admits the holder."""
+    tail = trust and b"\0" + trust
+    holder = _shortened(holder, NAME_BYTES_MAX - len(tail))
+    facts = expires_s.to_bytes(_EXPIRY_BYTES) + holder.digest + _pack(holder.name) + tail
     key_id = PREFIX + stored.id.removeprefix(ID_PREFIX) + base64.b32encode(facts).decode().rstrip("=")
-    return _with_secret(stored, Temporary(key_id, holder, expires_s))
+    return _with_secret(stored, Temporary(key_id, holder, expires_s, trust))
 
 
 def stored_id(key_id: str) -> str:
@@ -58,10 +65,11 @@ def recompute(stored: AccessKey, key_id: str) -> AccessKey | None:
     encoded = key_id[ID_CHARACTERS:]
     try:
         facts = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
-        holder = Holder(_unpack(facts[_HEAD_BYTES:]), facts[_EXPIRY_BYTES:_HEAD_BYTES])
+        name, _, trust = facts[_HEAD_BYTES:].partition(b"\0")
+        holder = Holder(_unpack(name), facts[_EXPIRY_BYTES:_HEAD_BYTES])
     except (binascii.Error, ValueError):
         return None
-    return _with_secret(stored, Temporary(key_id, holder, int.from_bytes(facts[:_EXPIRY_BYTES])))
+    return _with_secret(stored, Temporary(key_id, holder, int.from_bytes(facts[:_EXPIRY_BYTES]), trust))
 
 
 def _with_secret(stored: AccessKey, temporary: Temporary) -> AccessKey:

@@ -114,7 +114,7 @@ def denied(grant: Grant, need: Need, service: str, action: str) -> AwsError:
     """Return the error for an action that the access key does not allow."""
     assert grant.key is not None
     permission = f"{service}:{action.lower()}"
-    grants = f". Its grants: {grant.key.summary}" if len(grant.key.grants) > 1 else ""
+    grants = f". Its grants: {grant.key.summary}" if len(grant.key.grants) > 1 or "/" in grant.key.summary else ""
     return common(
         "AccessDeniedException",
         f"User: arn:aws:iam::{DEFAULT_LOCATION.account}:user/{grant.key.id} is not authorized to perform: "

@@ -149,6 +149,7 @@ def _no_dedup_id(_: Refused) -> AwsError:
 _ACCESS_KEY_REFUSALS = (
     *(refusals.ACCESS_KEY_NOT_FOUND, refusals.ACCESS_KEY_EXISTS, refusals.ACCESS_KEY_LIMIT),
     *(refusals.FIRST_ADMIN, refusals.LAST_ADMIN),
+    *(refusals.ACCESS_KEY_CHANGED, refusals.ACCESS_KEY_FIXED, refusals.ADMIN_NEEDED),
 )
 _NON_SQS_REFUSALS = (
     *(refusals.TOPIC_NOT_FOUND, refusals.TOPIC_LIMIT, refusals.TOPIC_FIXED, refusals.TOPIC_KIND, refusals.LABELS_LIMIT),

@@ -10,6 +10,7 @@ import re
 
 from aiohttp import web
 
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.aws import query
 from trimaran.api.aws.errors import AwsError, common, xml_safe
 from trimaran.api.aws.names import DEFAULT_LOCATION
@@ -86,12 +87,18 @@ STS_QUERY = Dialect(
 async def read_request(request: web.Request) -> dict[str, str] | None:
     """Return the parameters of a request for STS; None for any other. Raises `AwsError` and `Problem`."""
     authorization = request.headers.get("Authorization")
-    if request.method != "POST" or (authorization is not None and "/sts/aws4_request" not in authorization):
+    if request.method not in ("GET", "POST") or (
+        authorization is not None and "/sts/aws4_request" not in authorization
+    ):
         return None
-    length = request.content_length
-    if request.body_exists and (length is None or length > REQUEST_BYTES_MAX):
+    if (request.content_length or 0) > REQUEST_BYTES_MAX:
         return None
-    encoded = request.raw_path.partition("?")[2].encode("utf-8", "surrogateescape"), await read_bytes(request)
+    may_be_large = request.body_exists and request.content_length is None and request.query.get("Action") != ACTION
+    # A chunked body may be a large one for SQS or SNS, if its URL is signed or the cluster has no access keys.
+    if may_be_large and (request.query_string or not (await request.app[KEYS].current(local=True)).keys):
+        return None
+    body = await read_bytes(request, REQUEST_BYTES_MAX)
+    encoded = request.raw_path.partition("?")[2].encode("utf-8", "surrogateescape"), body
     if authorization is None and not any(ACTION.encode() in each for each in encoded):
         return None
     parameters = query.parameters(*encoded)

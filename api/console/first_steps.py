@@ -10,13 +10,14 @@ from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.responses import QueueOut
 from trimaran.storage.rights import Right
+from trimaran.storage.roles import QUEUES, of_kind
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the steps, using a queue name that the visitor's key covers."""
     request = visit.request
     patterns = request[GRANT].patterns(Right.MANAGE if visit.may_somewhere(Right.MANAGE) else Right.LOOK)
-    name = next((each.replace("*", "hello") for each in patterns if "*" in each), "hello")
+    name = next((each.replace("*", "hello") for each in of_kind(patterns, QUEUES) if "*" in each), "hello")
     try:
         queue = await visit.get(path_of(name), returns=QueueOut)
     except Problem:  # the queue does not exist yet, or the key does not cover it

@@ -1,8 +1,9 @@
-"""The access keys page, for admins: list, create and revoke keys."""
+"""The access keys page, for admins: list, create, edit and revoke keys."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypeVar
 from urllib.parse import quote
 
 from aiohttp import web
@@ -11,22 +12,15 @@ from trimaran.api.access.rights import AccessKey
 from trimaran.api.console.access import set_session_cookie
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import invalid
-from trimaran.api.input.grants import read_grant, read_trust
+from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
+from trimaran.api.input.key_descriptions import ROLES, WITHOUT_KEYS, describe_key, trust_warnings
 from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut
 from trimaran.storage.records import KeyGrant
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches, split_kind
 
 SHOWN_MAX = 50
 """The maximum number of keys on the page, newest first. Older ones are found by searching."""
-ROLES = {
-    "monitor": "reads metrics, problems and counts, but no messages",
-    "viewer": "also reads messages, dead letters and schedules; changes nothing",
-    "producer": "sends and publishes",
-    "consumer": "receives, acks, and reads messages",
-    "subscriber": "subscribes the queues that the key manages to a topic",
-    "manager": "sends and receives; creates, changes and deletes queues, topics and schedules",
-    "admin": "has full access to all queues; manages keys, quotas and nodes",
-}
+_T = TypeVar("_T")
 
 
 async def show(visit: Visit) -> web.Response:
@@ -46,12 +40,14 @@ async def show(visit: Visit) -> web.Response:
         found=len(keys),
         text=text,
         roles=ROLES,
+        trust_text=trust_text,
+        without_keys=WITHOUT_KEYS if len(found["keys"]) == 1 else "",
     )
 
 
 def _matches(key: KeyOut, text: str) -> bool:
     names = (key["id"], key["note"], *(trust["value"] for trust in key["trusts"]))
-    patterns = {pattern for grant in key["grants"] for pattern in grant["queues"]} - {ALL_QUEUES}
+    patterns = {split_kind(pattern)[1] for grant in key["grants"] for pattern in grant["queues"]} - {ALL_QUEUES}
     return any(text.lower() in name.lower() for name in names) or any(matches(each, text) for each in patterns)
 
 
@@ -68,7 +64,7 @@ async def post(visit: Visit) -> web.Response:
         params = {"grants": [params, *more] if roles or queues else more}
     params |= {"note": form.get("note", ""), "trusts": _read_lines(form, "trusts", read_trust)}
     created = await visit.call("POST", "/v1/keys", params, returns=CreatedKeyOut)
-    response = await visit.render("key_created.html", created=created)
+    response = await visit.render("key_created.html", created=created, words=_in_words(created))
     if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
         set_session_cookie(
             response,
@@ -78,11 +74,44 @@ async def post(visit: Visit) -> web.Response:
     return response
 
 
-def _read_lines(form: dict[str, str], field: str, read: Callable[[str], object]) -> list[object]:
+async def show_key(visit: Visit) -> web.Response:
+    """Describe one key, above the form that edits it."""
+    shown = await visit.get_from_leader(_path(visit), returns=KeyOut)
+    if shown is None:
+        return await visit.render("keys.html", keys=None)
+    return await visit.render("key.html", shown=shown, trust_text=trust_text, words=_in_words(shown))
+
+
+async def edit(visit: Visit) -> web.Response:
+    """Save the form, unless the key has been edited since the form was shown."""
+    form = visit.form
+    old = await visit.call("GET", _path(visit), returns=KeyOut)
+    # An unchanged line keeps its trust, even if the API has given that a claim that the text cannot express.
+    known = {trust_text(trust): trust for trust in old["trusts"]}
+    revision = form.get("revision", "")[:15]
+    params = {
+        "grants": join_grants(split_grants(_read_lines(form, "grants", read_grant))),
+        "trusts": _read_lines(form, "trusts", lambda line: known.get(line) or read_trust(line)),
+        "note": form.get("note", ""),
+        "revision": int(revision) if revision.isdecimal() else revision,
+    }
+    await visit.call("PATCH", _path(visit), params)
+    return visit.redirect(f"/console/access/{old['id']}", "key-saved")
+
+
+def _path(visit: Visit) -> str:
+    return f"/v1/keys/{quote(visit.path_params['key'], safe='')}"
+
+
+def _in_words(key: KeyOut) -> dict[str, list[str]]:
+    return {"sentences": [*describe_key(key["grants"], key["trusts"])], "warnings": [*trust_warnings(key["trusts"])]}
+
+
+def _read_lines(form: dict[str, str], field: str, read: Callable[[str], _T]) -> list[_T]:
     try:
         return [read(line.strip()) for line in form.get(field, "").splitlines() if line.strip()]
     except ValueError as error:
         raise invalid(field, str(error), "Go back and correct it.") from None
 
 
-PAGES = (Page("/console/access", show, post),)
+PAGES = (Page("/console/access", show, post), Page("/console/access/{key}", show_key, edit))

@@ -20,12 +20,13 @@ from aiohttp import web
 
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import AccessKey
-from trimaran.api.access.sealing import SealError
+from trimaran.api.access.sealing import SealError, sealed_with
 from trimaran.api.access.sign_ins import SIGN_INS
 from trimaran.api.aws.endpoint import base_url
-from trimaran.api.console.access import SESSION_S, is_https, set_session_cookie
+from trimaran.api.console.access import SESSION_S, SignInNeededError, authenticate, is_https, set_session_cookie
 from trimaran.api.console.sign_in import next_path, render_form
 from trimaran.api.console.visit import HEADERS, Page, Visit
+from trimaran.api.http.problem import Problem
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.identity import authorization_code
 from trimaran.api.identity.authorization_code import Attempt
@@ -42,6 +43,8 @@ STEP_S = 10 * 60
 """The time that a person has for signing in at the issuer, and again for choosing a key."""
 PATH_CHARACTERS_MAX = 2000
 """The longest path to return to. Browsers drop a cookie of more than 4,096 bytes."""
+NAME_CLAIMS = ("email", "preferred_username", "oid")
+"""Logged at each sign-in, because `sub` may be opaque. At some issuers, people can choose these values."""
 CLAIMS_SHOWN_MAX = 20
 VALUES_SHOWN_MAX = 50
 _log = structlog.get_logger()
@@ -63,6 +66,10 @@ class _Choice(_Step, frozen=True):
 
     cookie: str
     temporary_id: str
+
+
+class _StaleStepError(IdentityError):
+    """The step belongs to no current sign-in, as when another tab has begun or completed one."""
 
 
 _S = TypeVar("_S", bound=_Step)
@@ -98,7 +105,9 @@ async def callback(visit: Visit, issuer: Issuer) -> web.Response:
         if key_set.error is not None:  # the person's key may be newer than this node's replica
             raise key_set.error
         return await _explain_no_key(visit, identity, keys)
-    offers = [(key, issue(cache.open(key), identity, SESSION_S * 1000)) for key in trusting]
+    offers = [(key, issue(request.app, key, identity, SESSION_S * 1000)) for key in trusting]
+    names = {name: show_claim(identity.claims[name]) for name in NAME_CLAIMS if name in identity.claims}
+    _log.info("an issuer identified a person", holder=identity.holder.name, unverified_names=names)
     if len(offers) == 1:
         return _start_session(visit, issuer, offers[0][1], started.to)
     cookie = secrets.token_urlsafe(32)
@@ -141,7 +150,8 @@ async def _explain_no_key(visit: Visit, identity: Identity, keys: list[records.A
     """Show the claims that trusts test, with the person's own values. The trusted values stay secret."""
     issuer = identity.issuer
     await visit.request.app[SIGN_INS].failed(visit.request, "", f"No access key trusts {identity.holder.name}.")
-    tested = sorted({trust.claim for key in keys for trust in key.trusts if trust.issuer == issuer.name})
+    trusts = [trust for key in keys for trust in key.trusts if trust.issuer == issuer.name]
+    tested = sorted({claim for trust in trusts for claim, _ in trust.conditions})
     claims = {}
     for name in tested[:CLAIMS_SHOWN_MAX] or ["sub", "email", "groups"]:
         value = identity.claim(name)
@@ -188,14 +198,18 @@ def _seal(request: web.Request, issuer: Issuer, step: _Step) -> str:
 
 def _open(request: web.Request, issuer: Issuer, text: str, kind: type[_S]) -> _S:
     """Raises `IdentityError`, and `SealError` if the node has no seal key."""
-    sealer = request.app[KEYS].seal_file.sealer()
+    seal_file = request.app[KEYS].seal_file
+    sealer = seal_file.sealer()
     with suppress(SealError, ValueError):
-        content = sealer.open(_purpose(issuer, kind), base64.urlsafe_b64decode(f"{text}=="))
+        sealed = base64.urlsafe_b64decode(f"{text}==")
+        if sealed_with(sealed) in seal_file.history().retired:
+            raise IdentityError("The cluster's seal key was replaced during this sign-in.", "Sign in again.")
+        content = sealer.open(_purpose(issuer, kind), sealed)
         step = msgspec.msgpack.decode(content.encode("latin-1"), type=kind)
         if step.until_s < time.time():
             raise _too_late()
         return step
-    raise IdentityError(
+    raise _StaleStepError(
         f"This browser has no sign-in in progress: it is already complete, is older than {STEP_S // 60} minutes, or "
         "its cookie did not arrive.",
         "Sign in again. If this repeats, allow cookies for this site.",
@@ -212,7 +226,7 @@ def _is_same(given: str, expected: str) -> bool:
 
 
 def _superseded() -> IdentityError:
-    return IdentityError("This page does not belong to this browser's latest sign-in.", "Sign in again, in one tab.")
+    return _StaleStepError("This page does not belong to this browser's latest sign-in.", "Sign in again, in one tab.")
 
 
 def _too_late() -> IdentityError:
@@ -238,6 +252,9 @@ def _with_issuer(
         except IssuerUnavailableError as error:
             return await render_form(visit, 503, error.cause, f"{error.remedy} Access keys still work.")
         except IdentityError as error:
+            with suppress(SignInNeededError, Problem):
+                if isinstance(error, _StaleStepError) and (await authenticate(request)).key is not None:
+                    return visit.redirect(next_path(visit.form.get("to", "")))
             await request.app[SIGN_INS].failed(request, "", error.cause)
             return await render_form(visit, 401, error.cause, error.remedy)
 

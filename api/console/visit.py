@@ -35,6 +35,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import levels
 from trimaran.storage.levels import BROWSE_BY_STATE_LEVEL
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import QUEUES
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 if TYPE_CHECKING:
@@ -105,10 +106,10 @@ class Visit:
         """The visitor's access key; None while the cluster has no keys."""
         return self.request[GRANT].key if GRANT in self.request else None
 
-    def may(self, right: Right, name: str | None = None) -> bool:
+    def may(self, right: Right, name: str | None = None, kind: str = QUEUES) -> bool:
         """Whether the visitor has a right on a resource. Pages use this to hide buttons that would be refused."""
         assert name is not None or right in _CLUSTER_RIGHTS, "a key may have this right on some names only"
-        return GRANT in self.request and self.request[GRANT].allows(Need(right, name))
+        return GRANT in self.request and self.request[GRANT].allows(Need(right, name, kind))
 
     def may_somewhere(self, right: Right) -> bool:
         """Whether the visitor has a right on any resource."""
@@ -273,6 +274,7 @@ CONFIRMATIONS = {
     "scrubbing": "Scrub started. Each node's last scrub time updates when it finishes.",
     "added": "Node added. It is a learner until it has caught up, and for as long as eight other nodes vote.",
     "removed": "Node removed. It no longer serves requests, so stop its process.",
+    "key-saved": "Key saved.",
     "revoked": "Key revoked.",
     "paused": "Schedule paused.",
     "resumed": "Schedule resumed.",

@@ -17,7 +17,8 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.audit import with_details
+from trimaran.api.access.audit import CHANGE, with_details
+from trimaran.api.access.declarations import DECLARATIONS
 from trimaran.api.access.key_cache import KEYS, UnknownKeysError
 from trimaran.api.access.rights import AccessErrors, Grant
 from trimaran.api.gateway.context import CLIENT
@@ -35,8 +36,9 @@ from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, SendKey
+from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
-from trimaran.storage.rights import Need
+from trimaran.storage.rights import Need, Right
 
 _KEY_NOT_STORED = (refusals.IDEMPOTENCY_WINDOW_FULL, refusals.IDEMPOTENCY_MISMATCH)
 _O = TypeVar("_O", bound=Operation)
@@ -122,12 +124,37 @@ class Submitter:
         audited: the request whose audit record gets the values that the operation changes.
         """
         assert not block or operation.traits.message_count, "an operation with a block needs the trait message_count"
+        if type(operation) in DECLARATIONS and (need := self._grant.missing(operation)) is not None:
+            return self._declare(reservation, operation, need, as_error, audited)
         operation = self.authorize(operation)
         if (access_key := self._grant.key) is not None and access_key.temporary is not None:
             operation = _ending_by(operation, access_key.temporary.expires_s)
         if audited is None:
             return self._execute(reservation, operation, block, key, as_error)
         return with_details(audited, operation, partial(self._execute, reservation, operation, block, key, as_error))
+
+    async def _declare(
+        self,
+        reservation: Reservation,
+        put: Operation,
+        missing: Need,
+        as_error: Callable[[Refused], Exception] | None,
+        audited: web.Request | None,
+    ) -> Reply[Any]:
+        """Answer a command for which the key lacks a right, if it asks for no change (`api.access.declarations`)."""
+        declaration = DECLARATIONS[type(put)]
+        outcome = None
+        sees_queue = not isinstance(put, PutSubscription) or self._grant.may(Right.LOOK, put.queue)
+        if sees_queue and self._grant.missing(query := declaration.query(put)) is None:
+            found = (await self.submit(reservation, query, b"", None)).outcome
+            outcome = None if isinstance(found, Refused) else declaration.outcome(put, found)
+        if outcome is None:
+            raise self._grant.error or self._errors.forbidden(self._grant, missing)
+        if audited is not None:
+            audited.pop(CHANGE, None)
+        if isinstance(outcome, Refused) and as_error is not None:
+            raise as_error(outcome)
+        return Reply(outcome, memoryview(b""))
 
     async def _execute(
         self,
@@ -163,7 +190,8 @@ class Submitter:
             if as_error is not None:
                 raise as_error(reply.outcome)
         if grant.key is not None and await self._keys.withhold_if_revoked(grant, operation, reply.outcome):
-            raise self._errors.revoked()
+            lost = self._keys.lost_right(grant, plain)
+            raise self._errors.forbidden(*lost) if lost else self._errors.revoked()
         if len(reply.block) > UNCOUNTED_BYTES:
             reserve_for_reply(reservation, reply, client, operation)
         return reply

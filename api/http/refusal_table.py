@@ -82,6 +82,13 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.ACCESS_KEY_NOT_FOUND: (404, "There is no such access key", "GET /v1/keys lists them."),
     refusals.ACCESS_KEY_EXISTS: (409, "The access key already exists", "Retry the request to generate another id."),
     refusals.ACCESS_KEY_LIMIT: (409, "There are too many access keys", "Revoke those that are not needed."),
+    refusals.ACCESS_KEY_CHANGED: (409, "The access key was edited meanwhile", "Read it again, and repeat your edit."),
+    refusals.ACCESS_KEY_FIXED: (
+        409,
+        "A key with a secret cannot get a trust, and a key with trusts must keep one",
+        "Create another key, or revoke this one.",
+    ),
+    refusals.ADMIN_NEEDED: (409, "The last admin key must keep its role", "Create another one without a trust first."),
     refusals.FIRST_ADMIN: (
         409,
         "The first access key must be an admin key",

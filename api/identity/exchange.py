@@ -14,9 +14,11 @@ from trimaran.api.access.new_keys import has_form_of_id
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.access.sign_ins import SIGN_INS
 from trimaran.api.access.temporary_keys import derive
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.identity.errors import IdentityError, IssuerUnavailableError, NotTrustedError, show_claim
 from trimaran.api.identity.issuers import ISSUERS, Identity
 from trimaran.storage import records
+from trimaran.storage.levels import KEY_EDITS_LEVEL
 
 REQUEST_BYTES_MAX = 64 * 1024
 """The largest request for an exchange. It is read before its caller is authenticated."""
@@ -33,15 +35,18 @@ async def exchange(request: web.Request, token: str, key_id: str, lifetime_ms: i
     except IdentityError as error:
         await request.app[SIGN_INS].failed(request, key_id, error.cause)
         raise
-    return issue(stored, identity, lifetime_ms), identity
+    return issue(request.app, stored, identity, lifetime_ms), identity
 
 
-def issue(stored: AccessKey, identity: Identity, lifetime_ms: int) -> AccessKey:
+def issue(app: web.Application, stored: records.AccessKey, identity: Identity, lifetime_ms: int) -> AccessKey:
     """Return a temporary key for an identity that `stored` trusts. The issuer's settings may shorten its lifetime."""
     holder = identity.holder
     _log_holder(stored.id, holder.name, identity.claims["sub"])
     lifetime_s = min(lifetime_ms, identity.issuer.settings.lifetime_max_ms) / 1000
-    return derive(stored, holder, math.ceil(time.time() + lifetime_s))
+    # The key names its trust, so that it outlasts the removal of another. Older releases cannot read such an id.
+    names_trust = stored.revision or (len(stored.trusts) > 1 and app[CLIENT].status().level >= KEY_EDITS_LEVEL)
+    trust = next(filter(identity.matches, stored.trusts)).digest if names_trust else b""
+    return derive(app[KEYS].open(stored), holder, math.ceil(time.time() + lifetime_s), trust)
 
 
 @lru_cache(maxsize=4096)
@@ -50,7 +55,7 @@ def _log_holder(key_id: str, name: str, subject: str) -> None:
     structlog.get_logger().info("temporary keys issued to a holder", key=key_id, holder=name, subject=subject)
 
 
-async def _trusting_key(request: web.Request, identity: Identity, key_id: str) -> AccessKey:
+async def _trusting_key(request: web.Request, identity: Identity, key_id: str) -> records.AccessKey:
     cache = request.app[KEYS]
     # Outdated keys do no harm here, because each use of the temporary key checks the stored one again.
     key_set = await cache.current(local=True)
@@ -62,13 +67,13 @@ async def _trusting_key(request: web.Request, identity: Identity, key_id: str) -
         raise NotTrustedError(f"There is no access key{named}.", "Use the id of a key that was created with --trust.")
     if not any(map(identity.matches, record.trusts)):
         raise _not_trusted(record, identity)
-    return cache.open(record)
+    return record
 
 
 def _not_trusted(record: records.AccessKey, identity: Identity) -> NotTrustedError:
     """Name the claims that the key tests, with the token's own values but without the trusted ones."""
     issuer = identity.issuer.name
-    claims = dict.fromkeys(trust.claim for trust in record.trusts if trust.issuer == issuer)
+    claims = dict.fromkeys(claim for each in record.trusts if each.issuer == issuer for claim, _ in each.conditions)
     remedy = "Use another key, or have an admin create one: trimaran keys create --trust ISSUER:CLAIM=VALUE."
     if not claims:
         return NotTrustedError(f"The access key {record.id} trusts no token of the issuer {issuer}.", remedy)

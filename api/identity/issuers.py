@@ -6,6 +6,7 @@ import asyncio
 import importlib
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -19,6 +20,7 @@ from trimaran.api.identity.errors import (
     IdentityError,
     InvalidClaimError,
     IssuerUnavailableError,
+    TokenExpiredError,
     UnknownSigningKeyError,
     UnverifiedTokenError,
     show_claim,
@@ -76,9 +78,12 @@ class Identity(NamedTuple):
         return next(_values_at(self.claims, name), None)
 
     def matches(self, trust: Trust) -> bool:
-        """Whether the trust's claim has exactly its value, or is a list that contains it."""
-        value = self.claim(trust.claim) if trust.issuer == self.issuer.name else None
-        return any(trust.value == _as_text(each) for each in (value if isinstance(value, list) else [value]))
+        """Whether each of the trust's claims has exactly its value, or is a list that contains it."""
+        return trust.issuer == self.issuer.name and all(self._has(*each) for each in trust.conditions)
+
+    def _has(self, claim: str, wanted: str) -> bool:
+        value = self.claim(claim)
+        return any(wanted == _as_text(each) for each in (value if isinstance(value, list) else [value]))
 
 
 def _values_at(claims: Mapping[str, Any], path: str) -> Iterator[Any]:
@@ -97,7 +102,7 @@ def _as_text(value: Any) -> str | None:
 
 
 class Issuer:
-    """One issuer. `error` is the cause if the last fetch of its signing keys has failed."""
+    """One issuer. `error` is the cause if the last fetch of its signing keys has failed, or found none."""
 
     def __init__(self, name: str, settings: IssuerSettings) -> None:
         self.name = name
@@ -140,7 +145,7 @@ class Issuer:
     def unavailable(self) -> IssuerUnavailableError:
         """Return the error for a failed request to the issuer. It omits the cause, which may name internal hosts."""
         return IssuerUnavailableError(
-            f"This node cannot reach the issuer {self.name}.",
+            f"This node cannot reach the issuer {self.name}, or got no usable response.",
             "Try again, or try another node. An admin finds the cause with `trimaran doctor`, or in the node's log.",
         )
 
@@ -185,9 +190,8 @@ class Issuer:
                 content = await read_file(settings.jwks_file, "jwks_file")
             else:
                 content = await get(settings, settings.jwks_url or (await self._discover()).jwks_uri)
-            self._keys = await asyncio.to_thread(_read_key_set, content)
+            self._keys, error = await asyncio.to_thread(_read_key_set, content)
             self._fetched_s = time.monotonic()
-            error = None
         except FetchError as failure:
             error = str(failure)
         finally:
@@ -202,7 +206,10 @@ class Issuer:
         issuer = self.settings.issuer
         url = f"{issuer.rstrip('/')}/.well-known/openid-configuration"
         try:
-            metadata = msgspec.json.decode(await get(self.settings, url), type=Metadata)
+            fields = msgspec.json.decode(await get(self.settings, url), type=dict[str, Any])
+            metadata = msgspec.convert({name: value for name, value in fields.items() if value is not None}, Metadata)
+        except msgspec.ValidationError as error:
+            raise FetchError(f"{url} is not an OIDC discovery document: {error}") from None
         except (msgspec.DecodeError, UnicodeError, RecursionError):
             raise FetchError(f"{url} is not an OIDC discovery document") from None
         finally:
@@ -213,13 +220,15 @@ class Issuer:
         return metadata
 
 
-def _read_key_set(content: bytes) -> list[Key]:
-    from trimaran.api.identity.tokens import read_key_set
+def _read_key_set(content: bytes) -> tuple[list[Key], str | None]:
+    """Return the keys, and a cause if there are none. An issuer can withdraw all its keys. Raises `FetchError`."""
+    from trimaran.api.identity.tokens import RSA_BITS_MIN, read_key_set
 
     try:
-        return read_key_set(content)
+        keys = read_key_set(content)
     except ValueError as error:
         raise FetchError(f"its key set is unusable, because {error}") from None
+    return keys, None if keys else f"it has no signing key of type EC, OKP, or RSA with at least {RSA_BITS_MIN} bits"
 
 
 def _parse(text: str) -> Token:
@@ -256,11 +265,25 @@ class Issuers(dict[str, Issuer]):
         token = _parse(text)
         failures: list[IdentityError] = []
         # Several may match: Kubernetes clusters often have the same issuer URL.
-        for issuer in (each for each in accepting if each.settings.issuer == token.issuer):
-            try:
-                return await issuer.verify_parsed(token, issuer.settings.audience)
-            except IdentityError as error:
-                failures.append(error)
+        matching = [each for each in accepting if each.settings.issuer == token.issuer]
+        for issuer in matching:
+            with suppress(InvalidClaimError):
+                if claims := token.verify(issuer.keys, issuer.settings.issuer, issuer.settings.audience):
+                    return Identity(issuer, claims)
+        # The issuers may fetch their keys now. One that hangs must not delay the others.
+        attempts = [asyncio.create_task(each.verify_parsed(token, each.settings.audience)) for each in matching]
+        try:
+            for attempt in asyncio.as_completed(attempts):
+                try:
+                    return await attempt
+                except TokenExpiredError:
+                    raise
+                except IdentityError as error:
+                    failures.append(error)
+        finally:
+            for task in attempts:
+                task.cancel()
+            await asyncio.gather(*attempts, return_exceptions=True)
         # Report the most specific failure.
         for kind in (InvalidClaimError, IssuerUnavailableError, UnknownSigningKeyError, UnverifiedTokenError):
             for failure in failures:

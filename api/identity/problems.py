@@ -7,6 +7,7 @@ import os
 from collections.abc import Collection, Iterator, Mapping
 
 from trimaran.api.identity.issuers import Issuers
+from trimaran.api.input.key_descriptions import REQUIRE_ALL, mixed_issuers
 from trimaran.cluster.network.wire import Notice, SelfChecks
 from trimaran.storage.records import AccessKey
 
@@ -48,3 +49,8 @@ def issuer_notices(
     for name in sorted({trust.issuer for key in keys for trust in key.trusts} - configured):
         remedy = f"Add [oidc.{name}] to the settings of every node, or revoke those keys."
         yield Notice("issuer-unknown", "warning", f"Access keys trust the issuer {name}, which no node has", remedy, "")
+    several = (key for key in keys if len(key.trusts) > 1)
+    if mixed := [key.id for key in several if mixed_issuers((each.issuer, each.conditions) for each in key.trusts)]:
+        listed = ", ".join(mixed[:5]) + (" and others" if mixed[5:] else "")
+        what = f"The trusts of {listed} test different claims of one issuer, and any one trust is enough"
+        yield Notice("trusts-differ", "note", what, f"See who is admitted: trimaran keys show ID. {REQUIRE_ALL}", "")

@@ -19,6 +19,8 @@ LEEWAY_S = 60
 RSA_BITS_MIN = 2048
 ALGORITHMS = (*(family + bits for family in ("RS", "PS", "ES") for bits in ("256", "384", "512")), "EdDSA", "Ed25519")
 """Only asymmetric ones: with a shared secret, every node could sign tokens as well as verify them."""
+_EVENT_TYPES = ("logout+jwt", "secevent+jwt")
+_LOGOUT_EVENT = "http://schemas.openid.net/event/backchannel-logout"
 _MALFORMED = (errors.JoseError, ValueError, TypeError, KeyError, AttributeError, AssertionError, RecursionError)
 """The library raises all of these for JSON that has an unexpected form."""
 
@@ -36,9 +38,11 @@ _REGISTRY = _Registry(algorithms=ALGORITHMS, strict_check_header=False)
 def read_key_set(content: bytes) -> list[jwk.Key]:
     """Return the keys of a JWK set that can verify a token, and skip the others. Raises `ValueError`."""
     try:
-        members = list(json.loads(content)["keys"])
+        members = json.loads(content)["keys"]
     except _MALFORMED:
-        raise ValueError('it is not a JWK set, which has the form {"keys": [...]}') from None
+        members = None
+    if not isinstance(members, list):
+        raise ValueError('it is not a JWK set, which has the form {"keys": [...]}')
     keys = []
     for member in members:
         with suppress(*_MALFORMED):
@@ -46,8 +50,6 @@ def read_key_set(content: bytes) -> list[jwk.Key]:
                 key = jwk.import_key(member)
                 if not isinstance(key, jwk.RSAKey) or key.public_key.key_size >= RSA_BITS_MIN:
                     keys.append(key)
-    if not keys:
-        raise ValueError(f"it has no signing key of type EC, OKP, or RSA with at least {RSA_BITS_MIN} bits")
     return keys
 
 
@@ -90,6 +92,10 @@ class Token:
         """Return the claims, or None if none of the keys has signed them. Raises `InvalidClaimError`."""
         if not any(map(self.is_signed_by, self.candidates(keys))):
             return None
+        kind = str(self._signed.headers().get("typ")).lower().removeprefix("application/")
+        events = self._claims.get("events")
+        if kind in _EVENT_TYPES or (isinstance(events, dict) and _LOGOUT_EVENT in events):  # RFC 8725, section 3.12
+            raise InvalidClaimError("The token reports an event, such as a logout.", "Send an ID or access token.")
         required = jwt.JWTClaimsRegistry(
             int(time.time()),
             LEEWAY_S,

@@ -1,11 +1,16 @@
-"""Reads a grant or a trust of an access key, as typed into the command or the console, for `POST /v1/keys`."""
+"""The grants and trusts of an access key as text, in the command, the console and the audit log."""
 
 from __future__ import annotations
 
-from trimaran.storage.roles import ROLES
+import re
+from collections.abc import Iterable
+
+from trimaran.api.responses import ConditionOut, GrantOut, TrustOut
+from trimaran.storage.limits import ACCESS_PATTERNS_MAX
+from trimaran.storage.roles import CONDITION_SEPARATOR, ROLES
 
 
-def read_grant(text: str) -> dict[str, list[str]]:
+def read_grant(text: str) -> GrantOut:
     """Read ROLE:PATTERN[,PATTERN]. Raises `ValueError`."""
     role, _, patterns = text.partition(":")
     if role not in ROLES or not patterns:
@@ -13,13 +18,59 @@ def read_grant(text: str) -> dict[str, list[str]]:
     return {"roles": [role], "queues": [each.strip() for each in patterns.split(",")]}
 
 
-def read_trust(text: str) -> dict[str, str]:
-    """Read ISSUER:CLAIM=VALUE. A claim may contain colons, and a value also equals signs. Raises `ValueError`."""
+def split_grants(grants: Iterable[GrantOut]) -> list[tuple[str, str]]:
+    """Return every pair of a role and a pattern."""
+    return [(role, pattern) for grant in grants for role in grant["roles"] for pattern in grant["queues"]]
+
+
+def join_grants(pairs: list[tuple[str, str]]) -> list[GrantOut]:
+    """Undo `split_grants`. The result names each pattern once, because their number is limited."""
+    grants: list[GrantOut] = []
+    given = set(pairs)
+    for pattern in dict.fromkeys(pattern for _, pattern in pairs):
+        roles = [role for role in ROLES if (role, pattern) in given]
+        same = next((each["queues"] for each in reversed(grants) if each["roles"] == roles), [])
+        if 0 < len(same) < ACCESS_PATTERNS_MAX:
+            same.append(pattern)
+        else:
+            grants.append({"roles": roles, "queues": [pattern]})
+    return grants
+
+
+def read_trust(text: str) -> TrustOut:
+    """Read ISSUER:CLAIM=VALUE or ISSUER[CLAIM=VALUE][CLAIM=VALUE]. Raises `ValueError`.
+
+    A claim may contain colons, and a value also equals signs.
+    """
     issuer, _, rest = text.partition(":")
-    claim, _, value = rest.partition("=")
-    if not (issuer and claim and value) or claim.startswith("//"):
+    parts = [rest]
+    if bracketed := re.fullmatch(r"([^:\[]+)\[(.*)\]", text):
+        issuer = bracketed[1]
+        parts = bracketed[2].split("][")
+    pairs = [part.partition("=")[::2] for part in parts]
+    if not issuer or not all(claim and value and not claim.startswith("//") for claim, value in pairs):
         raise ValueError(
-            "write a trust as ISSUER:CLAIM=VALUE, such as okta:groups=support. ISSUER is the NAME of [oidc.NAME] in "
-            "the nodes' settings"
+            "write a trust as ISSUER:CLAIM=VALUE, such as okta:groups=support, or as ISSUER[CLAIM=VALUE][CLAIM=VALUE] "
+            "if several conditions must hold. ISSUER is the NAME of [oidc.NAME] in the nodes' settings"
         )
-    return {"issuer": issuer, "claim": claim, "value": value}
+    claim, value = map(CONDITION_SEPARATOR.join, zip(*pairs, strict=True))
+    trust = TrustOut(issuer=issuer, claim=claim, value=value)
+    if len(pairs) > 1:
+        trust["conditions"] = [ConditionOut(claim=claim, value=value) for claim, value in pairs]
+    return trust
+
+
+def conditions_of(trust: TrustOut) -> list[tuple[str, str]]:
+    """Return the claims and values that must all match."""
+    return [(each["claim"], each["value"]) for each in trust.get("conditions") or [trust]]
+
+
+def write_trust(issuer: str, conditions: list[tuple[str, str]]) -> str:
+    """Return the text that `read_trust` reads."""
+    parts = [f"{claim}={value}" for claim, value in conditions]
+    return f"{issuer}:{parts[0]}" if len(parts) == 1 else f"{issuer}[{']['.join(parts)}]"
+
+
+def trust_text(trust: TrustOut) -> str:
+    """Like `write_trust`, for a trust in a response."""
+    return write_trust(trust["issuer"], conditions_of(trust))

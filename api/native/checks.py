@@ -16,7 +16,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.access.rights import NAMED_RESOURCES
+from trimaran.api.access.rights import needs_in_path
 from trimaran.api.aws.sqs.native_settings import attribute_problems
 from trimaran.api.gateway.submit import router_of, submitter_of
 from trimaran.api.http.fields import describe
@@ -35,6 +35,7 @@ from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.queues import ListQueues, PutQueue
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import SCHEDULES, TOPICS
 from trimaran.storage.settings import QueueSettings
 
 
@@ -71,13 +72,13 @@ async def check_queue_settings(request: web.Request) -> web.Response:
 
 async def check_topic(request: web.Request) -> web.Response:
     """Check a topic without creating it. Its SNS attributes must be well-formed."""
-    _require(request, Need(Right.MANAGE, queue_name(request, "topic")))
+    _require(request, Need(Right.MANAGE, queue_name(request, "topic"), TOPICS))
     return await _check(request, *await read_topic(request, is_check=True))
 
 
 async def check_subscription(request: web.Request) -> web.Response:
     """Check a subscription without storing it. Its topic and its queues need not exist."""
-    _require(request, Need(Right.SUBSCRIBE, queue_name(request, "topic")))
+    _require(request, Need(Right.SUBSCRIBE, queue_name(request, "topic"), TOPICS))
     return await _check(request, await read_subscription(request))
 
 
@@ -89,7 +90,7 @@ async def check_quota(request: web.Request) -> web.Response:
 
 async def check_schedule(request: web.Request) -> web.Response:
     """Check a schedule without storing it."""
-    _require(request, Need(Right.MANAGE, request.match_info["schedule"]))
+    _require(request, Need(Right.MANAGE, request.match_info["schedule"], SCHEDULES))
     await _check(request, operation := await read_schedule(request))
     return respond(request, ScheduleCheckOut(plan_out(operation.plan, raw=wants_msgpack(request))))
 
@@ -125,7 +126,7 @@ def _is_read_only(request: web.Request) -> bool:
     """Whether the request has a key that may not change the resource in the path, and asks to be checked anyway."""
     path = request.match_info
     right = Right.SUBSCRIBE if "subscription" in path else Right.MANAGE
-    need = Need(right, next((path[each] for each in NAMED_RESOURCES if each in path), None))
+    need = needs_in_path(right, path)[0]
     return choice(request, "read_only", "false", "true") == "true" and not request[GRANT].allows(need)
 
 

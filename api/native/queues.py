@@ -9,8 +9,9 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.authentication import GRANT, forbidden
 from trimaran.api.aws.sqs.native_settings import attribute_problems
-from trimaran.api.gateway.submit import query, submit
+from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
@@ -20,6 +21,7 @@ from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
 from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
+from trimaran.storage.levels import PATTERN_KINDS_LEVEL
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -143,6 +145,11 @@ async def put_queue(request: web.Request) -> web.Response:
     # A request without a body, such as the result of a failed export, must not reset the settings of an existing queue.
     is_empty = not await read_bytes(request)
     put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
+    if only_new and (need := request[GRANT].missing(put)) is not None:
+        # Task workers continue after a 403. After "exists", they PATCH their settings, which every node must accept.
+        if router_of(request).level_for(name) < PATTERN_KINDS_LEVEL:
+            raise forbidden(request[GRANT], need)
+        put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])
     try:
         outcome = (await submit(request, put)).outcome
     except Problem as problem:

@@ -217,10 +217,16 @@ class GrantOut(TypedDict):
     queues: list[str]
 
 
+class ConditionOut(TypedDict):
+    claim: str
+    value: str
+
+
 class TrustOut(TypedDict):
     issuer: str
     claim: str
     value: str
+    conditions: NotRequired[list[ConditionOut]]
 
 
 class KeyOut(TypedDict):
@@ -232,6 +238,7 @@ class KeyOut(TypedDict):
     note: str
     created: str
     last_used: str | None
+    revision: int
 
 
 class KeysOut(TypedDict):
@@ -248,6 +255,7 @@ class CreatedKeyOut(TypedDict):
     note: str
     created: str
     last_used: str | None
+    revision: int
     secret: str
 
 

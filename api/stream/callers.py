@@ -1,7 +1,7 @@
 """The identity that streams share: an access key, a holder of its temporary keys, or an address if there are no keys.
 
-All temporary keys of one holder share batches and pools. Their caller therefore never expires: each stream keeps the
-expiry of its own key (`Channel.expires_s`).
+All temporary keys of one holder and trust share batches and pools. Their caller therefore never expires: each stream
+keeps the expiry of its own key (`Channel.expires_s`).
 """
 
 from __future__ import annotations
@@ -40,6 +40,12 @@ def shared_key(key: AccessKey | None) -> AccessKey | None:
     return key._replace(secret="", temporary=key.temporary._replace(id=key.id, expires_s=sys.maxsize))
 
 
+def identity_of(grant: Grant, reservation: Reservation) -> AccessKey | str:
+    """Return the value by which streams find their caller. An edit of the key does not change it."""
+    key = shared_key(grant.key)
+    return reservation.account if key is None else key._replace(grants=())
+
+
 class Caller:
     """The streams of one identity on this gateway, and the grant with which they make requests."""
 
@@ -56,7 +62,7 @@ class Caller:
         self.meter = app[METER]
         self.start = start
         self._first_key = grant.key
-        """The key of the first stream. Even after its expiry, it shows whether the stored key is unchanged."""
+        """The key of the first stream. Even after its expiry, it shows whether its secret and its trust are valid."""
         self.grant = grant._replace(key=shared_key(grant.key))
         self.submitter = Submitter(app, self.grant, ACCESS_PROBLEMS)
         self.reservation = reservation
@@ -75,16 +81,20 @@ class Caller:
         cache = self.app[KEYS]
         key = self._first_key
         key_set = await cache.current()
+        found = await cache.find(key.presented_id, key_set) if key and key_set.updated(key) else None
         if key is None:
             is_valid = not key_set.keys
             problem = no_key
         else:
-            is_valid = key.id in key_set.keys and await cache.find(key.presented_id, key_set) == key
+            is_valid = found is not None and found.secret == key.secret
             problem = revoked
         if not is_valid:
             self.close_streams(problem())
             raise problem()
-        self.grant = Grant(self.grant.key, None, key_set.throttle, key_set.changed_index)
+        for stream in list(self.streams):
+            if stream.renewed_with is not None and key_set.updated(stream.renewed_with) is None:
+                stream.close(CloseCode.UNAUTHORIZED, revoked())
+        self.grant = Grant(shared_key(found), None, key_set.throttle, key_set.changed_index)
         self.submitter = Submitter(self.app, self.grant, ACCESS_PROBLEMS)
 
     def close_streams(self, problem: Problem) -> None:

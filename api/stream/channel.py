@@ -11,6 +11,7 @@ from math import inf
 from typing import Any, cast
 
 from trimaran.api.access.authentication import expired
+from trimaran.api.access.rights import AccessKey
 from trimaran.api.http.client_sockets import limit_unread_time
 from trimaran.api.http.connection import CLOSE_DELAY_S
 from trimaran.api.http.encoder import WRITE_BYTES
@@ -67,6 +68,8 @@ class Channel(asyncio.Protocol, ABC):
         """Shortly before the first lease ends that has begun since the client was last heard from."""
         self.expires_s = inf
         """When the stream's temporary key expires, by the wall clock."""
+        self.renewed_with: AccessKey | None = None
+        """The temporary key that has last postponed the expiry. It may name another trust than the first did."""
         self._pinged_s = -inf
         self._silence_ms = 0
         """The limit that the client has chosen, if any."""

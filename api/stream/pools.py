@@ -273,6 +273,7 @@ class Pool:
                 messages = await self._format(outcome, block)
                 if not caller.is_current() and caller.client.shard_0.access_index() is not None:
                     await caller.refresh()
+                caller.submitter.require(operation.required_rights()[0])  # the key may have been edited
                 if len(self._members) > 1 and any(each.about and each.about.group for each in outcome.deliveries):
                     self._dissolve()
                 is_divided = len(block) > INLINE_BYTES and not operation.bytes_max

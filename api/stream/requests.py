@@ -18,6 +18,7 @@ from trimaran.api.stream.callers import Caller
 from trimaran.api.stream.channel import Channel
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import KIND_OF
 
 _NO_OPTIONS = frames.RequestOptions()
 
@@ -39,7 +40,7 @@ class _Kind:
         checked = self, name, caller.grant
         if checked != caller.last_checked:  # consecutive frames are usually alike
             check_existing_name(name, self.resource, self.resource)
-            caller.submitter.require(Need(self.right, name))
+            caller.submitter.require(Need(self.right, name, KIND_OF[self.resource]))
             caller.last_checked = checked
 
 

@@ -126,7 +126,9 @@ class Stream(OpenStream):
         started_s = time.monotonic()
         try:
             key = await sign_in(request, frame.credentials.key_id, frame.credentials.secret)
-            self.expires_s = max(self.expires_s, _renewed_expiry_s(caller.grant, key))
+            if (expires_s := _renewed_expiry_s(caller.grant, key)) > self.expires_s:
+                self.expires_s = expires_s
+                self.renewed_with = key
         except Exception as error:
             self.write("error", frame.id, caller.refuse(AUTH, error, started_s))
         else:
@@ -149,13 +151,15 @@ class Stream(OpenStream):
             if len(frame.body) > REQUEST_BODY_BYTES_MAX:
                 raise too_large(REQUEST_BODY_BYTES_MAX)
             check_existing_name(frame.queue, "queue")
-            caller.submitter.require(Need(Right.RECEIVE, frame.queue))
+            need = Need(Right.RECEIVE, frame.queue)
+            if caller.is_current():  # otherwise an edit may just have given the right
+                caller.submitter.require(need)
             params = parse(bytes(frame.body), frames.SubscribeIn, self.encoding.form)
         except (Problem, ClusterError) as error:
             self.write("error", frame.id, caller.refuse(SUBSCRIBE, error, time.monotonic()))
             return
         subscription = StreamSubscription(self, self.subscriptions, caller.client.announcer, frame.id, params.credit)
-        if params.consumer and fits(params.consumer, CONSUMER_BYTES_MAX):
+        if params.consumer and fits(params.consumer, CONSUMER_BYTES_MAX) and caller.grant.allows(need):
             # Announce a consumer that has reconnected before any later frame is handled. Otherwise the leader could
             # confirm an extension of its lease, and then end that lease as abandoned.
             subscription.consumer = frame.queue, params.consumer
@@ -177,8 +181,9 @@ class Stream(OpenStream):
                 await time_slice.wait_for_next()
             if not caller.is_current():
                 await caller.refresh()
+            caller.submitter.require(Need(Right.RECEIVE, queue))
             receive = receive_of(queue, params, form)
-            if response:  # its name was generated
+            if receive.consumer and not subscription.consumer:  # its name was generated, or its right is new
                 subscription.consumer = queue, receive.consumer
                 subscription.refresh()
             lookup = submit_with(caller.submitter, caller.reservation, None, GetQueue(queue))

@@ -23,7 +23,7 @@ from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.stream.batches import FrameBatcher, Requests
-from trimaran.api.stream.callers import TRACER, Caller, shared_key
+from trimaran.api.stream.callers import TRACER, Caller, identity_of
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.departures import Departures
 from trimaran.api.stream.paused_pools import PausedPools
@@ -104,13 +104,13 @@ class Streams:
             caller = stream.shared.caller
             caller.streams.remove(stream)
             if not caller.streams:
-                del self._callers[caller.grant.key or caller.reservation.account]
+                del self._callers[identity_of(caller.grant, caller.reservation)]
 
     def shared_by(self, request: web.Request, grant: Grant) -> Shared:
         """Return the caller of an authenticated upgrade request, with its batches and pools."""
         reservation = reservation_of(request).sibling()
         reservation.transfer_to(grant.owner or reservation_of(request).address)
-        identity = shared_key(grant.key) or reservation.account
+        identity = identity_of(grant, reservation)
         if identity not in self._callers:
             confirmed = grant if grant.error is None else Grant(grant.key)
             caller = Caller(self._app, confirmed, reservation, self.start)

@@ -152,6 +152,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     push_options: its other push settings that all nodes should share; empty if they have their defaults.
     issuers: a digest of the settings of each of its OIDC issuers, by name.
     seal_keys: None from releases up to 0.3.0. exposed_files: its secret files that other users can read or write.
+    first_key: the id of its configured admin key, unless the stored key with that id has another secret.
     """
 
     seal_fingerprint: bytes = b""
@@ -164,6 +165,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     issuers: dict[str, bytes] = {}
     seal_keys: NodeKeys | None = None
     exposed_files: list[str] = []
+    first_key: str = ""
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]

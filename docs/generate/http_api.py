@@ -9,6 +9,7 @@ from docs.generate import live
 from docs.generate.markup import anchor, codes, fenced, inline, prose, table
 from docs.generate.operator_examples import OPERATOR_EXAMPLES
 from docs.generate.schemas import Schema, describe, fields, type_of
+from trimaran.api.access.declarations import DECLARING_ROUTES
 from trimaran.api.access.rights import ROLES
 from trimaran.api.http.request import JSON
 from trimaran.api.openapi.document import document, template
@@ -120,6 +121,8 @@ def _route(route: Route, operation: Schema) -> Iterator[str]:
     yield f"### {_title(route)}"
     yield inline(route.summary) + "."
     facts = [f"Role: {_roles(route)}"]
+    if (route.method, route.path) in DECLARING_ROUTES:
+        facts[0] += ". If the request changes nothing, the roles of the GET are enough"
     if request := operation.get("requestBody"):
         optional = "" if request["required"] else " (optional)"
         others = f". Also accepts {codes(route.other_request_types)}" if route.other_request_types else ""

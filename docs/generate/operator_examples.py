@@ -6,7 +6,7 @@ _AT = "2023-11-14T22:13:20.000Z"
 _KEY_ID = "TRIEXAMPLEEXAMPLE234"
 _GRANT = {"roles": ["producer"], "queues": ["orders*"]}
 _NEW_KEY = {**_GRANT, "note": "shop"}
-_KEY = {"id": _KEY_ID, **_NEW_KEY, "grants": [_GRANT], "trusts": [], "created": _AT, "last_used": None}
+_KEY = {"id": _KEY_ID, **_NEW_KEY, "grants": [_GRANT], "trusts": [], "created": _AT, "last_used": None, "revision": 0}
 _QUOTA = {"pattern": "shop-*", "limits": {"queues": 50}}
 _USED = {"queues": 3, "topics": 0, "schedules": 1, "parties": 0}
 _CLUSTER = {
@@ -97,6 +97,7 @@ OPERATOR_EXAMPLES = (
     Example("POST /v1/keys", _NEW_KEY, 201, {**_KEY, "secret": "example-secret"}),
     Example("GET /v1/keys", response={"keys": [_KEY], "silent": []}),
     Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),
+    Example(f"PATCH /v1/keys/{_KEY_ID}", {"grants": [_GRANT], "revision": 0}, response={**_KEY, "revision": 1}),
     Example(f"DELETE /v1/keys/{_KEY_ID}", status=204),
     Example("POST /v1/temporary-keys", {"key": _KEY_ID, "token": "example-token"}, 201, _TEMPORARY_KEY),
     Example(

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from trimaran.storage.levels import GRANTS_LEVEL, LEVEL_MIN, READ_ONLY_ROLES_LEVEL
+from trimaran.storage.levels import GRANTS_LEVEL, KEY_EDITS_LEVEL, LEVEL_MIN, NARROW_KEYS_LEVEL, READ_ONLY_ROLES_LEVEL
 from trimaran.storage.limits import (
     ACCESS_GRANTS_MAX,
     ACCESS_NOTE_BYTES_MAX,
@@ -20,7 +20,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
-from trimaran.storage.records import AccessKey, ExtendedAccessKey, KeyGrant, Quota, Trust
+from trimaran.storage.records import AccessKey, EditedAccessKey, ExtendedAccessKey, KeyGrant, Quota, Trust
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import (
     ADMIN,
@@ -30,7 +30,8 @@ from trimaran.storage.roles import (
     READ_ONLY_ROLES,
     ROLES,
     SUBSCRIBER,
-    is_pattern,
+    is_grant_pattern,
+    split_kind,
 )
 
 # --- operations -------------------------------------------------------------------------------------------------------
@@ -64,21 +65,56 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
         return (
             KEY_ID.fullmatch(self.id) is not None
             and 0 < len(self.sealed) <= ACCESS_SEALED_BYTES_MAX
-            and len(grants) <= ACCESS_GRANTS_MAX
-            and sum(len(grant.queues) for grant in grants) <= ACCESS_TOTAL_PATTERNS_MAX
-            and all(map(_is_valid_grant, grants))
-            and not (self.more_grants and any(ADMIN in grant.roles for grant in grants))
-            and len(self.trusts) <= ACCESS_TRUSTS_MAX
-            and all(map(_is_valid_trust, self.trusts))
-            and fits(self.note, ACCESS_NOTE_BYTES_MAX)
+            and _are_valid(grants, self.trusts, self.note)
         )
 
     @property
     def level_required_by_values(self) -> int:
         """See `Returns`."""
+        patterns = [*self.queues, *(pattern for grant in self.more_grants for pattern in grant.queues)]
+        if any(split_kind(each)[0] for each in patterns) or any(len(each.conditions) > 1 for each in self.trusts):
+            return NARROW_KEYS_LEVEL
         if self.more_grants or self.trusts or SUBSCRIBER in self.roles:
             return GRANTS_LEVEL
         return READ_ONLY_ROLES_LEVEL if any(role in READ_ONLY_ROLES for role in self.roles) else LEVEL_MIN
+
+
+class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
+    """Replace those parts of an access key that are not None. With `revision`, the key must still have that one."""
+
+    traits = CommandTraits(
+        KEY_EDITS_LEVEL,
+        Right.ADMINISTER,
+        Scope.ONE_SHARD,
+        adds_data=False,
+        runs_while_paused=True,
+        only_moves_messages=False,
+        cost=fixed_cost,
+    )
+
+    id: str
+    grants: list[KeyGrant] | None = None
+    trusts: list[Trust] | None = None
+    note: str | None = None
+    revision: int | None = None
+
+    @property
+    def is_valid(self) -> bool:
+        """See `Command`."""
+        is_named = KEY_ID.fullmatch(self.id) is not None
+        return is_named and self.grants != [] and _are_valid(self.grants or [], self.trusts or [], self.note or "")
+
+
+def _are_valid(grants: list[KeyGrant], trusts: list[Trust], note: str) -> bool:
+    return (
+        len(grants) <= ACCESS_GRANTS_MAX
+        and sum(len(grant.queues) for grant in grants) <= ACCESS_TOTAL_PATTERNS_MAX
+        and all(map(_is_valid_grant, grants))
+        and not (len(grants) > 1 and any(ADMIN in grant.roles for grant in grants))
+        and len(trusts) <= ACCESS_TRUSTS_MAX
+        and all(map(_is_valid_trust, trusts))
+        and fits(note, ACCESS_NOTE_BYTES_MAX)
+    )
 
 
 def _is_valid_grant(grant: KeyGrant) -> bool:
@@ -86,7 +122,7 @@ def _is_valid_grant(grant: KeyGrant) -> bool:
         0 < len(set(grant.roles)) == len(grant.roles)
         and set(grant.roles) <= set(ROLES)
         and 0 < len(grant.queues) <= ACCESS_PATTERNS_MAX
-        and all(map(is_pattern, grant.queues))
+        and all(map(is_grant_pattern, grant.queues))
         and (ADMIN not in grant.roles or grant.queues == (ALL_QUEUES,))
     )
 
@@ -139,12 +175,19 @@ class ExtendedAccessKeyCreated(AccessKeyCreated, frozen=True, tag=200):
     key: ExtendedAccessKey
 
 
+class AccessKeyEdited(msgspec.Struct, array_like=True, frozen=True, tag=202):
+    """An access key before and after an edit."""
+
+    old: EditedAccessKey
+    key: EditedAccessKey
+
+
 class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=51):
     """All access keys, and all quotas."""
 
     keys: Sequence[AccessKey]
     changed_index: int
-    """The index of the log entry that last created or revoked a key, or set a quota; 0 if there was none."""
+    """The index of the log entry that last changed a key or a quota; 0 if there was none."""
     quotas: list[Quota] = []
 
 
@@ -154,6 +197,17 @@ class ExtendedAccessKeyList(AccessKeyList, frozen=True, tag=201):
     keys: Sequence[ExtendedAccessKey]
 
 
-AccessKeyOperation = CreateAccessKey | RevokeAccessKey
+class EditedAccessKeyList(AccessKeyList, frozen=True, tag=203):
+    """The list, if any key has been edited."""
+
+    keys: Sequence[EditedAccessKey]
+
+
+class EmptiedAccessKeyList(AccessKeyList, frozen=True, tag=204):
+    """The list, if it is empty because the last key was revoked."""
+
+
+AccessKeyOperation = CreateAccessKey | EditAccessKey | RevokeAccessKey
 AccessKeyQuery = ListAccessKeys
-AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyList | ExtendedAccessKeyList
+_List = AccessKeyList | ExtendedAccessKeyList | EditedAccessKeyList | EmptiedAccessKeyList
+AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyEdited | _List

@@ -70,8 +70,9 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
     def required_rights(self) -> list[Need]:
         """Return the rights that an access key needs. The right to administer applies to the whole cluster."""
         right = self.traits.right
-        field = self.traits.scope.field
-        return [Need(right, getattr(self, field) if field and right is not Right.ADMINISTER else None)]
+        scope = self.traits.scope
+        is_named = scope.field and right is not Right.ADMINISTER
+        return [Need(right, getattr(self, scope.field), scope.kind) if is_named else Need(right)]
 
     @property
     def patterns_right(self) -> Right:

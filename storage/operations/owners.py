@@ -12,7 +12,7 @@ from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records.owners import ResourceOwner
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.roles import is_pattern
+from trimaran.storage.roles import KIND_OF, is_pattern
 
 RESOURCE = re.compile(r"(queue|push|topic|schedule|subscription:[\w.-]{1,261}):[\w.-]{1,261}|quota:[\w.*-]+", re.ASCII)
 """The syntax of `ResourceOwner.resource`."""
@@ -22,6 +22,11 @@ RESOURCE_CHARACTERS_MAX = 400
 def name_of(resource: str) -> str:
     """Return the name of a resource's queue, topic or schedule, which selects its shard, or a quota's pattern."""
     return resource.partition(":")[2].partition(":")[0]
+
+
+def kind_of(resource: str) -> str:
+    """Return the kind of grant that covers a resource; empty for a quota."""
+    return KIND_OF.get(resource.partition(":")[0], "")
 
 
 def is_resource(text: str) -> bool:
@@ -73,7 +78,7 @@ class SetOwner(Command[Done], frozen=True, tag=190):
         if self.resource.startswith("quota:"):
             return [Need(Right.ADMINISTER)]
         right = Right.SUBSCRIBE if self.resource.startswith("subscription:") else Right.MANAGE
-        return [Need(right, name_of(self.resource))]
+        return [Need(right, name_of(self.resource), kind_of(self.resource))]
 
 
 class ListOwners(Returns["OwnerList"], frozen=True, tag=191):
@@ -85,7 +90,7 @@ class ListOwners(Returns["OwnerList"], frozen=True, tag=191):
     """Only resources after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
+    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
 
 
 class OwnerList(msgspec.Struct, array_like=True, frozen=True, tag=191):

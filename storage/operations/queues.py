@@ -160,7 +160,7 @@ class ListQueues(Returns["QueueList"], frozen=True, tag=33):
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
+    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
     oldest: bool = False
     """Whether to compute `QueueInfo.oldest_ms`."""
 

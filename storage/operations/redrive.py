@@ -7,12 +7,13 @@ import re
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, RETRY_DEAD_LETTER_LEVEL
+from trimaran.storage.levels import LEVEL_MIN, PATTERN_KINDS_LEVEL, REASON_TYPE_LEVEL, RETRY_DEAD_LETTER_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import before_kinds
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
 EVERY_LETTER = RedriveFilter()
@@ -45,7 +46,7 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     undo: int = 0
     """If not 0, undo the moves of this task instead. `to` and `filter` are then ignored."""
     patterns: list[str] = []
-    """Patterns (`storage.roles.matches`) that limit the destinations if `to` is empty, or the queues that an undo moves
+    """Patterns (`storage.roles.admits`) that limit the destinations if `to` is empty, or the queues that an undo moves
     messages back from. If empty, all queues are allowed.
     """
     last_id: int | None = None
@@ -66,7 +67,11 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     @property
     def level_required_by_values(self) -> int:
         """See `Returns`."""
-        return _level_of_filter(self.filter)
+        return PATTERN_KINDS_LEVEL if any("/" in each for each in self.patterns) else _level_of_filter(self.filter)
+
+    def without_optional_values(self) -> StartRedrive:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, patterns=before_kinds(self.patterns)) if self.undo else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:
@@ -121,7 +126,7 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
     queue: str
     message_id: int
     patterns: list[str] = []
-    """The source queue must match one of these (`storage.roles.matches`); none: any queue."""
+    """The source queue must match one of these (`storage.roles.admits`); none: any queue."""
 
     @property
     def is_valid(self) -> bool:

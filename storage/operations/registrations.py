@@ -87,7 +87,7 @@ class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=55):
     """Only ids after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only ids that match one of these (`storage.roles.matches`); if empty, all ids."""
+    """Only ids that match one of these (`storage.roles.admits`); if empty, all ids."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

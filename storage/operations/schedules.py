@@ -12,6 +12,7 @@ from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fix
 from trimaran.storage.options import SCHEDULE_NAME, Plan
 from trimaran.storage.records import Schedule
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import SCHEDULES, TOPICS
 
 
 class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
@@ -55,7 +56,8 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
 
     def required_rights(self) -> list[Need]:
         """Also require the right to send to its queue or topic, because the cluster will send there."""
-        return [Need(Right.MANAGE, self.schedule), Need(Right.SEND, self.plan.queue or self.plan.topic)]
+        sends = Need(Right.SEND, self.plan.queue) if self.plan.queue else Need(Right.SEND, self.plan.topic, TOPICS)
+        return [Need(Right.MANAGE, self.schedule, SCHEDULES), sends]
 
 
 class DeleteSchedule(Command[Done], frozen=True, tag=21):
@@ -148,7 +150,7 @@ class ListSchedules(Returns["ScheduleList"], frozen=True, tag=45):
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
+    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

@@ -38,7 +38,7 @@ class SearchMessages(Returns["MessagesFound"], frozen=True, tag=80):
     start: int = LAST_NUMBER
     """The queue number at which to start. Queues are searched in descending order of number."""
     patterns: list[str] = []
-    """Only queues whose names match one of these (`storage.roles.matches`); if empty, all queues."""
+    """Only queues whose names match one of these (`storage.roles.admits`); if empty, all queues."""
 
     @property
     def resource_names(self) -> tuple[str, ...]:

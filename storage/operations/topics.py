@@ -13,6 +13,7 @@ from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
 from trimaran.storage.records import Routed
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import TOPICS
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 SCOPE_LABEL = "FifoThroughputScope"
@@ -137,7 +138,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     def required_rights(self) -> list[Need]:
         """Also require the right to send to its queues, because the cluster will send there."""
         targets = [self.queue, *distinct(self.dead_letter_queue)]
-        return [Need(Right.SUBSCRIBE, self.topic), *(Need(Right.SEND, name) for name in targets)]
+        return [Need(Right.SUBSCRIBE, self.topic, TOPICS), *(Need(Right.SEND, name) for name in targets)]
 
 
 class DeleteSubscription(Command[Done], frozen=True, tag=18):
@@ -184,7 +185,7 @@ class ListTopics(Returns["TopicList"], frozen=True, tag=40):
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.matches`); if empty, all names."""
+    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
 
 
 class ListSubscriptions(Returns["SubscriptionList"], frozen=True, tag=41):

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from trimaran.storage.rights import Right
+from trimaran.storage.roles import KIND_OF
 
 
 class Scope(Enum):
@@ -33,6 +34,7 @@ class Scope(Enum):
     def __init__(self, field: str, spans_shards: bool) -> None:
         self.field = field
         """The field of the operation that names the resource; empty if there is none."""
+        self.kind = KIND_OF.get(field, "")
         self.spans_shards = spans_shards
 
 

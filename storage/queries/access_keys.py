@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.operations.access_keys import AccessKeyList, ExtendedAccessKeyList
+from trimaran.storage.operations.access_keys import (
+    AccessKeyList,
+    EditedAccessKeyList,
+    EmptiedAccessKeyList,
+    ExtendedAccessKeyList,
+)
 from trimaran.storage.work import usage
 
 
@@ -19,6 +24,10 @@ def answer(state: State) -> AccessKeyList:
     found = [records.decode_extended_access_key(record) for _, record in state.scan(keys.ACCESS, b"\x00")]
     changed_index = access_changed_index(state)
     quotas = list(usage.table(state).values())
+    if (summary := state.get(keys.ACCESS)) and isinstance(records.decode_access(summary), records.EmptiedAccessSummary):
+        return EmptiedAccessKeyList([], changed_index, quotas)
+    if any(key.revision for key in found):
+        return EditedAccessKeyList(found, changed_index, quotas)
     if any(key.more_grants or key.trusts for key in found):
-        return ExtendedAccessKeyList(found, changed_index, quotas)
+        return ExtendedAccessKeyList([key.extended() for key in found], changed_index, quotas)
     return AccessKeyList([key.shortest() for key in found], changed_index, quotas)

@@ -5,15 +5,15 @@ from __future__ import annotations
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES
-from trimaran.storage.operations.owners import RESOURCE_CHARACTERS_MAX, ListOwners, OwnerList, name_of
+from trimaran.storage.operations.owners import RESOURCE_CHARACTERS_MAX, ListOwners, OwnerList, kind_of, name_of
 from trimaran.storage.placement import listed, read_placement
 from trimaran.storage.records.owners import ResourceOwner, decode_owner
-from trimaran.storage.roles import admits
+from trimaran.storage.roles import KINDS, admits
 
 
 def answer(state: State, query: ListOwners) -> OwnerList:
     """Return a page of owners."""
-    is_wanted = listed(state, query.patterns)
+    is_wanted = {kind: listed(state, query.patterns, kind) for kind in KINDS}
     has_quotas = read_placement(state).shard == 0  # a split leaves outdated copies of their records in a data shard
     found = list[ResourceOwner]()
     bytes_left = LIST_BYTES_MAX
@@ -22,7 +22,8 @@ def answer(state: State, query: ListOwners) -> OwnerList:
             break
         resource = key[len(keys.OWNERS) :].decode()
         name = name_of(resource)
-        is_listed = has_quotas and admits(query.patterns, name) if resource.startswith("quota:") else is_wanted(name)
+        kind = kind_of(resource)
+        is_listed = is_wanted[kind](name) if kind else has_quotas and admits(query.patterns, name, kind)
         if resource > query.after and is_listed:
             found.append(decode_owner(record))
             bytes_left -= LIST_RECORD_BYTES + len(record)

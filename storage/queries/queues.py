@@ -25,6 +25,7 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.placement import listed
 from trimaran.storage.records import Queue
+from trimaran.storage.roles import split_kind
 from trimaran.storage.rules import filter_indexes
 from trimaran.storage.work import rates
 
@@ -139,7 +140,7 @@ def _list_queues(state: State, query: ListQueues) -> QueueList:
     queues: list[QueueInfo] = []
     bytes_left = LIST_BYTES_MAX
     is_wanted = listed(state, query.patterns)
-    shared = _common_prefix(query.patterns)
+    shared = _common_prefix([split_kind(pattern)[1] for pattern in query.patterns])
     for key, number in state.scan(keys.QUEUE_NAMES, max(query.after, shared).encode()):
         name = key[1:].decode()
         if not name.startswith(shared):

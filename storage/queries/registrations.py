@@ -20,7 +20,7 @@ def answer(state: State, query: GetRegistration | ListRegistrations) -> Outcome:
             Refused(REGISTRATION_NOT_FOUND) if found is None else RegistrationList([records.decode_registration(found)])
         )
     registrations: list[Registration] = []
-    is_wanted = matcher(query.patterns)
+    is_wanted = matcher(query.patterns, kind="")
     for _, record in state.scan(registration_prefix(query.kind), query.after.encode()):
         registration = records.decode_registration(record)
         if registration.id == query.after or not is_wanted(registration.id):

@@ -11,6 +11,7 @@ from trimaran.storage.operations.refusals import SCHEDULE_NOT_FOUND, Refused
 from trimaran.storage.operations.schedules import GetSchedule, ListSchedules, ScheduleInfo, ScheduleList
 from trimaran.storage.placement import listed
 from trimaran.storage.records import Schedule, TrackedSchedule
+from trimaran.storage.roles import SCHEDULES
 
 
 def answer(state: State, query: GetSchedule | ListSchedules) -> ScheduleInfo | ScheduleList | Refused:
@@ -49,7 +50,7 @@ def due_schedules(state: State, now_ms: int, but: Container[str] = ()) -> Iterat
 def _list(state: State, query: ListSchedules) -> ScheduleList:
     schedules: list[Schedule] = []
     bytes_left = RECEIVE_BYTES_MAX
-    is_wanted = listed(state, query.patterns)
+    is_wanted = listed(state, query.patterns, SCHEDULES)
     for key, record in state.scan(keys.SCHEDULES, query.after.encode()):
         name = key[1:].decode()
         if name == query.after or not is_wanted(name):

@@ -28,6 +28,7 @@ from trimaran.storage.operations.topics import (
 )
 from trimaran.storage.placement import listed
 from trimaran.storage.records import Placed, Routed, Topic
+from trimaran.storage.roles import TOPICS
 from trimaran.storage.work.backup import skipped_ids
 
 TopicQuery = GetTopic | ListTopics | ListSubscriptions | PreviewPublish | GetRoutes
@@ -63,7 +64,7 @@ def _info(state: State, topic: Topic) -> TopicInfo:
 def _topics(state: State, query: ListTopics) -> TopicList:
     found: list[TopicInfo] = []
     bytes_left = RECEIVE_BYTES_MAX
-    is_wanted = listed(state, query.patterns)
+    is_wanted = listed(state, query.patterns, TOPICS)
     for key, record in state.scan(keys.TOPICS, query.after.encode()):
         name = key[1:].decode()
         if name == query.after or not is_wanted(name):

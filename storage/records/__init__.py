@@ -49,7 +49,7 @@ types may not, because stores of older releases are decoded with them.
     K INDEX OWNER        [KEY u32]  the idempotency keys that access key OWNER used in log entry INDEX, with their sizes
     O OWNER              u64        the total size of the idempotency records of access key OWNER
     A                    AccessSummary  the number of access keys, and the log index of their last change
-    A ID                 AccessKey  an access key, by id; an ExtendedAccessKey if it has several grants or a trust
+    A ID                 AccessKey  an access key, by id; a subclass if it has several grants, a trust or an edit
     L                    [Quota]    the quotas, sorted by pattern
     U HOLDER             Usage      the usage of an access key or a quota pattern
     U 0xff HOLDER        u32        the overhead that the quota counts for each message; absent if set at level 7
@@ -149,6 +149,8 @@ from trimaran.storage.records.backup import LastBackup, Restore, decode_last_bac
 from trimaran.storage.records.clients import (
     AccessKey,
     AccessSummary,
+    EditedAccessKey,
+    EmptiedAccessSummary,
     ExtendedAccessKey,
     IdempotencyRecord,
     KeyGrant,
@@ -250,6 +252,8 @@ __all__ = [
     "DatedLifetime",
     "DeadLetterInfo",
     "Dedup",
+    "EditedAccessKey",
+    "EmptiedAccessSummary",
     "Event",
     "ExtendedAccessKey",
     "Extras",

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.roles import ADMIN
+from trimaran.storage.roles import ADMIN, CONDITION_SEPARATOR
 
 
 class Session(msgspec.Struct, array_like=True):
@@ -33,7 +35,13 @@ class AccessSummary(msgspec.Struct, array_like=True, frozen=True):
     admins: int = 0
     """The number of admin keys without a trust."""
     changed_index: int = 0
-    """The index of the log entry that last created or revoked a key, or changed a quota."""
+    """The index of the log entry that last changed a key or a quota."""
+
+
+class EmptiedAccessSummary(AccessSummary, frozen=True):
+    """The counters between the revocation of the last key and the creation of another. Written from level 11 on."""
+
+    all_revoked: bool = False
 
 
 class KeyGrant(msgspec.Struct, array_like=True, frozen=True):
@@ -44,12 +52,32 @@ class KeyGrant(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Trust(msgspec.Struct, array_like=True, frozen=True):
-    """The holder of a token from `issuer`, in which `claim` has exactly `value`, may get a temporary key."""
+    """The holder of a token from `issuer`, in which `claim` has exactly `value`, may get a temporary key.
+
+    Several conditions are joined in these two fields, so read `conditions`. An older release would ignore a further
+    field, and admit more holders. In this form it sees a claim that no token has.
+    """
 
     issuer: str
     """The name of the issuer in the nodes' settings."""
     claim: str
     value: str
+
+    @property
+    def conditions(self) -> list[tuple[str, str]]:
+        """The claims and their values, which must all match."""
+        claims = self.claim.split(CONDITION_SEPARATOR)
+        values = self.value.split(CONDITION_SEPARATOR)
+        return list(zip(claims, values, strict=True)) if len(claims) == len(values) else [(self.claim, self.value)]
+
+    @property
+    def digest(self) -> bytes:
+        """Identifies it among the trusts of one key, in the id of a temporary key."""
+        return hashlib.blake2b(msgspec.msgpack.encode(self), digest_size=4).digest()
+
+    def covers(self, other: Trust) -> bool:
+        """Whether it admits every token that `other` admits."""
+        return self.issuer == other.issuer and set(self.conditions) <= set(other.conditions)
 
 
 class AccessKey(msgspec.Struct, array_like=True, frozen=True):
@@ -75,6 +103,15 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
         return []
 
     @property
+    def revision(self) -> int:
+        """The number of its edits."""
+        return 0
+
+    def admits(self, digest: bytes) -> bool:
+        """Whether the temporary keys that name this `Trust.digest` are valid. An empty one stands for any trust."""
+        return any(not digest or trust.digest == digest for trust in self.trusts)
+
+    @property
     def grants(self) -> tuple[KeyGrant, ...]:
         """All grants."""
         return (KeyGrant(tuple(self.roles), tuple(self.queues)), *self.more_grants)
@@ -96,6 +133,30 @@ class ExtendedAccessKey(AccessKey, frozen=True):
         if self.more_grants or self.trusts:
             return self
         return AccessKey(self.id, self.sealed, self.roles, self.queues, self.note, self.created_ms)
+
+
+class EditedAccessKey(ExtendedAccessKey, frozen=True):
+    """An access key that has been edited. Written from level 11 on, and only for such keys."""
+
+    revision: int = 0
+    has_lost_trust: bool = False
+    """Whether an edit has removed or narrowed a trust. That ends the temporary keys that do not name theirs."""
+    widened: list[tuple[bytes, int]] = []
+    """The digests of the latest trusts that wider ones have replaced, each with that one's position in `trusts`."""
+
+    def admits(self, digest: bytes) -> bool:
+        """See `AccessKey`."""
+        if not digest and self.has_lost_trust:
+            return False
+        return super().admits(digest) or digest in dict(self.widened)
+
+    def extended(self) -> ExtendedAccessKey:
+        """Return the key without the facts about its edits."""
+        return ExtendedAccessKey(*msgspec.structs.astuple(self)[: len(ExtendedAccessKey.__struct_fields__)])
+
+    def shortest(self) -> AccessKey:
+        """See `ExtendedAccessKey`."""
+        return self if self.revision else self.extended().shortest()
 
 
 class Quota(msgspec.Struct, array_like=True, frozen=True):
@@ -137,13 +198,19 @@ class Registration(msgspec.Struct, array_like=True):
 decode_session = msgspec.msgpack.Decoder(Session).decode
 decode_outcomes = msgspec.msgpack.Decoder(list[bytes]).decode
 decode_idempotency_record = msgspec.msgpack.Decoder(IdempotencyRecord).decode
-decode_access = msgspec.msgpack.Decoder(AccessSummary).decode
-decode_extended_access_key = msgspec.msgpack.Decoder(ExtendedAccessKey).decode
+_decode_access = msgspec.msgpack.Decoder(EmptiedAccessSummary).decode
+decode_extended_access_key = msgspec.msgpack.Decoder(EditedAccessKey).decode
 decode_quotas = msgspec.msgpack.Decoder(list[Quota]).decode
 decode_usage = msgspec.msgpack.Decoder(Usage).decode
 decode_registration = msgspec.msgpack.Decoder(Registration).decode
 
 
+def decode_access(record: bytes | memoryview) -> AccessSummary:
+    """Decode the counters of either form. Encoding the result gives the same bytes."""
+    found = _decode_access(record)
+    return found if found.all_revoked else AccessSummary(found.keys, found.admins, found.changed_index)
+
+
 def decode_access_key(record: bytes | memoryview) -> AccessKey:
-    """Decode an access key of either form. Encoding the result gives the same bytes."""
+    """Decode an access key of any form. Encoding the result gives the same bytes."""
     return decode_extended_access_key(record).shortest()

@@ -9,36 +9,42 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage import keys, records
-from trimaran.storage.limits import (
-    ACCESS_KEYS_MAX,
-)
+from trimaran.storage.levels import KEY_EDITS_LEVEL
+from trimaran.storage.limits import ACCESS_KEYS_MAX, ACCESS_TRUSTS_MAX
 from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
+    AccessKeyEdited,
     AccessKeyOperation,
     CreateAccessKey,
+    EditAccessKey,
     ExtendedAccessKeyCreated,
     RevokeAccessKey,
 )
 from trimaran.storage.operations.command import Done, level_of
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import (
+    ACCESS_KEY_CHANGED,
     ACCESS_KEY_EXISTS,
+    ACCESS_KEY_FIXED,
     ACCESS_KEY_LIMIT,
     ACCESS_KEY_NOT_FOUND,
+    ADMIN_NEEDED,
     FIRST_ADMIN,
     LAST_ADMIN,
     MALFORMED,
     Refused,
 )
-from trimaran.storage.records import AccessSummary, ExtendedAccessKey
+from trimaran.storage.records import AccessSummary, EditedAccessKey, EmptiedAccessSummary, ExtendedAccessKey, Trust
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
-    """Create or revoke an access key."""
+    """Create, edit or revoke an access key."""
     match operation:
         case CreateAccessKey():
             return create_access_key(work, operation)
+        case EditAccessKey():
+            return edit_access_key(work, operation)
         case RevokeAccessKey():
             return revoke_access_key(work, operation)
 
@@ -62,6 +68,41 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     return ExtendedAccessKeyCreated(key) if isinstance(key, ExtendedAccessKey) else AccessKeyCreated(key)
 
 
+def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
+    """Edit a key. A secret that was shown could forge temporary keys, so a key has trusts either always or never."""
+    found = work.state.get(keys.access_key(operation.id))
+    if found is None:
+        return Refused(ACCESS_KEY_NOT_FOUND)
+    key = old = records.decode_extended_access_key(found)
+    if operation.revision not in (None, old.revision):
+        return Refused(ACCESS_KEY_CHANGED)
+    if operation.trusts is not None:
+        if bool(operation.trusts) != bool(old.trusts):
+            return Refused(ACCESS_KEY_FIXED)
+        key = _with_trusts(key, operation.trusts)
+    if operation.grants is not None:
+        first, *more = operation.grants
+        key = msgspec.structs.replace(key, roles=list(first.roles), queues=list(first.queues), more_grants=more)
+    note = old.note if operation.note is None else operation.note
+    key = msgspec.structs.replace(key, note=note, revision=old.revision + 1)
+    access = _access(work)
+    admins = access.admins + key.is_permanent_admin - old.is_permanent_admin
+    if not admins:
+        return Refused(ADMIN_NEEDED)
+    work.state.put(keys.access_key(key.id), records.encode(key))
+    _put(work, AccessSummary(access.keys, admins, work.index))
+    return AccessKeyEdited(old, key)
+
+
+def _with_trusts(key: EditedAccessKey, trusts: list[Trust]) -> EditedAccessKey:
+    """Replace the trusts. The temporary keys of an old trust stay valid if a new one covers it."""
+    moved = {at: to for at, old in enumerate(key.trusts) for to, new in enumerate(trusts) if new.covers(old)}
+    replaced = [(old.digest, at) for at, old in enumerate(key.trusts) if old not in trusts]
+    widened = [(digest, moved[at]) for digest, at in key.widened + replaced if at in moved][-ACCESS_TRUSTS_MAX:]
+    has_lost_trust = key.has_lost_trust or len(moved) < len(key.trusts)
+    return msgspec.structs.replace(key, trusts=trusts, has_lost_trust=has_lost_trust, widened=widened)
+
+
 def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     """Revoke a key. The last admin key without a trust must be revoked last, or the others might not be manageable."""
     access = _access(work)
@@ -72,7 +113,10 @@ def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     if is_admin and access.admins == 1 and access.keys > 1:
         return Refused(LAST_ADMIN)
     work.state.delete(keys.access_key(operation.id))
-    _put(work, AccessSummary(access.keys - 1, access.admins - is_admin, work.index))
+    if access.keys == 1 and work.level >= KEY_EDITS_LEVEL:
+        _put(work, EmptiedAccessSummary(0, 0, work.index, all_revoked=True))
+    else:
+        _put(work, AccessSummary(access.keys - 1, access.admins - is_admin, work.index))
     return Done()
 
 

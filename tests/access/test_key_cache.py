@@ -7,7 +7,7 @@ import pytest
 
 from tests.access.fakes import ADMIN, DOWN, NEW, NOW_S, SECRET, SHOP, TIMEOUT_MS, A, B
 from trimaran.api.access import first_key
-from trimaran.api.access.key_cache import NO_KEYS, REFETCH_INTERVAL_S, UnknownKeysError
+from trimaran.api.access.key_cache import NO_KEYS, REFETCH_INTERVAL_S, KeySet, UnknownKeysError
 from trimaran.api.access.key_usage import FLUSH_INTERVAL_S, RESOLUTION_S
 from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.access.sealing import SealFile
@@ -35,7 +35,7 @@ async def test_key_cache_shares_one_fetch_for_each_change(node):
     node.add_key(ADMIN)
     first, second = await asyncio.gather(node.cache.current(local=True), node.cache.current())
     assert first is second is await node.cache.current()
-    assert (first, len(node.asked), node.seal.stored_ids) == ((node.stored_keys(), 1, None, None, True), 1, {id_of(A)})
+    assert (first, len(node.asked), node.seal.stored_ids) == (KeySet(node.stored_keys(), 1), 1, {id_of(A)})
     node.add_key(SHOP)
     node.after[2] = lambda: node.change(RevokeAccessKey(ADMIN))
     assert [*(await node.cache.current()).keys] == [SHOP], "a revocation during the fetch counts"

@@ -71,7 +71,7 @@ def test_pattern_syntax_limits_characters_length_and_wildcards():
         ("consumer:a producer:b,q*", Send("q", 1), None),
         ("consumer:* producer:b", Send("q", 1), Need(Right.SEND, "q")),
         ("manager:q", StartRedrive("q", "to"), Need(Right.SEND, "to")),
-        ("manager:q", SUBSCRIBE, Need(Right.SUBSCRIBE, "t")),
+        ("manager:q", SUBSCRIBE, Need(Right.SUBSCRIBE, "t", "topics")),
         ("manager:t producer:q", SUBSCRIBE, None),
         ("subscriber:t manager:q", SUBSCRIBE, None),
         ("subscriber:t producer:q", SUBSCRIBE, Need(Right.MANAGE, "q")),
@@ -93,7 +93,7 @@ def test_grant_needs_each_right_on_its_own_resource(grants, operation, missing):
         ("monitor:a,b viewer:a", ListQueues(), {"patterns": ["a", "b"]}),
         ("monitor:a viewer:*", ListQueues(patterns=["b"]), {}),
         ("manager:q producer:p consumer:c", StartRedrive("q"), {"patterns": ["q", "p"]}),
-        ("manager:q producer:p consumer:c", StartRedrive("q", undo=1), {"patterns": ["q", "c"]}),
+        ("manager:q producer:p consumer:c", StartRedrive("q", undo=1), {"patterns": ["q", "queues/c"]}),
         ("manager:t", DeleteSubscription("t", "s"), {}),
         ("subscriber:t manager:q", SUBSCRIBE, {"patterns": ["q"]}),
         ("subscriber:t", DeleteSubscription("t", "s"), {"patterns": [""]}),
@@ -101,6 +101,11 @@ def test_grant_needs_each_right_on_its_own_resource(grants, operation, missing):
 )
 def test_grant_restricts_an_operation_to_its_key(grants, operation, added):
     assert grant_of(grants).bound(operation) == replace(operation, **added)
+
+
+def test_undo_by_a_consumer_has_no_kinds_for_a_shard_below_their_level():
+    undo = grant_of("manager:q consumer:c").bound(StartRedrive("q", undo=1))
+    assert (undo.level_required_by_values, undo.without_optional_values().patterns) == (11, ["q", "c"])
 
 
 def test_grant_without_a_key_has_all_rights_on_all_names():

@@ -227,7 +227,8 @@ async def test_role_allows_the_routes_of_its_rights_on_its_queues(node: Gateway,
             where = path.format_map(Names(dict.fromkeys(NAMED_RESOURCES, queue), member="n9", key=mine))
             if (method, where) in (("DELETE", f"/v1/keys/{mine}"), ("DELETE", "/v1/queues/jobs")) and may:
                 continue  # needed below
-            status = (await asked(node, mine, method, where, None if method == "GET" else {})).status
+            changes = {"lease_ms": 1234} if path == "/v1/queues/{queue}" else {}  # any role may declare it unchanged
+            status = (await asked(node, mine, method, where, None if method == "GET" else changes)).status
             assert (status == 403) != may, (method, where, status)
 
 
@@ -312,7 +313,8 @@ def test_operation_needs_the_right_on_each_queue_that_it_names() -> None:
     assert grant("manager", "a", "b").missing(both) is None
     assert grant("producer", "*").missing(both) == Need(Right.RECEIVE, "b")
     for put in (PutQueue("a", QueueSettings(dead_letter_queue="b")), PutSchedule("a", Plan("b", b""))):
-        assert put.required_rights() == [Need(Right.MANAGE, "a"), Need(Right.SEND, "b")]
+        kind = "queues" if isinstance(put, PutQueue) else "schedules"
+        assert put.required_rights() == [Need(Right.MANAGE, "a", kind), Need(Right.SEND, "b")]
 
 
 SUBMITTING = re.compile(r"(?<!self)(?<!submitter)(\.submit|\.read_local)\(")
@@ -469,6 +471,7 @@ async def test_access_key_is_created_listed_without_its_secret_and_revoked() -> 
         assert made.document == {
             "grants": [{"roles": ["admin"], "queues": ["*"]}],
             "trusts": [],
+            "revision": 0,
             "id": key_id,
             "roles": ["admin"],
             "queues": ["*"],

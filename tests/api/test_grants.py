@@ -75,7 +75,7 @@ def test_grants_apply_separately_to_the_rights_and_patterns_of_every_operation()
                 assert admitted == [*(operation.patterns_right in ROLES[each] for each in (role, other)), False], case
 
 
-async def visit_everything(node: Gateway, key_id: str) -> dict[str, tuple[int, str]]:
+async def visit_everything(node: Gateway, key_id: str, *, only_reads: bool = False) -> dict[str, tuple[int, str]]:
     """Request every route and page, with mails for each name. Requests that change something have an empty body."""
     names = Names(dict.fromkeys(NAMED_RESOURCES, "mails"), resource="queue:mails")
     routes = [route for route, right in RIGHTS.items() if right is not Right.OPEN and route[0] != "HEAD"]
@@ -87,7 +87,7 @@ async def visit_everything(node: Gateway, key_id: str) -> dict[str, tuple[int, s
     requests += [("POST", f"{path}?read_only=true") for _, path in requests if path.endswith("/check")]
     seen = {}
     headers = {"Authorization": basic(key_id, SECRET)}
-    for method, path in requests:
+    for method, path in (each for each in requests if each[0] == "GET" or not only_reads):
         async with node.http.request(method, path, json=None if method == "GET" else {}, headers=headers) as response:
             seen[f"{method} {path}"] = response.status, await response.text()
     return seen
@@ -115,6 +115,23 @@ async def test_grant_on_another_name_changes_no_route_and_no_page(node: Gateway,
         elif request.startswith("GET /console") and status == single_status:
             assert {each for each in offers(text) if "mails" in each} <= offers(single_text), request
     assert any(BODY in text for _, text in joint.values()) == (role == "viewer")
+
+
+@pytest.mark.parametrize("kind", ["queues", "topics", "schedules"])
+async def test_grant_of_one_kind_applies_to_streams_problems_and_the_console(node: Gateway, kind: str) -> None:
+    make_granted_key(node, JOINT, SECRET, f"manager:{kind}/mails")
+    await asked(node, ADMIN, "PUT", "/v1/schedules/mails", {"queue": "x", "every_ms": 1000, "message": {"body": "a"}})
+    for _ in range(2):
+        node.client.pass_time(1000)
+        node.client.lead()
+    async with connect(node, headers={"Authorization": basic(JOINT, SECRET)}) as peer:
+        for request, needs in (("send", "queues"), ("publish", "topics")):
+            assert (await peer.refusal(request, "mails", {}))["status"] == (400 if kind == needs else 403)
+    seen = await visit_everything(node, JOINT, only_reads=True)
+    assert max(status for status, _ in seen.values()) < 500
+    assert any(BODY in text for _, text in seen.values()) == (kind == "queues")
+    assert ("schedule-failing" in seen["GET /v1/problems"][1]) == (kind == "schedules")
+    assert ('name="do"' in seen["GET /console/schedules"][1]) == (kind == "schedules")
 
 
 # --- a service that consumes one queue and sends to another -----------------------------------------------------------

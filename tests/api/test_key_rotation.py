@@ -270,3 +270,15 @@ async def test_encryption_is_required_only_once_every_node_has_it_and_can_always
         report(client, None, in_use=OLD)
         assert (await ask(node, "PUT", PATH, {"required": False})).status == 204
         assert (await ask(node, "GET", PATH))["required_since"] is None
+
+
+async def test_wrong_seal_key_file_is_reported_for_push_targets_before_the_first_access_key(tmp_path):
+    write_atomically(path := tmp_path / "seal.key", encode([OLD]))
+    async with keyed_gateway(seal_key=path) as node:
+        await ask(node, "PUT", "/v1/queues/q", {})
+        sealed = seal_endpoint(SealFile(path), "q", Endpoint("https://example.com/", "whsec"))
+        node.client._apply(PutPushTarget("q", PushSettings(sealed), 0))
+        for keys in ([OLD], [NEW], [NEW, OLD]):
+            write_atomically(path, encode(keys))
+            codes = [each["code"] for each in (await ask(node, "GET", "/v1/problems"))["problems"]]
+            assert ("seal-keys-differ" in codes) == (OLD not in keys)

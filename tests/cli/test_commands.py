@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -270,6 +271,12 @@ def test_access_keys_are_created_used_and_revoked(
         assert "warning" not in err
         (trusting,) = (key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"] if key["trusts"])
         shown = " ".join(trimaran("keys", "show", trusting)[1].split())
+        assert trimaran("keys", "edit", trusting, "--remove-grant", "consumer:c")[0] == 1
+        flags = ["--remove-grant", "producer:c", "--add-grant", "consumer:queues/d", "--add-trust", "k8s[a=1][b=2]"]
+        _, edited, err = trimaran("keys", "edit", trusting, *flags)
+        assert " ".join(edited.split()).endswith("k8s:sub=a:b=[c] consumer a, queues/d k8s[a=1][b=2] producer b*")
+        assert 'a is "1" and b is "2" can also get this key' in err
+        assert "warning: the trusts of k8s test different claims" in err
         assert trimaran("keys", "revoke", trusting)[0] == 0
         assert "monitor for *; consumer for a; producer for b*, c. It has no secret" in out
         assert shown.endswith("k8s:sub=a:b=[c] consumer a producer b*, c")
@@ -277,7 +284,14 @@ def test_access_keys_are_created_used_and_revoked(
         assert trimaran("keys", "revoke", json.loads(out)["id"])[0] == 0
         assert "trusts them all" in err
     finally:
-        assert trimaran("keys", "revoke", admin)[0] == 0
+        with monkeypatch.context() as terminal:
+            terminal.setattr("sys.stdout.isatty", lambda: True)
+            terminal.setattr("trimaran.cli.keys.sys", SimpleNamespace(stdin=sys.stdout, stdout=sys.stdout))
+            unconfirmed = trimaran("keys", "revoke", admin)
+        code, out, err = trimaran("keys", "revoke", admin)
+        assert (code, out) == (0, f"key {admin} is revoked\n")
+    assert "This is the last key" in unconfirmed[2]
+    assert "authentication is now off" in err
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,10 @@ async def share(recorded: Recorded, role: str) -> None:
 
 
 def pages_of(name: str) -> list[str]:
-    return [page.path.format(queue=name, topic=name, message_id=1, workflow=name, issuer="corp") for page in PAGES]
+    return [
+        page.path.format(queue=name, topic=name, message_id=1, workflow=name, issuer="corp", key="A" * 20)
+        for page in PAGES
+    ]
 
 
 async def test_caches_do_not_leak_other_tenants_queues(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:

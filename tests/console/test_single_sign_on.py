@@ -16,13 +16,16 @@ from structlog.testing import capture_logs
 from yarl import URL
 
 from tests.api.fake_client import Gateway
-from tests.api.keys import basic, keyed_gateway
+from tests.api.keys import SEAL, basic, keyed_gateway
 from tests.api.validated_requests import ask
 from tests.console.people import ADMIN, MANY_GROUPS, OPERATORS, SECRET, SUPPORT, add_keys, trust
 from tests.console.visitor import Page, Visitor
 from tests.identity.issuer import FakeIssuer, SigningKey, running_issuer
+from trimaran.api.access import sealing
 from trimaran.api.console import access, single_sign_on
+from trimaran.storage.base.seal_file import encode, id_of
 from trimaran.storage.operations.access_keys import RevokeAccessKey
+from trimaran.storage.operations.key_record import RecordKeys
 
 CODE = "the-authorization-code"
 METADATA = "/.well-known/openid-configuration"
@@ -413,3 +416,31 @@ async def test_choice_is_short_lived(monkeypatch: pytest.MonkeyPatch, lifetime_s
         offer = await site.sign_in(groups=["support", "operators"])
         advance(monkeypatch, wait_s)
         assert is_refused(await site.choose(offer), "took too long")
+
+
+async def test_earlier_tab_is_redirected_once_the_browser_has_a_session(site: Site) -> None:
+    first = await site.begin()
+    session = cookie_of(await site.sign_in())
+    page = await site.call_back(first._replace(cookie=session))
+    assert (page.status, page.headers.get("Location"), cookie_of(page)) == (303, "/console", "")
+    site.node.client._apply(RevokeAccessKey(SUPPORT))
+    assert is_refused(await site.call_back(first._replace(cookie=session)), NOT_IN_PROGRESS)
+
+
+async def test_sign_in_names_a_retired_seal_key_as_the_cause(tmp_path: Path) -> None:
+    async with opened(gateway={"seal_key": tmp_path / "seal.key"}) as site:
+        new, old = bytes(32), sealing.read(SEAL)
+        (tmp_path / "seal.key").write_bytes(encode([new, old]))
+        begun = await site.begin()
+        for retires in (False, True):
+            site.node.client._apply(RecordKeys("seal", id_of(new), [id_of(old)], retires))
+        assert is_refused(await site.call_back(begun), "seal key was replaced")
+
+
+async def test_log_connects_an_opaque_holder_to_unverified_names(site: Site) -> None:
+    begun = await site.begin()
+    site.prepare_token(begun, email_verified=None, oid="7")
+    with capture_logs() as logs:
+        await site.call_back(begun)
+    named = [(each["holder"], each["unverified_names"]) for each in logs if "unverified_names" in each]
+    assert named == [("corp:ada", {"email": "'ada@example.org'", "oid": "'7'"})]

@@ -116,6 +116,7 @@ def scripts() -> list[Script]:
     cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
     cases += (_key_record,)
     cases += (_owners, _ready_limits, _combined_sends, _grants_and_trusts)
+    cases += (_key_edits,)
     cases += (_all_owners,)
     return [case().script for case in cases]
 
@@ -718,6 +719,21 @@ def _grants_and_trusts() -> Writer:
     for patterns in (["other"], ["o*"]):
         log.do(topics.PutSubscription("t", "s", "own", "a.*", patterns=patterns))
         log.do(SetOwner("subscription:t:s", ["o*"], [], patterns), topics.DeleteSubscription("t", "s", patterns))
+    return log
+
+
+def _key_edits() -> Writer:
+    admin, other, edit = "A" * 16, "B" * 16, access_keys.EditAccessKey
+    narrow, wide = records.Trust("ci", "project*ref", "7*main"), records.Trust("ci", "project", "7")
+    grants = [records.KeyGrant(("consumer",), ("queues/orders",))]
+    log = Writer("edits of access keys")
+    log.do(RaiseLevel(11))
+    log.do(access_keys.CreateAccessKey(admin, b"sealed", ["admin"], ["*"]), edit(other))
+    log.do(access_keys.CreateAccessKey(other, b"sealed", ["viewer"], ["topics/*"], trusts=[narrow]))
+    log.do(edit(admin, grants), edit(admin, trusts=[wide]), edit(other, trusts=[]), edit(other, revision=1))
+    log.do(Keyed(b"k" * 16, b"f" * 16, edit(other, grants, [wide], "note", 0)))
+    log.do(edit(other, trusts=[narrow]))
+    log.do(access_keys.RevokeAccessKey(other), access_keys.RevokeAccessKey(admin))
     return log
 
 

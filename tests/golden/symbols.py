@@ -87,6 +87,8 @@ STORED = {
     "record: access": records.AccessSummary,
     "record: access key": records.AccessKey,
     "record: extended access key": records.ExtendedAccessKey,
+    "record: edited access key": records.EditedAccessKey,
+    "record: emptied access": records.EmptiedAccessSummary,
     "record: activity": records.Activity,
     "record: chunk": records.Chunk,
     "record: consumer filter": records.ConsumerFilter,

@@ -54,7 +54,8 @@ FAILURES = {
     "error": ("/keys", lambda: web.Response(status=500), "responded with 500"),
     "needs a token": (DISCOVERY, lambda: web.Response(status=403), "set token_file"),
     "redirect": ("/keys", lambda: web.Response(status=302, headers={"Location": "/keys"}), "responded with 302"),
-    "no keys": ("/keys", lambda: {"keys": []}, "no signing key"),
+    "no list": ("/keys", lambda: {"keys": {}}, "not a JWK set"),
+    "wrong field": (DISCOVERY, lambda: {"jwks_uri": 1}, "jwks_uri"),
     "sign-in page": ("/keys", lambda: web.Response(text="<html>"), "not a JWK set"),
     "empty": ("/keys", web.Response, "not a JWK set"),
     "too large": ("/keys", lambda: web.Response(body=b" " * (2**20 + 1)), "more than 1048576 bytes"),
@@ -177,3 +178,45 @@ async def test_problems_compare_the_nodes_and_the_trusts(issuer, tmp_path):
     lacking = {"k8s": issuer.settings(client_secret_file=tmp_path / "missing")}
     assert notices(n1=lacking) == ["n1 cannot read the client_secret_file of the issuer k8s"]
     assert notices("okta", n1=usual) == ["Access keys trust the issuer okta, which no node has"]
+
+
+@pytest.mark.parametrize("keys", [[], [{"kty": "oct", "k": "AA"}]])
+async def test_key_set_without_a_signing_key_withdraws_the_old_ones(site, step, keys):
+    site.issuer.documents["/keys"] = {"keys": keys}
+    await site.cached._refresh()
+    assert (await site.exchange())[0] == 503
+    [notice] = issuer_notices(site.node._server.issuers, "n1", [], {})
+    assert "no signing key" in notice.what
+    site.issuer.documents.clear()
+    step(REFETCH_INTERVAL_S)
+    await site.temporary_key()
+
+
+async def test_issuer_that_hangs_does_not_delay_another_with_its_url(issuer, monkeypatch):
+    async with running_issuer() as west:
+        async with trusting_gateway(issuer, {"west": issuer.settings(jwks_url=f"{west.url}/keys")}) as site:
+            site.key_id = await site.trusting_key(issuer="west")
+            monkeypatch.setattr(site.cached, "_fetch_keys", asyncio.Event().wait)
+            async with asyncio.timeout(20):
+                await site.temporary_key(west.token(iss=issuer.url))
+                west.rotate()
+                await site.temporary_key(west.token(iss=issuer.url))
+                assert "expired" in (await site.exchange(west.token(iss=issuer.url, exp=1)))[1]["detail"]
+        assert west.key_fetches == 2
+
+
+async def test_null_in_metadata_counts_as_absent(issuer):
+    nulls = dict.fromkeys(issuers.Metadata.__struct_fields__)
+    issuer.documents[DISCOVERY] = nulls | {"issuer": issuer.url, "jwks_uri": f"{issuer.url}/keys"}
+    async with trusting_gateway(issuer) as site:
+        await site.temporary_key()
+
+
+async def test_logout_token_gives_no_key(site):
+    for kind, events, status in (
+        ("at+jwt", {"fair": 1}, 201),
+        ("logout+jwt", None, 401),
+        ("application/secevent+JWT", None, 401),
+        ("JWT", {"http://schemas.openid.net/event/backchannel-logout": {}}, 401),
+    ):
+        assert (await site.exchange(site.issuer.keys[0].sign(site.issuer.claims(events=events), typ=kind)))[0] == status

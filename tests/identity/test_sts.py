@@ -77,7 +77,11 @@ async def test_only_the_exchange_needs_no_signature(site):
     for method, options, status in (
         ("POST", {"data": exchange}, 200),
         ("POST", {"params": exchange}, 200),
-        ("GET", {"params": exchange}, 403),
+        ("GET", {"params": exchange}, 200),
+        ("GET", {"params": form | {"Action": "ListQueues", "QueueNamePrefix": "AssumeRoleWithWebIdentity"}}, 403),
+        ("POST", {"data": exchange, "chunked": True}, 200),
+        ("POST", {"data": {"Action": "ListQueues"}, "chunked": True}, 403),
+        ("POST", {"data": exchange | {"Padding": "x" * 70_000}, "chunked": True}, 413),
         ("POST", {"params": exchange, "data": {"Action": "ListQueues"}}, 403),
         ("POST", {"data": form | {"Action": "ListQueues", "QueueNamePrefix": "AssumeRoleWithWebIdentity"}}, 403),
         ("POST", {"data": exchange | {"Padding": "x" * 70_000}}, 403),

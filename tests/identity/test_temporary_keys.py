@@ -14,6 +14,7 @@ from tests.identity.issuer import SUBJECT
 from trimaran.api.access import temporary_keys
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.access.temporary_keys import derive, holder_of, recompute, stored_id
+from trimaran.api.input.grants import read_grant, read_trust
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 
@@ -100,6 +101,16 @@ async def test_expiry_ends_the_hot_path(site, step, request_with, done, refused,
     # Only a caller with the secret learns that the key has expired.
     [wire] = await together(site.node, [request_with(key | {"secret": "wrong"})])
     assert error not in str(wires.document(wire))
+
+
+@pytest.mark.parametrize("request_with", [by_basic, by_signature, by_sqs])
+@pytest.mark.parametrize("edit", [{"grants": [read_grant("consumer:jobs")]}, {"trusts": [read_trust("k8s:sub=a")]}])
+async def test_narrowing_the_stored_key_ends_the_hot_path(site, request_with, edit):
+    asked = request_with(await site.temporary_key())
+    await served(site.node, asked)
+    assert (await served(site.node, asked))[1] == "hot"
+    assert (await site.call("PATCH", f"/v1/keys/{site.key_id}", edit))[0] == 200
+    assert (await served(site.node, asked))[0] in (401, 403)
 
 
 @pytest.mark.parametrize("request_with", [by_basic, by_signature, by_sqs])

@@ -76,6 +76,10 @@ class TemporaryClient(RestrictedClient):
     def renew(self) -> None:
         self._held = None
 
+    @property
+    def key_id(self) -> str:
+        return self._key["id"]
+
     def token(self) -> str:
         return self.site.issuer.token(SUBJECT, self.site.clocks.wall_s())
 

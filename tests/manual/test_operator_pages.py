@@ -113,6 +113,7 @@ def manage_access_keys(site: Site) -> None:
     assert "subscriber for shop-events" in site.run(page.take("Subscribe to another team"))
     created = site.run(page.take("Trust"))
     assert "It has no secret" in created
+    assert "refunds" in site.run(page.take("Edit a key").replace(KEY_ID, re.search("TRI[A-Z2-7]{17}", created)[0]))
     site.run(f"trimaran keys revoke {re.search('TRI[A-Z2-7]{17}', created)[0]}")  # no node has its issuer
     assert "rotated" in site.run(page.take("Rotate the SNS"))
     assert site.run(page.take("Configure the first key") + "stat -c %a admin.key").strip() == "600"

@@ -18,6 +18,7 @@ from trimaran.storage.operations.access_keys import (
     AccessKeyCreated,
     AccessKeyList,
     CreateAccessKey,
+    EmptiedAccessKeyList,
     ListAccessKeys,
     RevokeAccessKey,
 )
@@ -59,7 +60,7 @@ def test_access_key_exists_until_it_is_revoked() -> None:
     made_at = listed(shard).changed_index
     assert made_at == access_changed_index(shard.store) == shard.store.last_index - 1
     assert shard.do(RevokeAccessKey(ADMIN)) == Done()
-    assert listed(shard) == AccessKeyList([], shard.store.last_index)
+    assert listed(shard) == EmptiedAccessKeyList([], shard.store.last_index)
     assert shard.do(RevokeAccessKey(ADMIN)) == Refused(refusals.ACCESS_KEY_NOT_FOUND)
 
 

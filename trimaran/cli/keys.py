@@ -6,6 +6,7 @@ import os
 import socket
 import sys
 import time
+from contextlib import suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypedDict
@@ -13,9 +14,10 @@ from typing import Annotated, Any, Literal, TypedDict
 from cyclopts import App, Parameter
 
 from trimaran.api.input.container import in_container
-from trimaran.api.input.grants import read_grant, read_trust
+from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
+from trimaran.api.input.key_descriptions import WITHOUT_KEYS, describe_key, trust_warnings
 from trimaran.api.responses import CreatedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
-from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -30,6 +32,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
+from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.saved_key import VARIABLE, check_can_save, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
@@ -51,7 +54,7 @@ class _NewKey(TypedDict):
 
 keys = App(
     name="keys",
-    help="""Create, list and revoke access keys. Without a subcommand, it lists them.
+    help="""Create, list, edit and revoke access keys. Without a subcommand, it lists them.
 
     While no key exists, programs on a node's own machine have full access. The first key must have the admin role.
 
@@ -101,7 +104,10 @@ def create(
     ] = (),
     trust: Annotated[
         tuple[str, ...],
-        Parameter(help="Tokens whose holders may get a temporary key, as ISSUER:CLAIM=VALUE; repeatable."),
+        Parameter(
+            help="Tokens whose holders may get a temporary key, as ISSUER:CLAIM=VALUE. Each further --trust "
+            "admits more holders. To require several claims, write `ISSUER[CLAIM=VALUE][CLAIM=VALUE]`."
+        ),
     ] = (),
     note: Annotated[str, Parameter(help="A description of the key's purpose.")] = "",
     save_: Save = False,
@@ -116,6 +122,7 @@ def create(
     trimaran keys create --role manager --queues 'celery*' --note "Celery"
     trimaran keys create --grant consumer:orders --grant 'producer:mails*,alerts'
     trimaran keys create --role viewer --trust okta:groups=support
+    trimaran keys create --grant 'manager:shop-*' --trust 'gitlab[project_id=4711][ref_protected=true]'
     ```
     """
     if not (role or grant):
@@ -124,23 +131,21 @@ def create(
         raise UsageError("--queues belongs to --role. A grant has its own patterns: --grant ROLE:PATTERN,PATTERN")
     if save_ and trust:
         raise UsageError("a key with a trust has no secret to save: omit --save")
-    grants: list[dict[str, Any]] = [{"roles": list(role), "queues": list(queues or ["*"])}] if role else []
+    grants: list[GrantOut] = [{"roles": list(role), "queues": list(queues or ["*"])}] if role else []
     try:
         grants += map(read_grant, grant)
         trusts = [read_trust(each) for each in trust]
     except ValueError as error:
         raise UsageError(str(error)) from None
-    for each in trusts:
-        if each["claim"] in ("aud", "iss"):
-            print_stderr(f"warning: all tokens of an issuer have the same {each['claim']}, so the key trusts them all")
     # A single grant keeps the form that older nodes know.
-    params: dict[str, Any] = (grants[0] if len(grants) == 1 else {"grants": grants}) | {"note": note}
+    params: dict[str, Any] = {**grants[0], "note": note} if len(grants) == 1 else {"grants": grants, "note": note}
     if trusts:
         params["trusts"] = trusts
     if save_:
         check_can_save(force=force)
     created = Client(url).request("POST", "/v1/keys", params, returns=CreatedKeyOut)
     _deliver(created, _in_words(created), save_, force, json)
+    _explain(created, json)
     return Exit.DONE
 
 
@@ -154,19 +159,78 @@ def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     response = Client(url).request("GET", path_of("key", key), returns=KeyOut)
     print_json(response) if json else _print_keys([response])
+    _explain(response, json)
     return Exit.DONE
 
 
 @keys.command
-def revoke(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def edit(
+    key: Key,
+    /,
+    *,
+    add_grant: Annotated[tuple[str, ...], Parameter(help="ROLE:PATTERN[,PATTERN] to add; repeatable.")] = (),
+    remove_grant: Annotated[tuple[str, ...], Parameter(help="ROLE:PATTERN[,PATTERN] to remove; repeatable.")] = (),
+    add_trust: Annotated[tuple[str, ...], Parameter(help="A trust that admits more holders; repeatable.")] = (),
+    remove_trust: Annotated[tuple[str, ...], Parameter(help="A trust to remove, as listed; repeatable.")] = (),
+    note: Annotated[str | None, Parameter(help="A new description of the key's purpose.")] = None,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Change a key's grants, trusts or note in one step, on all nodes. Its id and its secret stay.
+
+    ```
+    trimaran keys edit TRIABCDEFGHIJKLMNOPQ --add-grant consumer:refunds --remove-grant consumer:orders
+    ```
+    """
+    if not (add_grant or remove_grant or add_trust or remove_trust) and note is None:
+        raise UsageError("give --add-grant, --remove-grant, --add-trust, --remove-trust or --note")
+    try:
+        added, removed = (split_grants(map(read_grant, each)) for each in (add_grant, remove_grant))
+        new_trusts = [read_trust(each) for each in add_trust]
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    client = Client(url)
+    old = client.request("GET", path_of("key", key), returns=KeyOut)
+    if "revision" not in set(old):
+        raise CommandError("this node's release cannot edit keys: upgrade the cluster first")
+    pairs = split_grants(old["grants"])
+    present = [*map(":".join, pairs), *map(trust_text, old["trusts"])]
+    absent = [":".join(each) for each in removed if each not in pairs]
+    if absent := absent + [each for each in remove_trust if each not in present[len(pairs) :]]:
+        raise CommandError(f"the key has no {absent[0]}, so nothing was changed. It has {', '.join(present)}")
+    params: dict[str, Any] = {"revision": old["revision"], "note": old["note"] if note is None else note}
+    params["trusts"] = [each for each in old["trusts"] if trust_text(each) not in remove_trust] + new_trusts
+    if added or removed:
+        params["grants"] = join_grants([each for each in pairs if each not in removed] + added)
+        if not params["grants"]:
+            raise CommandError("a key needs a grant: add another, or revoke the key")
+    edited = client.request("PATCH", path_of("key", key), params, returns=KeyOut)
+    print_json(edited) if json else _print_keys([edited])
+    _explain(edited, json)
+    return Exit.DONE
+
+
+@keys.command
+def revoke(key: Key, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """Revoke a key on all nodes. Requests that were already accepted still complete.
+
+    Revoking the last key turns authentication off. At a terminal, the command asks first.
 
     ```
     trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
     ```
     """
-    Client(url).request("DELETE", path_of("key", key))
+    client = Client(url)
+    path = path_of("key", key)
+    is_last = False
+    with suppress(Refused):  # the revocation gets the same refusal, and the audit log records that one
+        is_last = [each["id"] for each in client.request("GET", "/v1/keys", returns=KeysOut)["keys"]] == [key]
+    if is_last and not json and sys.stdout.isatty() and sys.stdin.isatty():
+        confirm(f"This is the last key. Without it, authentication is off: {WITHOUT_KEYS}", yes=yes)
+    client.request("DELETE", path)
     print_json({"id": key, "revoked": True}) if json else print_line(f"key {printable(key)} is revoked")
+    if is_last:
+        print_stderr(f"warning: that was the last key, so authentication is now off: {WITHOUT_KEYS}")
     return Exit.DONE
 
 
@@ -327,10 +391,19 @@ def _print_keys(found: list[KeyOut]) -> None:
             [key["note"]],
             [key["created"][:10]],
             [(key.get("last_used") or "-")[:16].replace("T", " ")],
-            [f"{trust['issuer']}:{trust['claim']}={trust['value']}" for trust in key.get("trusts", ())],
+            [trust_text(trust) for trust in key.get("trusts", ())],
         )
         rows += zip_longest(*cells[: len(columns)], fillvalue="")
     print_table(columns, rows)
+
+
+def _explain(key: KeyOut, json: bool) -> None:
+    """Describe a key on standard error, because scripts read the standard output."""
+    trusts = key.get("trusts", [])
+    for sentence in () if json else describe_key(_grants(key), trusts):
+        print_stderr(printable(sentence))
+    for warning in trust_warnings(trusts):
+        print_stderr(f"warning: {printable(warning)}")
 
 
 def _grants(key: KeyOut) -> list[GrantOut]:

@@ -9,6 +9,7 @@ from contextlib import suppress
 import msgspec
 import structlog
 
+from trimaran.api.access.first_key import keyless_notices
 from trimaran.api.access.key_cache import KeyCache
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.seal_check import check_seal_key, describe_seal_keys
@@ -82,6 +83,7 @@ class SelfChecker:
         notices = [*checks.notices, *self._reset.notices(self._config.node), *self._other_notices()]
         config = self._config
         notices += await asyncio.to_thread(self._tls_files.notices)
+        notices += keyless_notices(key_set)
         notices += issuer_notices(self._issuers, config.node, keys, client.shard_0.self_checks())
         seal_keys = describe_seal_keys(seal)
         if derives:
@@ -96,6 +98,7 @@ class SelfChecker:
             push_options=str(options) if any(options) else "",
             issuers=describe_issuers(self._issuers),
             seal_keys=seal_keys,
+            first_key=self._ring.restored_id(),
             exposed_files=await asyncio.to_thread(find_exposed_files, config, seal.path),
         )
         client.publish_self_checks(msgspec.structs.replace(checks, notices=notices, storage_keys=storage_keys))

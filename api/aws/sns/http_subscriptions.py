@@ -32,6 +32,7 @@ from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, SUBSCRIPTION_C
 from trimaran.storage.operations.send import Send
 from trimaran.storage.records.push import PushSettings, PushTarget
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import TOPICS
 from trimaran.storage.subscription_queues import topic_and_subscription
 
 CONCURRENCY = 50
@@ -43,7 +44,7 @@ AUTHENTICATED = "AuthenticateOnUnsubscribe"
 async def subscribe(call: Call, topic_arn: str, queue: str, url: str, attributes: dict[str, str]) -> PushTarget:
     """Create a subscription unless it exists, and ask a pending one's endpoint to confirm it. Raises `AwsError`."""
     topic, name = topic_and_subscription(queue)
-    call.require(Need(Right.MANAGE, topic))
+    call.require(Need(Right.MANAGE, topic, TOPICS))
     if (refusal := await call.push_sender.check_url(parse_url(url))) is not None:
         raise invalid(f"Endpoint Reason: {refusal.value}. {ALLOW_REMEDY}")
     target = await _find_target(call, queue)

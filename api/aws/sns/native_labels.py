@@ -7,6 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.calls import Call, IdempotencyKey
 from trimaran.api.aws.endpoint import SUBSCRIPTION_NAMES, base_url
 from trimaran.api.aws.errors import AwsError
@@ -60,7 +61,7 @@ def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_check: bool) -> 
 
 async def apply_labels(request: web.Request, put: PutTopic) -> None:
     """Pass a topic's new `DeliveryPolicy` on to its HTTP subscriptions. Raises `Problem` and `ClusterError`."""
-    if POLICY not in put.labels:
+    if POLICY not in put.labels or request[GRANT].missing(put) is not None:
         return
     submitter = submitter_of(request).already_counted()
 

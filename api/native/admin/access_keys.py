@@ -1,4 +1,4 @@
-"""Routes that create, list and revoke access keys, and that rotate the SNS signing key."""
+"""Routes that create, list, edit and revoke access keys, and that rotate the SNS signing key."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran.api.access.sealing import SealError
 from trimaran.api.access.signing import certificate_path
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.message_options import check_text
-from trimaran.api.gateway.submit import submit
+from trimaran.api.gateway.submit import router_of, submit
 from trimaran.api.http.fields import Time, describe, text
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import RequestBody, read, respond
@@ -32,20 +32,16 @@ from trimaran.storage.limits import (
     TRUST_VALUE_BYTES_MAX,
 )
 from trimaran.storage.operations import refusals
-from trimaran.storage.operations.access_keys import (
-    CreateAccessKey,
-    ListAccessKeys,
-    RevokeAccessKey,
-)
+from trimaran.storage.operations.access_keys import CreateAccessKey, EditAccessKey, ListAccessKeys, RevokeAccessKey
 from trimaran.storage.records import AccessKey, KeyGrant, Trust
 from trimaran.storage.rights import Right
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, ISSUER_NAME, KEY_ID, ROLES, is_pattern
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, CONDITION_SEPARATOR, ISSUER_NAME, KEY_ID, ROLES, is_grant_pattern
 
 Role = Literal["monitor", "viewer", "producer", "consumer", "subscriber", "manager", "admin"]
 
 
 Patterns = Annotated[
-    list[Annotated[str, describe("A pattern of queue names; * matches any characters.")]],
+    list[Annotated[str, describe("A pattern of names with * wildcards, optionally after a kind, as in queues/a*.")]],
     msgspec.Meta(min_length=1, max_length=ACCESS_PATTERNS_MAX),
 ]
 _RolesIn = Annotated[list[Role], msgspec.Meta(min_length=1)]
@@ -64,12 +60,32 @@ class GrantIn(RequestBody):
     queues: Patterns
 
 
-class TrustIn(RequestBody):
-    """The tokens whose holders may get a temporary key."""
+class ConditionIn(RequestBody):
+    """A claim, and the value that it must have."""
 
-    issuer: _Issuer
     claim: _Claim
     value: _Value
+
+
+class TrustIn(RequestBody):
+    """The tokens whose holders may get a temporary key. It needs `claim` and `value`, or `conditions`."""
+
+    issuer: _Issuer
+    claim: _Claim | UnsetType = UNSET
+    value: _Value | UnsetType = UNSET
+    conditions: Annotated[list[ConditionIn], msgspec.Meta(max_length=16), describe("All of them must hold.")] = []
+
+
+_Grants = Annotated[list[GrantIn], msgspec.Meta(min_length=1, max_length=ACCESS_GRANTS_MAX)]
+
+
+class KeyEditIn(RequestBody):
+    """The parts of an access key to replace. The others stay, as do its id and its secret."""
+
+    grants: _Grants | UnsetType = UNSET
+    trusts: Annotated[list[TrustIn], msgspec.Meta(max_length=ACCESS_TRUSTS_MAX)] | UnsetType = UNSET
+    note: Annotated[str, text(ACCESS_NOTE_BYTES_MAX, least=0)] | UnsetType = UNSET
+    revision: Annotated[int, msgspec.Meta(ge=0, le=2**53), describe("Edit only this revision.")] | None = None
 
 
 class KeyIn(RequestBody):
@@ -80,7 +96,7 @@ class KeyIn(RequestBody):
         UNSET
     )
     note: Annotated[str, text(ACCESS_NOTE_BYTES_MAX, least=0)] = ""
-    grants: Annotated[list[GrantIn], msgspec.Meta(min_length=1, max_length=ACCESS_GRANTS_MAX)] | UnsetType = UNSET
+    grants: _Grants | UnsetType = UNSET
     trusts: Annotated[
         list[TrustIn],
         msgspec.Meta(max_length=ACCESS_TRUSTS_MAX),
@@ -95,12 +111,22 @@ class GrantOut(msgspec.Struct):
     queues: Patterns
 
 
-class TrustOut(msgspec.Struct):
+class ConditionOut(msgspec.Struct):
+    """A claim, and the value that it must have."""
+
+    claim: _Claim
+    value: _Value
+
+
+class TrustOut(msgspec.Struct, omit_defaults=True):
     """The tokens whose holders may get a temporary key."""
 
     issuer: _Issuer
     claim: _Claim
     value: _Value
+    conditions: Annotated[
+        list[ConditionOut], describe("Present if several must hold. `claim` and `value` then join theirs with *.")
+    ] = []
 
 
 class KeyOut(msgspec.Struct):
@@ -117,6 +143,7 @@ class KeyOut(msgspec.Struct):
         Time | None,
         describe("When it last authenticated a request on any node, to the minute; null if no use is recorded."),
     ]
+    revision: Annotated[int, describe("The number of its edits.")]
 
 
 class CreatedKeyOut(KeyOut):
@@ -148,7 +175,7 @@ async def create_key(request: web.Request) -> web.Response:
     """Create an access key. The secret is returned only in this response, and only for a key without a trust."""
     params = await read(request, KeyIn)
     first, *more = _grants(params)
-    trusts = list(dict.fromkeys(_trust(each, f"$.trusts[{at}]") for at, each in enumerate(params.trusts)))
+    trusts = _trusts(params.trusts)
     check_text(params.note, ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
     key_id = new_id()
     ring = request.config_dict[KEYS]
@@ -185,19 +212,44 @@ def _grants(params: KeyIn) -> list[KeyGrant]:
 
 def _grant(given: GrantIn, path: str) -> KeyGrant:
     for position, pattern in enumerate(given.queues):
-        if not is_pattern(pattern):
+        if not is_grant_pattern(pattern):
             detail = f"expected a queue name with at most {ACCESS_PATTERN_STARS_MAX} * wildcards"
-            raise invalid(f"{path}.queues[{position}]", detail, "Use A-Z a-z 0-9 _ - . and *, such as orders-*.", 100)
+            remedy = "Use A-Z a-z 0-9 _ - . and *, such as orders-*. It may follow queues/, topics/ or schedules/."
+            raise invalid(f"{path}.queues[{position}]", detail, remedy, 100)
     if ADMIN in given.roles and given.queues != [ALL_QUEUES]:
         remedy = "Give it only the pattern *, or use the manager role."
         raise invalid(f"{path}.queues", "an admin key always covers all queues", remedy)
     return KeyGrant(tuple(dict.fromkeys(given.roles)), tuple(given.queues))
 
 
+def _trusts(given: list[TrustIn]) -> list[Trust]:
+    return list(dict.fromkeys(_trust(each, f"$.trusts[{at}]") for at, each in enumerate(given)))
+
+
 def _trust(given: TrustIn, path: str) -> Trust:
     if not ISSUER_NAME.fullmatch(given.issuer):
         remedy = "Use the NAME of [oidc.NAME] in the nodes' settings, not the issuer's URL."
         raise invalid(f"{path}.issuer", "expected 1 to 64 of the characters A-Z a-z 0-9 _ -", remedy, 64)
+    if not given.conditions:
+        if given.claim is UNSET or given.value is UNSET:
+            detail = f"Object missing required field `{'claim' if given.claim is UNSET else 'value'}`"
+            raise invalid(path, detail, "Give the trust a claim and a value, or a list of conditions.")
+        return Trust(given.issuer, *_condition(ConditionIn(given.claim, given.value), path))
+    path += ".conditions"
+    pairs = [_condition(each, f"{path}[{at}]") for at, each in enumerate(given.conditions)]
+    trust = Trust(given.issuer, *map(CONDITION_SEPARATOR.join, zip(*pairs, strict=True)))
+    if trust.conditions != pairs:
+        raise invalid(path, "the claim of a condition cannot contain *", "Copy it exactly from a token's claims.")
+    if len(trust.claim.encode()) > TRUST_CLAIM_BYTES_MAX or len(trust.value.encode()) > TRUST_VALUE_BYTES_MAX:
+        detail = f"the claims may have {TRUST_CLAIM_BYTES_MAX} bytes in all, and the values {TRUST_VALUE_BYTES_MAX}"
+        raise invalid(path, detail, "Use fewer or shorter conditions.")
+    # A trust that is copied from a response has all the fields.
+    if (given.claim, given.value) not in ((UNSET, UNSET), (trust.claim, trust.value)):
+        raise invalid(path, "cannot be combined with another claim or value", "Give only the conditions.")
+    return trust
+
+
+def _condition(given: ConditionIn, path: str) -> tuple[str, str]:
     for name, value, bytes_max in (
         ("claim", given.claim, TRUST_CLAIM_BYTES_MAX),
         ("value", given.value, TRUST_VALUE_BYTES_MAX),
@@ -208,7 +260,19 @@ def _trust(given: TrustIn, path: str) -> Trust:
     if "*" in given.value:
         remedy = "Add a trust for each value, or trust a claim that the holders share, such as a group."
         raise invalid(f"{path}.value", "a trust matches its value exactly, so * is not a wildcard", remedy)
-    return Trust(given.issuer, given.claim, given.value)
+    return given.claim, given.value
+
+
+async def edit_key(request: web.Request) -> web.Response:
+    """Replace the grants, the trusts or the note of an access key."""
+    params = await read(request, KeyEditIn)
+    grants = None if params.grants is UNSET else _grants(KeyIn(grants=params.grants))
+    trusts = None if params.trusts is UNSET else _trusts(params.trusts)
+    note = None if params.note is UNSET else params.note
+    check_text(note or "", ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
+    edited = (await submit(request, EditAccessKey(_key_id(request), grants, trusts, note, params.revision))).outcome
+    used_ms, _ = await request.config_dict[KEYS].uses.last_used()
+    return respond(request, _key(edited.key, used_ms))
 
 
 async def list_keys(request: web.Request) -> web.Response:
@@ -231,8 +295,15 @@ async def get_key(request: web.Request) -> web.Response:
 
 
 async def revoke_key(request: web.Request) -> web.Response:
-    """Revoke an access key."""
-    await submit(request, RevokeAccessKey(_key_id(request)))
+    """Revoke an access key. Revoking the last one turns authentication off."""
+    key_id = _key_id(request)
+    restored = [each.first_key for each in router_of(request).shard_0.self_checks().values() if each is not None]
+    restored.append(request.config_dict[KEYS].restored_id())
+    if key_id in restored and [key.id for key in await _keys(request)] == [key_id]:
+        detail = f"{key_id} is the only key, and a node's configured first key, so its secret would stay valid."
+        remedy = "Create another admin key first: trimaran keys create --role admin."
+        raise Problem(409, "configured-key", "A node would create this key again", detail, remedy=remedy)
+    await submit(request, RevokeAccessKey(key_id))
     return web.Response(status=204, headers={"Server": SERVER})
 
 
@@ -259,14 +330,19 @@ def _key_id(request: web.Request) -> str:
 def _key(key: AccessKey, used_ms: dict[str, int]) -> KeyOut:
     last_used = timestamp(used_ms[key.id]) if key.id in used_ms else None
     grants = [GrantOut(list(grant.roles), list(grant.queues)) for grant in key.grants]
-    trusts = [TrustOut(trust.issuer, trust.claim, trust.value) for trust in key.trusts]
-    return KeyOut(key.id, key.roles, key.queues, grants, trusts, key.note, timestamp(key.created_ms), last_used)
+    trusts = []
+    for trust in key.trusts:
+        conditions = [ConditionOut(*each) for each in trust.conditions]
+        trusts.append(TrustOut(trust.issuer, trust.claim, trust.value, conditions if len(conditions) > 1 else []))
+    created = timestamp(key.created_ms)
+    return KeyOut(key.id, key.roles, key.queues, grants, trusts, key.note, created, last_used, key.revision)
 
 
 ROUTES = (
     Route("GET", "/v1/keys", list_keys, Right.ADMINISTER, None, {200: KeysOut}),
     Route("POST", "/v1/keys", create_key, Right.ADMINISTER, KeyIn, {201: CreatedKeyOut}, [KEY]),
     Route("GET", "/v1/keys/{key}", get_key, Right.ADMINISTER, None, {200: KeyOut}),
+    Route("PATCH", "/v1/keys/{key}", edit_key, Right.ADMINISTER, KeyEditIn, {200: KeyOut}, [KEY]),
     Route("DELETE", "/v1/keys/{key}", revoke_key, Right.ADMINISTER, None, {204: None}, [KEY]),
     Route("POST", "/v1/cluster/signing-key", rotate_signing_key, Right.ADMINISTER, RotationIn, {200: RotationOut}),
 )

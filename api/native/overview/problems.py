@@ -18,6 +18,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.seal_check import check_against_targets
 from trimaran.api.gateway.context import CLIENT, CONTEXT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import respond
@@ -296,6 +297,7 @@ async def find_problems(request: web.Request) -> Problems:
     problems.add(list(_missing_encryption(request.config_dict[CLIENT], queues.expecting_encryption)))
     problems.add(list(_unenforced_policies(queues.expecting_denial)))
     problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))
+    problems.add(check_against_targets(request.config_dict[CONTEXT].seal_file, targets))
     problems.push_targets = targets
     failing = list(target_problems(targets))
     found, more_waiting = await queue_problems(queues, now_ms, {*stuck.blocking, *(each.queue for each in failing)})

@@ -34,6 +34,7 @@ from trimaran.storage.operations.search import (
     StuckMessage,
 )
 from trimaran.storage.rights import Right
+from trimaran.storage.roles import QUEUES, SCHEDULES, TOPICS
 from trimaran.storage.settings import MINUTE_MS
 
 BLOCKED_MS = 15 * MINUTE_MS
@@ -69,16 +70,18 @@ class StuckWork(msgspec.Struct):
     is_outdated: bool = False
     """Whether a newer check is overdue and still running."""
 
-    def visible(self, sees: Callable[[str], bool]) -> StuckWork:
-        """Return only the queues and schedules whose names `sees` accepts."""
+    def visible(self, sees: Callable[[str, str], bool]) -> StuckWork:
+        """Return only the queues and schedules whose names and kinds `sees` accepts."""
         return StuckWork(
-            {name: message for name, message in self.blocking.items() if sees(name)},
-            {name: message for name, message in self.failing.items() if sees(name)},
+            {name: message for name, message in self.blocking.items() if sees(name, QUEUES)},
+            {name: message for name, message in self.failing.items() if sees(name, QUEUES)},
             self.attempts_max,
             [
-                each if sees(each.queue or each.topic) else msgspec.structs.replace(each, queue="", topic="")
+                each
+                if sees(each.queue or each.topic, QUEUES if each.queue else TOPICS)
+                else msgspec.structs.replace(each, queue="", topic="")
                 for each in self.schedules
-                if sees(each.schedule)
+                if sees(each.schedule, SCHEDULES)
             ],
         )
 

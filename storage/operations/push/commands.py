@@ -21,6 +21,7 @@ from trimaran.storage.operations.command import Command, Done, distinct
 from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
 from trimaran.storage.records.push import PushSettings, PushTarget, TargetState
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import TOPICS
 from trimaran.storage.settings import QUEUE_NAME, Backoff, QueueSettings, Rate, out_of_range
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
 
@@ -159,7 +160,8 @@ class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
 
     def required_rights(self) -> list[Need]:
         """Also require the right to send to the dead-letter queue, because the cluster will send there."""
-        return [Need(Right.MANAGE, self.topic), *(Need(Right.SEND, name) for name in distinct(self.dead_letter_queue))]
+        targets = distinct(self.dead_letter_queue)
+        return [Need(Right.MANAGE, self.topic, TOPICS), *(Need(Right.SEND, name) for name in targets)]
 
 
 class ConfirmHttpSubscription(Command[Done], frozen=True, tag=175):

@@ -8,13 +8,14 @@ from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import may_stop
 from tests.lifetime.violation import Violation, until_none
 from tests.lifetime.workloads import Federated
-from trimaran.storage.levels import GRANTS_LEVEL
+from trimaran.storage.levels import GRANTS_LEVEL, KEY_EDITS_LEVEL
 
 PAGE = "single-sign-on.md"
 TRUST = commands(PAGE, "Trust an issuer")
 EXCHANGE = commands(PAGE, "Use a temporary key")
 TRUST_UNKNOWN_ISSUER = commands("access-keys.md", "Trusts")
 CREATE_SUBSCRIBER = commands("access-keys.md", "Subscribe to another team's topic")
+EDIT = commands("access-keys.md", "Edit a key")
 follows(PAGE, "Trust an issuer", steps=3)
 
 
@@ -41,9 +42,21 @@ async def _exchanges(life: Life, goal: str, statuses: dict, token: str = "") -> 
     await until_none(unexpected, goal)
 
 
+async def _edit(life: Life, key_id: str, as_workload: str) -> None:
+    """Narrow a trust and widen it again. Then edit the key of the running workload, which must not notice."""
+    site, wide, narrow = life.site, "corp:sub=billing", "'corp[sub=billing][ref=main]'"
+    await site.run(EDIT.replace(_key_id(EDIT), key_id))
+    for old, new, codes in ((wide, narrow, range(1, 256)), (narrow, wide, range(1))):
+        await site.run(f"trimaran keys edit {key_id} --remove-trust {old} --add-trust {new}")
+        await site.run(f"{as_workload}trimaran queues list", codes=codes)
+    running = life.traffic.application(Federated).worker.key_id
+    await site.run(f"trimaran keys edit {running} --add-grant monitor:queues/refunds --add-trust corp:sub=refunds")
+    await life.traffic.progress()
+
+
 @procedure(weight=0.5, applies=_has_issuer)
 async def trust_workload(life: Life) -> None:
-    """Create the manual's keys, use a token with curl and the command, and revoke. The nodes have the issuer."""
+    """Create the manual's keys, use a token with curl and the command, edit and revoke. The nodes have the issuer."""
     site, token_file = life.site, life.site.workstation.home / "token"
     await doctor_is_silent(site)
     key_id = _key_id(await site.run(TRUST))
@@ -52,6 +65,8 @@ async def trust_workload(life: Life) -> None:
     if "corp:billing" not in (output := await site.run(as_workload + EXCHANGE)):
         raise Violation(f"the exchange does not name the holder: {output}")
     await site.run(f"{as_workload}trimaran queues list")
+    if site.level >= KEY_EDITS_LEVEL:
+        await _edit(life, key_id, as_workload)
     await site.run(f"trimaran keys revoke {key_id}")
     for block in (TRUST_UNKNOWN_ISSUER, CREATE_SUBSCRIBER):
         await site.run(f"trimaran keys revoke {_key_id(await site.run(block))}")

@@ -1,0 +1,86 @@
+"""Declarations by keys that may not change the resource: they succeed if it already is as declared.
+
+The gateway reads the resource with the caller's own rights, and writes nothing. A declaration therefore reveals nothing
+that the key could not read. Push targets and subscriptions of URLs are absent, because only managers may read a URL.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from trimaran.storage.operations import queues, registrations, schedules, topics
+from trimaran.storage.operations.entry import Operation, Outcome
+from trimaran.storage.operations.refusals import QUEUE_EXISTS, SETTINGS_CHANGED, SUBSCRIPTION_CHANGED, Refused
+from trimaran.storage.rights import Right
+
+DECLARING_ROUTES = {
+    ("PUT", "/v1/queues/{queue}"): Right.LOOK,
+    ("PATCH", "/v1/queues/{queue}"): Right.LOOK,
+    ("PUT", "/v1/topics/{topic}"): Right.LOOK,
+    ("PUT", "/v1/topics/{topic}/subscriptions/{subscription}"): Right.LOOK,
+    ("PUT", "/v1/schedules/{schedule}"): Right.READ_SCHEDULES,
+    ("PUT", "/v1/producers/{producer}"): Right.LOOK,
+    ("PUT", "/v1/consumers/{consumer}"): Right.LOOK,
+}
+"""The right that each of these routes needs for a request that changes nothing."""
+
+
+class Declaration(NamedTuple):
+    """How to answer a command by reading."""
+
+    query: Callable[[Any], Operation]
+    outcome: Callable[[Any, Any], Outcome | None]
+    """Returns the command's outcome, given that of the query; None if the command asks for a change."""
+
+
+def _queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:
+    if put.only_new:
+        is_same = all(getattr(put.settings, name) == getattr(found.settings, name) for name in put.declared)
+        return Refused(QUEUE_EXISTS) if is_same else None
+    if put.instead_of not in (None, found.settings):
+        return Refused(SETTINGS_CHANGED) if put.instead_of == put.settings else None
+    if put.settings == found.settings:
+        return queues.QueuePut(created=False, changed=False)
+    stays_paused = put.instead_of is None and replace(put.settings, paused=True) == found.settings
+    return queues.QueuePutWhilePaused(created=False, changed=False) if stays_paused else None
+
+
+def _topic(put: topics.PutTopic, found: topics.TopicInfo) -> Outcome | None:
+    labels = [] if put.when == "new" else [*put.labels.items(), *put.expected_labels.items()]
+    is_same = put.fifo == found.fifo and all(found.labels.get(name, "") == text for name, text in labels)
+    return topics.TopicPut(created=False, changed=False) if is_same else None
+
+
+def _subscription(put: topics.PutSubscription, found: topics.SubscriptionList) -> Outcome | None:
+    fields = ("queue", "pattern", "filter", "filter_on", "enveloped", "dead_letter_queue")
+    for old in found.subscriptions:
+        if put.instead_of == 0:
+            return Refused(SUBSCRIPTION_CHANGED)
+        is_same = all(getattr(put, each) == getattr(old, each) for each in fields)
+        if is_same and put.instead_of == -1 and old.queue_exists:
+            return topics.TopicPut(created=False, changed=False)
+    return None
+
+
+def _schedule(put: schedules.PutSchedule, found: schedules.ScheduleInfo) -> Outcome | None:
+    old = found.schedule
+    return schedules.SchedulePut(False, False, old.next_ms, old.after_ms) if old.plan == put.plan else None
+
+
+def _registration(put: registrations.PutRegistration, found: registrations.RegistrationList) -> Outcome | None:
+    is_same = any((old.name, old.type) == (put.name, put.type_) for old in found.registrations)
+    return registrations.RegistrationPut(created=False, changed=False) if is_same else None
+
+
+DECLARATIONS: dict[type, Declaration] = {
+    queues.PutQueue: Declaration(lambda put: queues.GetQueue(put.queue), _queue),
+    topics.PutTopic: Declaration(lambda put: topics.GetTopic(put.topic), _topic),
+    topics.PutSubscription: Declaration(lambda put: topics.ListSubscriptions(put.topic, only=put.name), _subscription),
+    schedules.PutSchedule: Declaration(lambda put: schedules.GetSchedule(put.schedule), _schedule),
+    registrations.PutRegistration: Declaration(
+        lambda put: registrations.GetRegistration(put.kind, put.id), _registration
+    ),
+}

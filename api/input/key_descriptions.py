@@ -1,0 +1,60 @@
+"""Says in words who can use an access key and what it allows, and warns of trusts that are probably mistakes."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from trimaran.api.input.grants import conditions_of, trust_text
+from trimaran.api.responses import GrantOut, TrustOut
+from trimaran.storage.roles import ALL_QUEUES, split_kind
+
+ROLES = {
+    "monitor": "reads metrics, problems and counts, but no messages",
+    "viewer": "reads counts, messages, dead letters and schedules",
+    "producer": "sends and publishes",
+    "consumer": "receives, acks, and reads messages",
+    "subscriber": "subscribes the queues that the key manages to a topic",
+    "manager": "sends and receives; creates, changes and deletes",
+    "admin": "has full access; manages keys, quotas and nodes",
+}
+REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."
+WITHOUT_KEYS = (
+    "programs on a node's own machine have full access, as do all others with --insecure-listen. If a node has a "
+    "configured first key, that key becomes valid instead, even if it was revoked."
+)
+
+
+def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iterator[str]:
+    """Return a sentence for each trust and for each role."""
+    if not trusts:
+        yield "Anyone who has its secret can use this key."
+    for at, trust in enumerate(trusts):
+        tests = " and ".join(f'{claim} is "{value}"' for claim, value in conditions_of(trust))
+        yield f"Anyone with a token from {trust['issuer']} in which {tests} can {'also ' if at else ''}get this key."
+    for grant in grants:
+        names = " and ".join(
+            f"all {kind or 'resources'}" if rest == ALL_QUEUES else f"{kind or 'all resources'} named {rest}"
+            for kind, rest in map(split_kind, grant["queues"])
+        )
+        yield from (f"On {names}, it {ROLES.get(role, f'is a {role}')}." for role in grant["roles"])
+
+
+def mixed_issuers(trusts: Iterable[tuple[str, list[tuple[str, str]]]]) -> list[str]:
+    """Return the issuers whose trusts test different claims, given each trust's issuer and conditions."""
+    tested = {(issuer, frozenset(dict(conditions))) for issuer, conditions in trusts}
+    return sorted(issuer for issuer, count in Counter(issuer for issuer, _ in tested).items() if count > 1)
+
+
+def trust_warnings(trusts: Sequence[TrustOut]) -> Iterator[str]:
+    """Return a warning for each way in which the trusts may admit other holders than intended."""
+    for issuer in mixed_issuers((trust["issuer"], conditions_of(trust)) for trust in trusts):
+        yield f"the trusts of {issuer} test different claims, and any one trust is enough. {REQUIRE_ALL}"
+    for trust in trusts:
+        conditions = conditions_of(trust)
+        if all(claim in ("aud", "iss") for claim, _ in conditions):
+            yield f"all tokens of an issuer have the same {conditions[0][0]}, so the key trusts them all"
+        for claim, value in conditions:
+            if re.search(r"[,;&\[ ][\w.:/-]+=", value):
+                yield f'{trust_text(trust)} compares {claim} with the whole text "{value}". {REQUIRE_ALL}'
