@@ -152,7 +152,7 @@ def revoked() -> Problem:
 
 
 def expired() -> Problem:
-    """Return the problem for a temporary key whose lifetime is over."""
+    """Return the problem for a temporary key whose lifetime is over, or whose trust was removed."""
     remedy = "Exchange a token for a new one: POST /v1/temporary-keys. If this one is new, check the node's clock."
     problem = Problem(
         401, "key-expired", "The temporary key has expired", "The temporary key has expired.", remedy=remedy
@@ -188,7 +188,7 @@ def forbidden(grant: Grant, need: Need) -> Problem:
     )
 
 
-ACCESS_PROBLEMS = AccessErrors(forbidden, too_many, revoked)
+ACCESS_PROBLEMS = AccessErrors(forbidden, too_many, revoked, expired)
 """The native API's errors for a `Submitter`."""
 
 

@@ -131,7 +131,9 @@ class KeyCache:
             if isinstance(operation, Receive):
                 self._client.release_messages(operation, outcome)
             raise
-        if isinstance(inner, Receive):
+        # After `key-expired` the client retries too, and a release could end the lease that the retry has just got.
+        is_retried = inner is not operation and grant.key.id in key_set.keys and not key_set.updated(grant.key)
+        if isinstance(inner, Receive) and not is_retried:
             self._client.release_messages(inner, outcome)
         return True
 
@@ -159,10 +161,15 @@ class KeyCache:
         key = temporary_keys.recompute(self.open(record), key_id) if record.trusts else None
         if key is None or key.temporary is None or record.admits(key.temporary.trust):
             return key
-        if key_set.error is not None:
-            return None
-        await self.refetch()  # the trust may have been added a moment ago
-        return self._key_set.updated(key)
+        if key_set.error is None:
+            await self.refetch()  # the trust may have been added a moment ago
+            key_set = self._key_set
+        # A key whose trust is gone counts as expired, so that a holder who matches another trust gets a new one.
+        return key_set.updated(key) or key._replace(temporary=key.temporary._replace(expires_s=0))
+
+    def has_key(self, key_id: str) -> bool:
+        """Return whether the cached keys include this stored key."""
+        return key_id in self._key_set.keys
 
     async def find_record(self, key_id: str, key_set: KeySet) -> records.AccessKey | None:
         """Return a stored key, or None. An unknown id causes a refetch, to find new keys. Raises `ClusterError`."""

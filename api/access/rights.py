@@ -245,3 +245,5 @@ class AccessErrors(NamedTuple):
     forbidden: Callable[[Grant, Need], Exception]
     too_many: Callable[[Excess], Exception]
     revoked: Callable[[], Exception]
+    expired: Callable[[], Exception] | None = None
+    """For a temporary key whose trust was removed during a wait, if the protocol's clients then get a new one."""

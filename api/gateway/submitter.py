@@ -191,7 +191,8 @@ class Submitter:
                 raise as_error(reply.outcome)
         if grant.key is not None and await self._keys.withhold_if_revoked(grant, operation, reply.outcome):
             lost = self._keys.lost_right(grant, plain)
-            raise self._errors.forbidden(*lost) if lost else self._errors.revoked()
+            ended = (self._keys.has_key(grant.key.id) and self._errors.expired) or self._errors.revoked
+            raise self._errors.forbidden(*lost) if lost else ended()
         if len(reply.block) > UNCOUNTED_BYTES:
             reserve_for_reply(reservation, reply, client, operation)
         return reply

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from trimaran.api.input.grants import conditions_of, trust_text
 from trimaran.api.responses import GrantOut, TrustOut
-from trimaran.storage.roles import ALL_QUEUES, split_kind
+from trimaran.storage.roles import ALL_QUEUES, QUEUES, TOPICS, split_kind
 
 ROLES = {
     "monitor": "reads metrics, problems and counts, but no messages",
@@ -19,6 +19,8 @@ ROLES = {
     "manager": "sends and receives; creates, changes and deletes",
     "admin": "has full access; manages keys, quotas and nodes",
 }
+_KINDS_OF = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
+"""The other roles act on every kind."""
 REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."
 WITHOUT_KEYS = (
     "programs on a node's own machine have full access, as do all others with --insecure-listen. If a node has a "
@@ -34,11 +36,20 @@ def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iter
         tests = " and ".join(f'{claim} is "{value}"' for claim, value in conditions_of(trust))
         yield f"Anyone with a token from {trust['issuer']} in which {tests} can {'also ' if at else ''}get this key."
     for grant in grants:
-        names = " and ".join(
-            f"all {kind or 'resources'}" if rest == ALL_QUEUES else f"{kind or 'all resources'} named {rest}"
-            for kind, rest in map(split_kind, grant["queues"])
-        )
-        yield from (f"On {names}, it {ROLES.get(role, f'is a {role}')}." for role in grant["roles"])
+        for role in grant["roles"]:
+            kinds = _KINDS_OF.get(role, ())
+            names = []
+            for kind, rest in map(split_kind, grant["queues"]):
+                if kind and kinds and kind not in kinds:
+                    yield f"On {_named(kind, rest)}, it only monitors, because a {role} has no rights on {kind}."
+                else:
+                    names.append(_named(kind or " and ".join(kinds) or "resources", rest))
+            if names:
+                yield f"On {' and '.join(names)}, it {ROLES.get(role, f'is a {role}')}."
+
+
+def _named(kinds: str, pattern: str) -> str:
+    return f"all {kinds}" if pattern == ALL_QUEUES else f"{kinds} named {pattern}"
 
 
 def mixed_issuers(trusts: Iterable[tuple[str, list[tuple[str, str]]]]) -> list[str]:

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
-from trimaran.api.access.authentication import ACCESS_PROBLEMS, no_key, revoked
+from trimaran.api.access.authentication import ACCESS_PROBLEMS, expired, no_key, revoked
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.gateway.context import CLIENT
@@ -87,13 +87,13 @@ class Caller:
             problem = no_key
         else:
             is_valid = found is not None and found.secret == key.secret
-            problem = revoked
+            problem = expired if found is None and key.id in key_set.keys else revoked
         if not is_valid:
             self.close_streams(problem())
             raise problem()
         for stream in list(self.streams):
             if stream.renewed_with is not None and key_set.updated(stream.renewed_with) is None:
-                stream.close(CloseCode.UNAUTHORIZED, revoked())
+                stream.close(CloseCode.UNAUTHORIZED, expired())
         self.grant = Grant(shared_key(found), None, key_set.throttle, key_set.changed_index)
         self.submitter = Submitter(self.app, self.grant, ACCESS_PROBLEMS)
 

@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 
 from tests.client.test_nodes import closed_url, other_server
+from tests.identity.test_key_edits import NARROW, OTHER, edit
 from tests.identity.trusting_node import KEY, OTHER_SUBJECT, trusting_node
 from tests.stream.peer import counts, streams_of
 from tests.waiting import eventually
@@ -470,3 +471,20 @@ async def test_later_processes_of_a_worker_run_without_a_token(site, tmp_path, s
             os.killpg(worker.pid, signal.SIGKILL)
         await worker.wait()
         await app.close()
+
+
+@pytest.mark.parametrize("stream", [False, True])
+async def test_client_outlasts_a_narrower_trust_only_while_its_token_matches(site, token_file, stream):
+    token_file.write_text(site.issuer.token(ref="main"))
+    async with AsyncClient(stream=stream) as client:
+        jobs = client.queue("jobs")
+        waiting = asyncio.create_task(anext(aiter(jobs.receive())))
+        await site.node.client.waiting.wait()
+        await edit(site, NARROW)
+        await jobs.send("a")
+        message = await waiting
+        await message.ack()
+        assert (message.body, await counts(site.node)) == ("a", (0, 0))
+        await edit(site, OTHER)
+        with pytest.raises(AccessDenied, match="trust"):
+            await jobs.send("b")

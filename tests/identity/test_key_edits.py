@@ -16,7 +16,7 @@ from trimaran.api.access.sealing import SealFile
 from trimaran.api.identity.problems import issuer_notices
 from trimaran.api.input.admin_key import AdminKey
 from trimaran.api.input.grants import conditions_of, join_grants, read_grant, read_trust, split_grants, trust_text
-from trimaran.api.input.key_descriptions import trust_warnings
+from trimaran.api.input.key_descriptions import describe_key, trust_warnings
 from trimaran.api.stream import streams
 from trimaran.cluster.network.wire import SelfChecks
 from trimaran.storage.operations.quotas import PutQuota
@@ -68,6 +68,19 @@ async def statuses(site, *keys):
 def test_trust_text_has_several_conditions_only_in_brackets_after_the_issuer(text, conditions, warnings):
     trust = read_trust(text)
     assert (conditions_of(trust), trust_text(trust), len([*trust_warnings([trust])])) == (conditions, text, warnings)
+
+
+@pytest.mark.parametrize(
+    ("grant", "sentences"),
+    [
+        ("consumer:a,queues/*", ["On queues named a and all queues, it receives, acks, and reads messages."]),
+        ("producer:a", ["On queues and topics named a, it sends and publishes."]),
+        ("manager:*", ["On all resources, it sends and receives; creates, changes and deletes."]),
+        ("consumer:topics/a", ["On topics named a, it only monitors, because a consumer has no rights on topics."]),
+    ],
+)
+def test_description_names_only_the_kinds_that_a_role_acts_on(grant, sentences):
+    assert [*describe_key([read_grant(grant)], [])][1:] == sentences
 
 
 def test_joined_grants_stay_within_the_limits():
@@ -147,7 +160,8 @@ async def test_stream_closes_with_the_trust_of_its_first_or_its_latest_key(site,
         await peer.call("auth", {"key_id": later["id"], "secret": later["secret"]})
         await edit(site, kept)
         streams_of(site.node).check_callers()
-        assert (await peer.closed())[0] == 4401
+        code, problem = await peer.closed()
+        assert (code, problem["type"]) == (4401, "urn:trimaran:key-expired")
 
 
 async def test_edit_keeps_an_admin_and_the_kind_of_key(site):
