@@ -229,6 +229,7 @@ def test_backup_under_a_wrong_clock_deletes_and_hides_no_earlier_point(single, e
         single.wrong_ms["a"] += step_ms
         single.now_s += 100
         single.run(1.0)
+        single.produce("q", 1)
         points.append(single.back_up(keep_ms=1_800_000))
         numbers = single.catalog.numbers()
         assert numbers == [each.number for each in points]

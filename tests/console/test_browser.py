@@ -40,6 +40,8 @@ PAGES = (
     "/search?text=job",
     "/sign-in",
 )
+KEY_PAGE = "/access/ID"
+"""Checked once the form has created a key."""
 
 WRONG = "violations.map((each) => [each.id, ...each.nodes.map((node) => node.html)])"
 
@@ -53,7 +55,7 @@ UNREACHED = """[...document.querySelectorAll("a, button, input, select, textarea
 def test_browser_checks_cover_every_page() -> None:
     redirects = ("/", "/sign-out")
     with_issuer = ("/sign-in/corp", "/sign-in/corp/callback")  # checked in test_single_sign_on_browser.py
-    looked_at = [f"/console{path.partition('?')[0]}" for path in (*PAGES, *redirects, *with_issuer)]
+    looked_at = [f"/console{path.partition('?')[0]}" for path in (*PAGES, KEY_PAGE, *redirects, *with_issuer)]
     for page in pages.PAGES:
         assert any(re.fullmatch(re.sub(r"{\w+}", "[^/]+", page.path), path) for path in looked_at), page.path
 
@@ -94,6 +96,10 @@ async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: 
             await tab.press("7", "Enter")
             await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
             found[answer] = await faults(tab)
+        await tab.go(f"{url}/access")
+        await tab.go(await tab.run("document.querySelector('td a').href"))
+        assert await tab.run("document.querySelector('[name=revision]').value") == "0"
+        found[KEY_PAGE] = await faults(tab)
         await tab.go(f"{url}/queues/dead")
         for answer in ("retry 1 message?", "Retried 1 of 1"):
             await tab.run("document.querySelector('th.pick input')?.click()")
