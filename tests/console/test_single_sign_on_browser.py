@@ -157,7 +157,8 @@ async def test_public_client_signs_in_with_600_groups_and_a_code_works_once(tab:
         assert await tab.run("location.pathname") == "/console/queues"
         ((path, cookie),) = callbacks
         await tab.go(root + path)
-        await shows(tab, "it is already complete")
+        await shows(tab, "corp:support@example.org")
+        assert await tab.run("location.pathname") == "/console"
         async with node.http.get(URL(path, encoded=True), headers={"Cookie": cookie}, allow_redirects=False) as replay:
             assert (replay.status, "is used or has expired" in await replay.text()) == (401, True)
 
