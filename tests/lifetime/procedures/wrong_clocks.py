@@ -67,12 +67,12 @@ async def step_clocks_forward(life: Life) -> None:
     await _step_and_reboot(life, 1)
 
 
-@procedure(weight=0.5, triggers=CALENDAR_STEP)
+@procedure(weight=0.25, triggers=CALENDAR_STEP)
 async def step_clocks_back(life: Life) -> None:
     await _step_and_reboot(life, -1)
 
 
-@procedure(weight=0.5, applies=lambda life: life.site.clocks.allows(-9 * DAY_S), triggers=UNCOUNTED_DOWNTIME)
+@procedure(weight=0.25, applies=lambda life: life.site.clocks.allows(-9 * DAY_S), triggers=UNCOUNTED_DOWNTIME)
 async def repair_clocks(life: Life) -> None:
     """The machines boot once with clocks that are days behind, and then with the right time."""
     site = life.site
