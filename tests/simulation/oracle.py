@@ -38,11 +38,13 @@ from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import (
     ENTRY_KIND,
     Change,
+    Keyed,
     Operation,
     Outcome,
     decode_entry,
     decode_items,
     decode_outcome,
+    encode_outcome,
 )
 from trimaran.storage.operations.filter_indexes import StepIndexing
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
@@ -340,6 +342,9 @@ class Oracle(Watch):
             return
         if not has_effect(outcome) or not isinstance(operation, Change):
             return
+        if known is None and isinstance(operation, Keyed) and (first := self.model.keys.recall(operation)) is not None:
+            # A leader with a full store answers a retry from the record of its key, without logging an entry.
+            known = 0, encode_outcome(first)
         if known is None:
             self.violate("acked means kept", f"{operation} was answered by {outcome}, but is in no log")
             return
