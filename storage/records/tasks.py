@@ -51,7 +51,7 @@ class TrackedSchedule(Schedule):
     """A `Schedule` as it is stored from level 11 on. Queries return only the fields of the base class."""
 
     started_ms: int = 0
-    """The cluster time at which it last started anew after a change; 0 stands for `created_ms`."""
+    """The cluster time at which a change last restarted it; 0 stands for `created_ms`."""
     done: list[tuple[int, int]] | None = None
     """Sorted periods of dates, without their ends, whose runs are done. None in a record of an earlier level."""
 
