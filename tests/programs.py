@@ -23,6 +23,7 @@ UNPACKED = {
     "pgbouncer": "pgbouncer",
     "postgres": "postgresql",
     "promtool": "prometheus",
+    "redis-server": "redis-server",
     "uwsgi-core": "uwsgi-plugin-python3",
 }
 """Programs from Debian packages that are unpacked into `HOME`. Installing the packages would start servers."""
