@@ -31,6 +31,7 @@ class BaseClient:
     def __init__(self, nodes: Nodes) -> None:
         self.nodes = nodes
         self.leases = Leases(nodes)
+        self.failure_delay_s: float | None = None
         self.subscriptions: set[RunningSubscription] = set()
         self._cleanups: set[asyncio.Task[None]] = set()
 

@@ -14,6 +14,7 @@ from trimaran.client.base_client import BaseClient
 from trimaran.client.batcher import Batcher
 from trimaran.client.codec import BodyCodec
 from trimaran.client.errors import APIError, NotFound, TrimaranError
+from trimaran.client.failure_delays import FailureDelays
 from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.nodes import Response
 
@@ -60,6 +61,7 @@ class BaseQueue(Generic[T]):
         attempt, whose response was lost, may have acked the message.
         """
         self.ack_carriers: dict[AckCarrier, None] = {}
+        self.failure_delays = FailureDelays(client.nodes, self.path, client.failure_delay_s)
 
     async def release(self, receipts: Sequence[str]) -> None:
         """Internal: return unprocessed messages for immediate redelivery, without counting an attempt."""

@@ -22,17 +22,24 @@ _INVALID_INDEX = re.compile(r"^\$\.messages\[(\d+)\]")
 
 
 class Batcher(Generic[A, B]):
-    """Combines individually submitted items into calls of `send_batch`. It never waits for a batch to fill."""
+    """Combines individually submitted items into calls of `send_batch`. It never waits for a batch to fill.
+
+    Items with the same non-empty `group` keep their order. They are never in two batches that are in flight together,
+    because a large or repeated request can be overtaken.
+    """
 
     def __init__(
         self,
         send_batch: Callable[[Sequence[A]], Awaitable[Sequence[B]]],
         size: Callable[[A], int],
         bytes_max: int = BATCH_BYTES_MAX,
+        group: Callable[[A], str] | None = None,
     ) -> None:
         self._send_batch = send_batch
         self._size = size
         self._bytes_max = bytes_max
+        self._group = group
+        self._groups_in_flight: set[str] = set()
         self._waiting: deque[tuple[A, asyncio.Future[B]]] = deque()
         self._in_flight: set[asyncio.Task[None]] = set()
         self._abandoned: BaseException | None = None
@@ -67,15 +74,22 @@ class Batcher(Generic[A, B]):
 
     async def _drain(self) -> None:
         try:
-            while self._waiting:
-                await self._send(self._next_batch())
+            groups = set[str]()
+            # If the next item must wait for its group, the task that has that group in flight sends it.
+            while batch := self._next_batch(groups):
+                self._groups_in_flight |= groups
+                try:
+                    await self._send(batch)
+                finally:
+                    self._groups_in_flight -= groups
+                    groups.clear()
         finally:
             # Deregister now instead of in the done callback. A submit before that callback would rely on this finished
             # task to send its item.
             self._in_flight.discard(asyncio.current_task())
 
-    def _next_batch(self) -> list[tuple[A, asyncio.Future[B]]]:
-        """Take the next batch from the waiting items, skipping those whose callers were cancelled."""
+    def _next_batch(self, groups: set[str]) -> list[tuple[A, asyncio.Future[B]]]:
+        """Take the next batch from the waiting items, and add its groups to `groups`. Skips cancelled items."""
         batch: list[tuple[A, asyncio.Future[B]]] = []
         size = 0
         while self._waiting and len(batch) < BATCH_ITEMS_MAX:
@@ -83,6 +97,10 @@ class Batcher(Generic[A, B]):
             size += self._size(item)
             if batch and size > self._bytes_max:
                 break
+            if self._group is not None and (group := self._group(item)):
+                if group in self._groups_in_flight:
+                    break
+                groups.add(group)
             self._waiting.popleft()
             if not future.done():
                 batch.append((item, future))
@@ -117,6 +135,9 @@ class Batcher(Generic[A, B]):
                 if invalid is not None:
                     _fail([batch.pop(int(invalid[1]))], rejection)
                     continue
+                if rejection.outcome == "unknown":  # Other batches have other idempotency keys, and could duplicate it.
+                    _fail(batch, rejection)
+                    return
                 first, *batch = batch
                 await self._send([first])
                 if not first[1].cancelled() and first[1].exception() is not None:

@@ -43,6 +43,9 @@ class Client(Aliased):
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
         stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
             `TRIMARAN_STREAM`, then to true.
+        failure_delay: On a queue without `backoff`, how long a message waits after its `with` block first fails. The
+            delay then doubles, up to 15 seconds. By default, delays begin at the sixth failure, and only on a queue
+            without `attempts_max`. 0 turns them off.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.
@@ -56,8 +59,11 @@ class Client(Aliased):
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
         stream: bool | None = None,
+        failure_delay: Duration | None = None,
     ) -> None:
-        self._create_core = partial(AsyncClient, urls, key=key, ca=ca, retry_timeout=retry_timeout, stream=stream)
+        self._create_core = partial(
+            AsyncClient, urls, key=key, ca=ca, retry_timeout=retry_timeout, stream=stream, failure_delay=failure_delay
+        )
         LOOP.check_fork()
         self.core = self._create_core()
         CLIENTS.add(self)

@@ -47,6 +47,9 @@ class AsyncClient(BaseClient, Aliased):
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
         stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
             `TRIMARAN_STREAM`, then to true.
+        failure_delay: On a queue without `backoff`, how long a message waits after its `with` block first fails. The
+            delay then doubles, up to 15 seconds. By default, delays begin at the sixth failure, and only on a queue
+            without `attempts_max`. 0 turns them off.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.
@@ -60,8 +63,13 @@ class AsyncClient(BaseClient, Aliased):
         ca: str | None = None,
         retry_timeout: Duration = RETRY_TIMEOUT_S,
         stream: bool | None = None,
+        failure_delay: Duration | None = None,
     ) -> None:
         super().__init__(Nodes(urls, key, ca, milliseconds(retry_timeout) / 1000, uses_stream=is_enabled(stream)))
+        if failure_delay is not None:
+            self.failure_delay_s = milliseconds(failure_delay) / 1000
+            if self.failure_delay_s < 0:
+                raise ValueError(f"failure_delay must be at least 0, not {failure_delay}")
         self._queues: WeakValueDictionary[tuple[str, Any], AsyncQueue[Any]] = WeakValueDictionary()
 
     @overload

@@ -317,7 +317,7 @@ class AsyncMessage(BaseMessage[T]):
             case _ if is_stopping:
                 await self.release("the consumer was stopped")
             case _:
-                await self.nack(describe_error(error))
+                await self.nack(describe_error(error), delay=await self.queue.failure_delays.after(self.attempt))
 
     def _enter(self) -> None:
         if self.starts_span:

@@ -57,7 +57,7 @@ class AsyncQueue(BaseQueue[T], Aliased):
 
     def __init__(self, client: BaseClient, name: str, body_type: type[T] | None) -> None:
         super().__init__(client, name, body_type)
-        self._sends: Batcher[dict[str, Any], int] = Batcher(self._send_batched, message_bytes)
+        self._sends: Batcher[dict[str, Any], int] = Batcher(self._send_batched, message_bytes, group=_group)
 
     async def create(self, **settings: Unpack[Settings]) -> Self:
         """Create the queue, or update the given settings if it exists: `create(lease=60, attempts_max=5)`.
@@ -90,7 +90,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.
 
-        Concurrent sends without an `idempotency_key` are batched into shared requests.
+        Concurrent sends without an `idempotency_key` are batched into shared requests, and those of one `group` are
+        stored in the order of the calls.
 
         Args:
             body: The body, of the queue's body type.
@@ -431,6 +432,10 @@ class AsyncQueue(BaseQueue[T], Aliased):
         params, trace = _send_params([self.codec.message(body, options)], idempotency_key)
         path = f"{self.path}/messages"
         return self.client.nodes.prepare("POST", path, params, idempotency_key=idempotency_key, trace=trace)
+
+
+def _group(message: dict[str, Any]) -> str:
+    return str(message.get("group") or "")
 
 
 def _message_ids(response: Response) -> list[int]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import random
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -30,6 +31,8 @@ URGENT_RETRY_S = 0.1
 """The interval between attempts to subscribe while the consumer's leases are at stake."""
 USUAL_RETRY_S = 5.0
 """The interval between those attempts at other times."""
+RESTART_INTERVAL_S = (0.5, 1.0)
+"""The range of the least time between two starts in an outage. A short `retry_timeout` provides no pause itself."""
 
 
 def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -68,7 +71,7 @@ class Subscription(Generic[T]):
         self._stays_subscribed = "return_after_ms" in params
         self._accepted: tuple[Stream, int] | None = None
         """The latest subscription that a node has accepted with `return_after_ms`."""
-        self._urgent_until_s = -math.inf
+        self._urgent_until_s = self._restart_s = -math.inf
         self._is_absent = False
         """Whether that subscription has ended, so that a node may end the leases under this consumer's name."""
         self.credit = 0
@@ -121,7 +124,11 @@ class Subscription(Generic[T]):
     async def _run(self) -> None:
         # The first poll does not wait, because older leaders report a missing queue only at the end of a long poll.
         wait_s = 0.0
+        pause_s = max(0.0, self._restart_s - time.monotonic())
+        started_s = time.monotonic() + pause_s
         try:
+            if pause_s:
+                await asyncio.sleep(pause_s)
             while True:
                 if wait_s or not self._stays_subscribed:
                     await self._wait_for_credit()
@@ -135,6 +142,8 @@ class Subscription(Generic[T]):
                     await self._poll(min(wait_s, URGENT_RETRY_S) if self._is_urgent else wait_s)
                 wait_s = WAIT_S
         except Exception as error:
+            if isinstance(error, Unavailable):
+                self._restart_s = started_s + random.SystemRandom().uniform(*RESTART_INTERVAL_S)
             self._reset()
             self.on_stop(error)
         except BaseException:

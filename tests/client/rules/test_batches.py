@@ -100,7 +100,25 @@ def test_batch_of_acks_is_limited_by_its_notes(cluster: Cluster, characters: int
     assert len(cluster.calls("ack")) == requests
 
 
-@pytest.mark.xfail(strict=True, reason="the batcher repeats the sends of a rejected batch under new keys")
+@pytest.mark.parametrize(("groups", "requests"), [("ggg", ["a", "a", "bc"]), ("ghg", ["a", "b", "a", "c"])])
+def test_send_does_not_overtake_a_retry_in_its_group(
+    cluster: Cluster, queue: AsyncQueue, groups: str, requests: list
+) -> None:
+    cluster.script("send", problem(503, outcome="not_done", after_s=1))
+    for body, group in zip("abc", groups, strict=True):
+        cluster.start(queue.send(body, group=group))
+        cluster.advance(0.1)
+    cluster.run(queue.flush())
+    assert batches(cluster) == requests
+
+
+def test_batches_of_one_group_are_sent_in_turn_even_after_a_failure(cluster: Cluster, queue: AsyncQueue) -> None:
+    cluster.script("send", Reply(after_s=1), problem(507, after_s=1))
+    found = cluster.gather(*[queue.send(letter * 2**19, group="g") for letter in "abc"])
+    assert (batches(cluster), cluster.route()) == (["a", "b", "c"], "a@0 a@1 a@2")
+    assert [type(each) for each in found] == [int, Full, int]
+
+
 def test_batch_that_may_have_taken_effect_is_not_repeated_under_another_key(
     cluster: Cluster, queue: AsyncQueue
 ) -> None:

@@ -87,8 +87,10 @@ def test_subscription_that_is_refused_is_tried_after_each_long_poll(cluster: Clu
     assert cluster.route("subscribe") == "a@0 a@0 a@20 a@40"
 
 
-@pytest.mark.xfail(strict=True, reason="the receiver polls again at once after a request has given up")
 def test_consumer_pauses_after_a_round_in_which_all_nodes_failed(cluster: Cluster) -> None:
     cluster.script("receive", *[NOT_DONE] * 3)
-    Consumer(cluster, cluster.client(retry_timeout=0))
+    consumer = Consumer(cluster, cluster.client(retry_timeout=0))
     assert cluster.route() == "a@0 b@0 c@0"
+    cluster.put()
+    cluster.advance(1)
+    assert 0.5 <= consumer.started[1] <= 1

@@ -1,0 +1,48 @@
+"""The delay before a message whose `with` block has failed is delivered again."""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Any
+
+from trimaran.client.errors import APIError
+from trimaran.client.nodes import Nodes
+
+IMMEDIATE_RETRIES = 5
+"""By default this many failures are retried at once. Programs and their tests rely on that."""
+FIRST_DELAY_S = 0.1
+DELAY_S_MAX = 15.0
+"""This is shorter than a default long poll, so a loop that ends at an empty poll still gets the message again."""
+SETTINGS_AGE_S_MAX = 10.0
+
+
+class FailureDelays:
+    """Chooses the delays for one queue, so that a message that always fails does not keep its consumer busy.
+
+    `first_s` is the client's `failure_delay`.
+    """
+
+    def __init__(self, nodes: Nodes, path: str, first_s: float | None) -> None:
+        self._nodes = nodes
+        self._path = path
+        self._first_s = first_s
+        self._settings: dict[str, Any] = {}
+        self._read_s = -math.inf
+
+    async def after(self, attempt: int) -> float | None:
+        """Return the delay after a failed attempt, or None to leave it to the queue. Raises `Unavailable`."""
+        is_default = self._first_s is None
+        first_s = FIRST_DELAY_S if is_default else self._first_s
+        doublings = attempt - 1 - (IMMEDIATE_RETRIES if is_default else 0)
+        if not first_s or doublings < 0:
+            return None
+        if time.monotonic() - self._read_s > SETTINGS_AGE_S_MAX:
+            try:
+                self._settings = (await self._nodes.request("GET", self._path)).document["settings"]
+            except APIError:  # A nack's delay replaces the queue's backoff, so it must not be a guess.
+                return None
+            self._read_s = time.monotonic()
+        if self._settings.get("backoff") is not None or (is_default and self._settings.get("attempts_max")):
+            return None
+        return max(first_s, min(math.ldexp(first_s, min(doublings, 20)), DELAY_S_MAX))
