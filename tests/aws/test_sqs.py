@@ -234,13 +234,6 @@ async def test_body_is_not_hashed_if_the_message_has_a_deduplication_id(
             for number in (43201, -1)
             for action, more in (("ReceiveMessage", {}), ("ChangeMessageVisibility", {"ReceiptHandle": "x"}))
         ),
-        (
-            "ReceiveMessage",
-            {"ReceiveRequestAttemptId": "a"},
-            "InvalidParameterValue",
-            "Value a for parameter ReceiveRequestAttemptId is invalid. Reason: The request include parameter that is "
-            "not valid for this queue type.",
-        ),
         *(
             (
                 action,
@@ -259,6 +252,13 @@ async def test_invalid_requests_get_sqs_error_messages(
     await send(sqs)
     assert await refused(sqs, action, **{"QueueUrl": URL} | asked) == (400, code, error_text)
     assert await counts(sqs) == (1, 0)
+
+
+async def test_receive_attempt_id_is_ignored_on_a_standard_queue(sqs: Caller) -> None:
+    for body in "ab":
+        await sqs("SendMessage", QueueUrl=URL, MessageBody=body)
+        received = await sqs("ReceiveMessage", QueueUrl=URL, ReceiveRequestAttemptId="same")
+        assert [message["Body"] for message in received["Messages"]] == [body]
 
 
 def test_sqs_actions_all_have_handlers() -> None:

@@ -16,7 +16,6 @@ from trimaran.api.aws.sqs.message_format import (
     AttributeSelection,
     check_fifo_id,
     read_selection,
-    reject_for_queue_type,
     to_sqs_message,
     with_sequence_number,
 )
@@ -47,10 +46,8 @@ async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.
     check_visibility(visibility_s)
     selection = read_selection(request)
     idempotency_key: IdempotencyKey | None = None
-    if request.receive_request_attempt_id is not None:
+    if request.receive_request_attempt_id is not None and is_fifo(queue):
         check_fifo_id("ReceiveRequestAttemptId", request.receive_request_attempt_id)
-        if not is_fifo(queue):
-            reject_for_queue_type("ReceiveRequestAttemptId", request.receive_request_attempt_id)
         idempotency_key = IdempotencyKey(f"{queue}\n{request.receive_request_attempt_id}")
     lease_ms = 0 if visibility_s is None else max(1, visibility_s * _MS)  # 0 selects the queue's default
     operation = Receive(queue, max_messages or 1, lease_ms, new_token(), -1 if wait_s is None else wait_s * _MS)
