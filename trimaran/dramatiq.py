@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from dramatiq.broker import Broker, Consumer, MessageProxy
@@ -21,6 +23,7 @@ from dramatiq.results.backend import DEFAULT_TIMEOUT
 from dramatiq.results.result import wrap_exception, wrap_result
 from dramatiq.worker import QUEUE_PREFETCH
 
+from trimaran.adapters.broker_arguments import message_options, translate_arguments
 from trimaran.adapters.intake import Intake
 from trimaran.adapters.payloads import from_body, from_note, not_stored, to_body, to_note
 from trimaran.client.background import LOOP, in_background
@@ -29,7 +32,6 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import DeadLetter, NotFound
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
-from trimaran.client.options import Options
 from trimaran.client.threads import Event
 
 POLL_S = 0.1
@@ -48,23 +50,27 @@ class TrimaranBroker(Broker):
             with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         middleware: dramatiq middleware. Defaults to dramatiq's standard set.
+        **options: Arguments of the Redis and RabbitMQ brokers, such as `namespace`. Ignored ones log a warning.
     """
 
     def __init__(
         self,
-        urls: str | None = None,
+        urls: str | Sequence[str] | None = None,
         *,
         key: str | TemporaryKey | None = None,
         ca: str | None = None,
         middleware: Any = None,
+        **options: Any,
     ) -> None:
         super().__init__(middleware=middleware)
         self.queues: dict[str, None] = {}
+        options["dramatiq_dead_message_ttl"] = os.environ.get("dramatiq_dead_message_ttl")  # noqa: SIM112
+        urls, self._prefix = translate_arguments(urls, options)
         self.client = Client(urls, key=key, ca=ca)
 
     def queue(self, name: str) -> Queue[Any]:
         """Return the Trimaran queue for a dramatiq queue name."""
-        return self.client.queue(sanitize_name(name))
+        return self.client.queue(sanitize_name(self._prefix + name))
 
     def _declared(self, name: str) -> Queue[Any]:
         queue = self.queue(name)
@@ -81,11 +87,8 @@ class TrimaranBroker(Broker):
     def enqueue(self, message: Message[Any], *, delay: int | None = None) -> Message[Any]:
         """Send a message, with its `message_id` as the lookup key. `delay` is in milliseconds, up to ten years."""
         self.emit_before("enqueue", message, delay)
-        options = Options(key=message.message_id)
-        if delay:
-            options["delay"] = delay / 1000
-        if (priority := message.options.get("broker_priority")) is not None:
-            options["priority"] = priority
+        priority = message.options.get("broker_priority") or 0
+        options = message_options(message.message_id, delay / 1000 if delay else None, priority)
         queue = self.queue(message.queue_name)
         body = to_body(message.encode())
         try:
@@ -108,7 +111,7 @@ class TrimaranBroker(Broker):
         for queue_name in self.queues:
             self.flush(queue_name)
 
-    def join(self, queue_name: str, *, timeout: int | None = None) -> None:
+    def join(self, queue_name: str, *_: int, timeout: int | None = None, **_polling: int) -> None:
         """Wait until a queue is empty except for dead letters. Raises `QueueJoinTimeout` after `timeout` ms."""
         until_ms = None if timeout is None else current_millis() + timeout
         queue = self._declared(queue_name)
@@ -150,11 +153,15 @@ class _Consumer(Consumer):
         self._finished: deque[AsyncMessage[Any]] = deque()
         """The messages that worker threads have finished, and that the event loop has yet to ack."""
         self._is_acking = False
-        in_background(self._intake.start("dramatiq"))
+        self._starting = LOOP.start(self._intake.start("dramatiq"))
+        with suppress(TimeoutError):  # In an outage, dramatiq's thread must stay free to notice a shutdown.
+            self._starting.result(self._timeout_s)
 
     def __next__(self) -> MessageProxy | None:
         if (proxy := self._take()) is not None:
             return proxy
+        if self._starting.done() and not self._starting.cancelled():
+            self._starting.result()
         self._wakeup.clear()
         if (proxy := self._take()) is not None:
             return proxy
@@ -216,6 +223,7 @@ class _Consumer(Consumer):
         error = message.last_error
         if (received := self._take_back(message)) is not None:
             reason = "rejected" if error is None else f"{type(error).__name__}: {error}"
+            received.logs_failure = error is None  # dramatiq logs exceptions, and knows which ones are expected.
             in_background(self._dead_letter(received, reason))
 
     async def _dead_letter(self, message: AsyncMessage[Any], reason: str) -> None:
@@ -225,7 +233,8 @@ class _Consumer(Consumer):
 
     def requeue(self, messages: Iterable[Any]) -> None:
         """Release messages that were not processed."""
-        in_background(self._release([each for each in map(self._take_back, messages) if each is not None]))
+        if received := [each for each in map(self._take_back, messages) if each is not None]:
+            in_background(self._release(received))
 
     async def _release(self, messages: list[AsyncMessage[Any]]) -> None:
         for message in messages:
@@ -234,6 +243,7 @@ class _Consumer(Consumer):
 
     def close(self) -> None:
         """Wait for pending acks, and release all unsettled messages."""
+        self._starting.cancel()
         self._passed.clear()
         in_background(self._ack_finished())
         in_background(self._intake.close())

@@ -8,9 +8,8 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
-from datetime import timedelta
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -20,6 +19,7 @@ from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessag
 from taskiq.depends.progress_tracker import TaskProgress
 
 from trimaran.adapters.amqp_arguments import warn_once
+from trimaran.adapters.broker_arguments import message_options, translate_arguments
 from trimaran.adapters.intake import Intake
 from trimaran.adapters.payloads import from_body, not_stored, to_body, to_note
 from trimaran.client.aliases import Aliased
@@ -28,7 +28,6 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
-from trimaran.client.options import Options
 from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
 
@@ -49,25 +48,36 @@ class TrimaranBroker(AsyncBroker, Aliased):
             with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         prefetch: How many tasks a worker fetches ahead. It fetches more while tasks are short, unless this is 1.
+        other_queues: The queues that a task's label `queue_name` can select. Results are also looked up in them.
+        **options: Arguments of taskiq-redis and taskiq-aio-pika, and `namespace`. Ignored ones log a warning.
     """
 
     def __init__(
         self,
-        urls: str | None = None,
+        urls: str | Sequence[str] | None = None,
         *,
         queue: str = "taskiq",
         key: str | TemporaryKey | None = None,
         ca: str | None = None,
         prefetch: int = PREFETCH,
+        other_queues: Sequence[str] = (),
+        **options: Any,
     ) -> None:
         super().__init__()
-        self._prefetch = prefetch
+        self._prefetch = options.pop("qos", None) or options.pop("xread_count", None) or prefetch
+        self._queue_label = options.pop("label_for_routing", "queue_name")
+        self._priority_label = options.pop("label_for_priority", "priority")
+        self.id_generator = options.pop("task_id_generator", None) or self.id_generator
+        results = options.pop("result_backend", None)
+        queue = options.pop("queue_name", queue)
+        urls, prefix = translate_arguments(urls, options)
         self._intakes: set[Intake] = set()
         self.client = AsyncClient(urls, key=key, ca=ca)
-        self.queue: AsyncQueue[Any] = self.client.queue(queue)
+        self._queues = {name: self.client.queue(sanitize_name(prefix + name)) for name in (queue, *other_queues)}
+        self.queue: AsyncQueue[Any] = self._queues[queue]
         self.in_flight: WeakValueDictionary[str, AsyncMessage[Any]] = WeakValueDictionary()
         """The messages that this process is working on, by task id."""
-        self.result_backend = TrimaranResults(self)
+        self.result_backend = results or TrimaranResults(self)
 
     async def startup(self) -> None:
         """Create the queue if it does not exist."""
@@ -83,16 +93,18 @@ class TrimaranBroker(AsyncBroker, Aliased):
 
     async def kick(self, message: BrokerMessage) -> None:
         """Send a task, with its `task_id` as the lookup key."""
-        options = Options(key=message.task_id)
-        if delay := message.labels.get("delay"):
-            options["delay"] = timedelta(seconds=float(delay))
-        if priority := message.labels.get("priority"):
-            options["priority"] = int(priority)
+        delay = message.labels.get("delay")
+        priority = int(message.labels.get(self._priority_label) or 0)
+        options = message_options(message.task_id, float(delay) if delay else None, priority)
+        name = str(message.labels.get(self._queue_label) or "")
+        queue = self._queues.get(name, self.queue)
+        if name and name not in self._queues:
+            warn_once(f"Tasks labelled for {name} go to {queue.name}. To route them, pass other_queues=[{name!r}].")
         body = to_body(message.message)
         try:
-            await self.queue.send(body, **options)
+            await queue.send(body, **options)
         except NotFound:
-            await (await self.queue.declare()).send(body, **options)
+            await (await queue.declare()).send(body, **options)
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yield tasks as they arrive. Their leases are extended until they are acked."""
@@ -145,9 +157,13 @@ class TrimaranResults(AsyncResultBackend[Any]):
 
     def __init__(self, broker: TrimaranBroker) -> None:
         self._broker = broker
-        self._late: AsyncQueue[str] = broker.client.queue(sanitize_name(f"{broker.queue.name}-results"), str)
+        self._late: AsyncQueue[str] = self._late_queue(broker.queue)
+        self._others = [queue for queue in broker._queues.values() if queue is not broker.queue]
         self._progress: WeakKeyDictionary[AsyncMessage[Any], str] = WeakKeyDictionary()
         """The latest progress of each running task, as JSON."""
+
+    def _late_queue(self, queue: AsyncQueue[Any]) -> AsyncQueue[str]:
+        return self._broker.client.queue(sanitize_name(f"{queue.name}-results"), str)
 
     async def set_progress(self, task_id: str, progress: TaskProgress[Any]) -> None:
         """Store the progress of a task that this process is running. A failure is logged, and the task continues."""
@@ -164,13 +180,12 @@ class TrimaranResults(AsyncResultBackend[Any]):
 
     async def get_progress(self, task_id: str) -> TaskProgress[Any] | None:
         """Return the latest progress of a task, or None if it has reported none."""
-        path = f"{self._broker.queue.path}/await?key={quote(task_id, safe='')}"
-        try:
-            status = await self._broker.client.request("GET", path)
-        except NotFound:
-            return None
-        progress = json.loads(status.get("note", "{}")).get("progress")
-        return None if progress is None else TaskProgress[Any].model_validate(progress)
+        for queue in (self._broker.queue, *self._others):
+            with suppress(NotFound):
+                status = await self._broker.client.request("GET", f"{queue.path}/await?key={quote(task_id, safe='')}")
+                if (progress := json.loads(status.get("note", "{}")).get("progress")) is not None:
+                    return TaskProgress[Any].model_validate(progress)
+        return None
 
     async def set_result(self, task_id: str, result: TaskiqResult[Any]) -> None:
         """Attach the result to the task's message, to be stored by its ack. If that has been sent, store it now."""
@@ -219,7 +234,8 @@ class TrimaranResults(AsyncResultBackend[Any]):
 
     async def _find(self, task_id: str) -> dict[str, Any] | None:
         """Return the final state of the message that has the task's result, or that explains why there is none."""
-        for queue in (self._broker.queue, self._late):
+        queues = [self._broker.queue, *self._others]
+        for queue in (*queues, *map(self._late_queue, queues)):
             try:
                 status = await queue.wait_for(key=task_id, timeout=0)
             except TimeoutError:
@@ -227,7 +243,7 @@ class TrimaranResults(AsyncResultBackend[Any]):
             except NotFound:
                 continue
             except AccessDenied:
-                if queue is not self._late:  # A key for the task queue alone is enough unless tasks are acked early.
+                if queue in queues:  # A key for the task queue alone is enough unless tasks are acked early.
                     raise
                 continue
             # Such a note only reports progress, and must not be taken for a result.

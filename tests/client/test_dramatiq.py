@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,7 +16,7 @@ from dramatiq.results import ResultFailure, ResultTimeout
 
 from tests.client.pages import open_shop
 from tests.waiting import eventually_blocking
-from trimaran import Queue
+from trimaran import Queue, Unavailable
 from trimaran.adapters.payloads import from_body, from_note, to_body, to_note
 from trimaran.dramatiq import TrimaranBroker
 from trimaran.testing import InMemoryCluster, TestClient
@@ -221,3 +222,16 @@ def test_dramatiq_worker_continues_after_its_queue_is_deleted(broker):
         broker.queue("default").delete()
         eventually_blocking(lambda: broker.client.request("GET", "/v1/queues")["queues"])
         assert greet.send("Bob").get_result(block=True, timeout=TIMEOUT_MS) == "Ahoy, Bob!"
+
+
+def test_dramatiq_consumer_can_stop_while_its_first_node_is_frozen():
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        broker = TrimaranBroker(f"http://127.0.0.1:{frozen.getsockname()[1]}")
+        broker.client.core.nodes.retry_timeout_s = 0
+        waiting, stopping = (broker.consume("default", timeout=1) for _ in range(2))
+        assert next(stopping) is None
+        stopping.close()
+    with pytest.raises(Unavailable):
+        eventually_blocking(lambda: next(waiting))
+    waiting.close()
+    broker.close()

@@ -1,0 +1,67 @@
+"""Translation of the URLs, arguments and message options of dramatiq's and taskiq's Redis and RabbitMQ brokers."""
+
+import re
+from collections.abc import Sequence
+from typing import Any
+from urllib.parse import parse_qsl
+
+from trimaran.adapters.amqp_arguments import warn_once
+from trimaran.client.options import Options
+
+PRIORITY_MAX = 9
+ENVIRONMENTS = {"db": "0", "virtual_host": "", "virtualhost": "", "namespace": "dramatiq"}
+"""The arguments that separate environments, with their defaults. Other values become a prefix of all queue names."""
+REMEDIES = {
+    "host|port|(unix_socket_)?path|client|parameters|connection_pool|.*sentinel.*|master_name|.*startup_nodes": (
+        "List the nodes in urls=, and separate environments with namespace="
+    ),
+    "username|login|password|credential.*|auth": 'Use key="ID:SECRET"',
+    "ssl.*|ca(file|path|data)|certfile|keyfile|no_verify_ssl": "Use https:// URLs, and ca= for a private CA",
+    "heartbeat_timeout|idle_timeout|unacknowledged_.*": "Set the queue's lease_ms",
+    "(dramatiq_)?dead_message_ttl|dead_letter_queue": "Give the queue a dead_letter_queue with its own retention_ms",
+    "maxlen|approximate": "Set the queue's messages_max and overflow",
+    "max_priority": "Every queue has the priorities 0 to 9",
+    "delay_queue|delayed_message_.*": "Remove it: every queue supports delays",
+    "exchange|task_queues|additional_streams": "Run workers for each queue=, and send to it with other_queues=",
+    "consumer_(group_name|name|id)": "All workers of a queue share its tasks: give each group its own queue=",
+    "maintenance_chance|mkstream|xread_block|loop|locale|protocol|heartbeat|fail_fast|cache(_config)?|encoding.*"
+    "|(socket|tcp|client|lib|driver|read|load_balancing|max_inbound)_.*|.*(connect|retry|timeout|maint_).*"
+    "|.*_(max|interval|responses|resolver|class|dispatcher|remap|steps|coverage)": (
+        "Remove it: the client manages its connections, retries and failover"
+    ),
+}
+"""The replacement for each pattern of names. The first match applies."""
+
+
+def translate_arguments(urls: str | Sequence[str] | None, arguments: dict[str, Any]) -> tuple[str, str]:
+    """Return the node URLs and the prefix of queue names. Warns of ignored arguments, without their secret values."""
+    given = dict(arguments)
+    urls = given.pop("url", None) or urls or ""
+    given.pop("confirm_delivery", None)  # Every send is confirmed.
+    nodes = []
+    for url in re.split(r",|;(?=\s*https?://)", urls) if isinstance(urls, str) else urls:
+        node, _, query = url.partition("?")
+        nodes.append(node)
+        given |= parse_qsl(query)
+        if re.search(r"[^/]/(\d+|%2[Ff])/?$", node):
+            warn_once("The path of a node's URL is a proxy's prefix, not a database or virtual host. Use namespace=.")
+    names = [(str(given.pop(name, "") or "").strip("/"), default) for name, default in ENVIRONMENTS.items()]
+    for name, value in given.items():
+        remedy = next((text for pattern, text in REMEDIES.items() if re.fullmatch(pattern, name)), None)
+        if remedy is None and name in arguments:
+            raise TypeError(f"TrimaranBroker() got an unexpected keyword argument {name!r}")
+        if value is not None:
+            warn_once(f"Trimaran ignores the broker option {name}. {remedy or 'Remove it from the URL'}.")
+    return ",".join(nodes), "".join(f"{name}-" for name, default in names if name not in ("", default))
+
+
+def message_options(key: str, delay_s: float | None, priority: int) -> Options:
+    """Return the options for a task. A negative delay means now, and a priority is clamped to its range."""
+    options = Options(key=key)
+    if delay_s is not None:
+        options["delay"] = max(0, delay_s)
+    if priority:
+        options["priority"] = min(max(0, priority), PRIORITY_MAX)
+        if options["priority"] != priority:
+            warn_once("A task's priority is out of range, and the nearest one is used. Use 0 to 9, higher first.")
+    return options
