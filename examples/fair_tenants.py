@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+from uuid import uuid4
 
 from trimaran import AsyncClient
 
@@ -20,7 +21,8 @@ async def run(backlog: int, quiet: int = 5, workers: int = 3) -> list[str]:
     """Send one tenant's backlog, then one message for each quiet tenant. Returns the tenants in the order served."""
     served: list[str] = []
     async with AsyncClient() as client:
-        reports = await client.queue("tenants", int).create(fair=True)
+        # Each run has a temporary queue, because its workers ack every message.
+        reports = await client.queue(f"tenants-{uuid4()}", int).create(fair=True, delete_unused_after=3600)
         for start in range(0, backlog, 1000):
             await reports.send_batch(range(start, min(start + 1000, backlog)), group="noisy")
         for number in range(1, quiet + 1):

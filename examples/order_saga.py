@@ -86,14 +86,16 @@ async def run(count: int) -> tuple[Shop, Counter[str]]:
         ended = await client.queue("saga-ended", Order).create()
         for queue in services:
             await client.queue(queue).create(dead_letter_queue=failed.name)
+        failed_before, ended_before = await wait_for(failed, 0), await wait_for(ended, 0)  # from earlier runs
         async with asyncio.TaskGroup() as group:
             workers = [group.create_task(serve(client, queue, step)) for queue, step in services.items()]
             orders = [Order(number, 250 * number) for number in range(1, count + 1)]
             await client.queue("saga-orders", Order).send_batch(orders)
-            seen["dead-lettered"] = await wait_for(failed, sum(order.cents < DECLINED_FROM_CENTS for order in orders))
+            paid = sum(order.cents < DECLINED_FROM_CENTS for order in orders)
+            seen["dead-lettered"] = await wait_for(failed, failed_before + paid) - failed_before
             shop.shipping_is_down = False
             await failed.redrive(reason=FROZEN)
-            seen["ended"] = await wait_for(ended, count)
+            seen["ended"] = await wait_for(ended, ended_before + count) - ended_before
             for worker in workers:
                 worker.cancel()
     return shop, seen

@@ -44,7 +44,11 @@ def blocks() -> list[str]:
         "# Queue settings",
         prose("""Give settings when you [create or change a queue](../use/queues.md#create-and-manage-queues). In JSON,
             durations are numbers of milliseconds and sizes are numbers of bytes. A maximum of 0 means unlimited."""),
-        fenced("""curl -X PUT localhost:7700/v1/queues/orders --json '{"attempts_max": 5, "lease_ms": 60000}'""", "sh"),
+        fenced(
+            "curl -X PUT localhost:7700/v1/queues/orders\n"
+            """curl -X PATCH localhost:7700/v1/queues/orders --json '{"attempts_max": 5, "lease_ms": 60000}'""",
+            "sh",
+        ),
         table(_HEADER, (_row(field, LIMITS, descriptions[field.name]) for field in fields(QueueSettings))),
     ]
     for kind, limits in ((Backoff, BACKOFF_LIMITS), (Rate, RATE_LIMITS)):

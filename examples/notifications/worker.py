@@ -23,8 +23,16 @@ async def work(outbox: Outbox) -> None:
     async with AsyncClient() as client:
         queue = await client.queue("notifications", Notification).create()
         while True:
-            messages = await queue.receive_batch(BATCH, lease=5)
-            new = outbox.add(message.body for message in messages)
+            messages, notifications = [], []
+            for message in await queue.receive_batch(BATCH, lease=5):
+                try:
+                    notifications.append({field: message.body[field] for field in ("id", "user", "text")})
+                except (KeyError, ValueError) as error:  # One invalid message must not stop the others.
+                    with contextlib.suppress(LeaseLost):
+                        await message.dead_letter(repr(error))
+                else:
+                    messages.append(message)
+            new = outbox.add(notifications)
             # Ack only after the write. A crash before this line causes a redelivery, which the outbox deduplicates.
             acks = await asyncio.gather(*(message.ack() for message in messages), return_exceptions=True)
             late = sum(isinstance(ack, LeaseLost) for ack in acks)

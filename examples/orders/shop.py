@@ -18,7 +18,7 @@ from typing import Any
 from aiohttp import web
 
 from examples.orders.payments import Payment, Result
-from trimaran import AsyncClient, AsyncQueue
+from trimaran import AsyncClient, AsyncQueue, DeadLetter
 
 
 class Orders:
@@ -106,8 +106,9 @@ async def record_results(results: AsyncQueue[Result], orders: Orders) -> None:
         async with message:
             # A duplicate result changes nothing, because the order is already in its final state.
             order = orders.number(message.body.order)
-            if order is not None:
-                orders.move(order, ("new", "asked"), "paid" if message.body.paid else "declined")
+            if order is None:
+                raise DeadLetter("the order belongs to another shop")
+            orders.move(order, ("new", "asked"), "paid" if message.body.paid else "declined")
 
 
 def application(path: Path) -> web.Application:

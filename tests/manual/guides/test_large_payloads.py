@@ -2,6 +2,7 @@
 
 import json
 import runpy
+import sys
 from contextlib import closing
 from types import SimpleNamespace
 
@@ -99,3 +100,23 @@ def test_extended_client_shares_a_queue_with_native_programs(client, programs, p
     assert programs.run("-c", sample + "sqs.send_message(QueueUrl=url, MessageBody='small')") == "1000000\n"
     assert process_next(payloads, scans) + process_next(payloads, scans) == [b"x" * 5_000_000, b"small"]
     assert scans.peek() == []
+
+
+def test_large_payload_consumer_reads_the_legacy_pointer_and_other_producers_bodies(client, programs, payloads, scans):
+    setup = blocks(PAGE, "python", "AWS's extended client")[0].partition("sqs.send_message")[0]
+    send = "sqs.use_legacy_attribute = True\nsqs.send_message(QueueUrl=url, MessageBody='x' * 300_000)"
+    programs.run("-c", setup.replace("http://127.0.0.1:7700", client.url) + send)
+    assert [len(each) for each in process_next(payloads, scans)] == [300_000]
+    for body, expected in [(b"\xff", b"\xff"), ({"a": 1}, b'{"a":1}')]:
+        client.queue("scans").send(body)
+        assert process_next(payloads, scans) == [expected]
+
+
+def test_lifecycle_sample_keeps_the_buckets_other_rules(payloads, monkeypatch):
+    rule = {"ID": "other", "Status": "Enabled", "Filter": {"Prefix": "a/"}, "Expiration": {"Days": 1}}
+    payloads.s3.put_bucket_lifecycle_configuration(Bucket=payloads.BUCKET, LifecycleConfiguration={"Rules": [rule]})
+    monkeypatch.setitem(sys.modules, "payloads", payloads)
+    for _ in range(2):
+        exec(blocks(PAGE, "python", "Delete the objects")[0], {})
+    rules = payloads.s3.get_bucket_lifecycle_configuration(Bucket=payloads.BUCKET)["Rules"]
+    assert [each["ID"] for each in rules] == ["other", "old-payloads"]

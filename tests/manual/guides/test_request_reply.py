@@ -3,6 +3,7 @@
 import json
 import re
 import runpy
+import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +15,8 @@ from tests.manual.guides.runner import blocks, create_queue
 from tests.manual.pages import ROOT
 from tests.processes.nodes import Cluster
 from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
-from trimaran import NotFound, TooManyRequests
+from trimaran import Client, NotFound, TooManyRequests
+from trimaran.client.background import in_background
 
 PAGE = "request-reply.md"
 
@@ -26,12 +28,17 @@ def prices(client):
 
 
 @pytest.fixture
-def requester(programs, monkeypatch):
-    """The names that both requesters define."""
+def requester(client, programs, monkeypatch):
+    """Blocking versions of both requesters, and their reply queue."""
     monkeypatch.syspath_prepend(programs.folder)
     names = runpy.run_path(str(programs.folder / "report_requester.py"))
-    yield names
-    names["client"].close()
+    yield {
+        "request": lambda queue, *rest: in_background(names["request"](queue.core, *rest)),
+        "request_large": lambda queue, *rest: in_background(
+            names["request_large"](queue.core.client, queue.name, *rest)
+        ),
+        "replies": client.queue(names["REPLIES"]),
+    }
     del sys.modules["requester"]
 
 
@@ -77,13 +84,23 @@ def test_request_raises_after_an_ack_without_a_note_and_after_a_purge(prices, re
 
 def test_request_without_a_responder_times_out_and_is_never_delivered(client, prices, requester, pool):
     with pytest.raises(TimeoutError):
-        requester["request"](prices, {}, 0.01)
+        requester["request"](client.queue("unserved").create(), {}, 0.01)
     reply = pool.submit(requester["request"], prices, {}, WAIT_TIMEOUT_S)
-    eventually_blocking(lambda: prices.info()["counts"]["sent"] == 2)
+    eventually_blocking(lambda: prices.info()["counts"]["sent"] == 1)
     client.advance_time(WAIT_TIMEOUT_S + 1)
     with pytest.raises(TimeoutError, match="expired"):
         reply.result()
     assert prices.receive_batch(wait=0) == []
+
+
+@pytest.mark.parametrize("function", ["request", "request_large"])
+def test_request_timeout_covers_the_send(requester, function):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as frozen,
+        Client(f"http://127.0.0.1:{frozen.getsockname()[1]}", retry_timeout=0) as client,
+        pytest.raises(TimeoutError),
+    ):
+        requester[function](client.queue("prices"), {}, 0.05)
 
 
 def test_filter_for_each_request_fails_at_the_seventeenth(prices):
@@ -134,6 +151,6 @@ async def test_request_reply_programs_work_with_the_documented_grants(programs, 
         requester = await environment(documented["Requester"][0])
         assert programs.run("requester.py", **requester) == "{'cents': 950}\n"
         assert programs.run("report_requester.py", **await large("Requester")) == "100000\n"
-        unknown = "from requester import *; request(client.queue('prices'), {'item': 'raft'})"
+        unknown = (programs.folder / "requester.py").read_text().replace("sloop", "raft")
         programs.run("-c", unknown, status=1, **requester)
         assert programs.errors.endswith("RuntimeError: no reply from prices: no such item\n")
