@@ -192,7 +192,7 @@ def wait_while_a_child_lives(url: str) -> int:
 
 
 def _is_waiting(client: Client) -> bool:
-    http = client.core.nodes._http
+    http = (opened := client.core.nodes._connections) and opened.http.session
     return http is not None and http.connector is not None and bool(http.connector._acquired)  # type: ignore[attr-defined]
 
 

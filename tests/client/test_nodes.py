@@ -219,7 +219,7 @@ def test_missing_ca_file_is_rejected() -> None:
 async def test_garbage_collected_client_closes_its_connections(node: Gateway) -> None:
     client = AsyncClient(f"http://127.0.0.1:{node.port}")
     await client.queue("q").create()
-    http = client.nodes._http
+    http = client.nodes._connections.http.session
     del client
     gc.collect()
 

@@ -12,8 +12,9 @@ from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, connect
 from tests.waiting import eventually
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.stream import frames
-from trimaran.client.nodes import Nodes
-from trimaran.client.transport.stream import Stream, StreamBrokenError
+from trimaran.client.transport.attempts import TransportUnusableError
+from trimaran.client.transport.http import HttpTransport
+from trimaran.client.transport.stream import Stream
 from trimaran.tasks import PREVIOUS, App, Worker
 
 STEP = {"message": {"body": ""}}
@@ -90,13 +91,13 @@ async def test_frames_of_steps_need_the_rights_of_their_routes(role: str, patter
 
 async def run_chain(node: Gateway, monkeypatch: pytest.MonkeyPatch, text: str) -> list[str]:
     """Run a chain of two steps, each once. Returns the end of the path of each of their HTTP requests."""
-    by_http, runs, attempt = [], [], Nodes._attempt_by_http
+    by_http, runs, attempt = [], [], HttpTransport.send
 
-    def recorded(nodes, url, request):
+    def recorded(http, url, request):
         by_http.append(request.path.rpartition("/")[2])
-        return attempt(nodes, url, request)
+        return attempt(http, url, request)
 
-    monkeypatch.setattr(Nodes, "_attempt_by_http", recorded)
+    monkeypatch.setattr(HttpTransport, "send", recorded)
     app = App(f"http://127.0.0.1:{node.port}")
 
     @app.task
@@ -139,7 +140,7 @@ async def test_worker_repeats_by_http_a_completion_whose_response_was_lost(node:
     async def lossy(stream, kind, *arguments, **options):
         response = await request(stream, kind, *arguments, **options)
         if kind == "complete":
-            raise StreamBrokenError
+            raise TransportUnusableError
         return response
 
     monkeypatch.setattr(Stream, "request", lossy)

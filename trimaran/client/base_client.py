@@ -34,12 +34,14 @@ class BaseClient:
         self.failure_delay_s: float | None = None
         self.subscriptions: set[RunningSubscription] = set()
         self._cleanups: set[asyncio.Task[None]] = set()
+        self._overdue: set[asyncio.Task[None]] = set()
 
     async def release(self, messages: Iterable[LeasedMessage]) -> None:
         """Internal: release unprocessed messages, so that other consumers need not wait for the leases to expire."""
         self.start_release(messages)
-        if self._cleanups:
-            await asyncio.wait(self._cleanups, timeout=RELEASE_TIMEOUT_S)
+        if cleanups := self._cleanups - self._overdue:
+            _, pending = await asyncio.wait(cleanups, timeout=RELEASE_TIMEOUT_S)
+            self._overdue = (self._overdue | pending) & self._cleanups
 
     def start_release(self, messages: Iterable[LeasedMessage]) -> None:
         """Internal: like `release`, but without waiting."""
@@ -52,7 +54,7 @@ class BaseClient:
             self.run_cleanup(queue.release(receipts))
 
     def run_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
-        """Internal: run a coroutine that releases messages in the background. `release` waits for it."""
+        """Internal: run a coroutine that releases messages in the background. `release` waits for it once."""
         task = asyncio.create_task(work)
         self._cleanups.add(task)
         task.add_done_callback(self._cleanups.discard)

@@ -77,7 +77,7 @@ class Client(Aliased):
     @core.setter
     def core(self, core: AsyncClient) -> None:
         self._core = core
-        self._direct = DirectConnection(core.nodes)
+        self._direct = DirectConnection(core.nodes.settings)
 
     def reset_after_fork(self) -> AsyncClient:
         """Internal: replace the client inherited from the parent process, and return the inherited one.
@@ -159,7 +159,7 @@ class Queue(Aliased, Generic[T]):
         if not direct.acquire():  # Concurrent sends are batched on the background loop.
             return LOOP.run(core.send(body, idempotency_key=idempotency_key, **options))
         try:
-            document = direct.request(core._send_request(body, idempotency_key, options))
+            document = core.client.nodes.perform_blocking(core._send_request(body, idempotency_key, options), direct)
         except NotFound as rejection:
             raise core._with_remedy(rejection) from None
         finally:
@@ -351,7 +351,8 @@ class Topic(Aliased, Generic[T]):
         if not direct.acquire():
             return LOOP.run(core.publish(body, routing_key=routing_key, idempotency_key=idempotency_key, **options))
         try:
-            return receiving_queues(direct.request(core._publish_request(body, routing_key, idempotency_key, options)))
+            request = core._publish_request(body, routing_key, idempotency_key, options)
+            return receiving_queues(core.client.nodes.perform_blocking(request, direct))
         finally:
             direct.release()
 

@@ -18,7 +18,7 @@ from trimaran.client.queues import AsyncQueue
 from trimaran.client.schedules import AsyncSchedule
 from trimaran.client.topics import AsyncTopic
 from trimaran.client.tracing import current_trace
-from trimaran.client.transport.streams import is_enabled
+from trimaran.client.transport.settings import wants_stream
 
 preload_if_private()
 
@@ -65,7 +65,7 @@ class AsyncClient(BaseClient, Aliased):
         stream: bool | None = None,
         failure_delay: Duration | None = None,
     ) -> None:
-        super().__init__(Nodes(urls, key, ca, milliseconds(retry_timeout) / 1000, uses_stream=is_enabled(stream)))
+        super().__init__(Nodes(urls, key, ca, milliseconds(retry_timeout) / 1000, uses_stream=wants_stream(stream)))
         if failure_delay is not None:
             self.failure_delay_s = milliseconds(failure_delay) / 1000
             if self.failure_delay_s < 0:

@@ -1,4 +1,4 @@
-"""Requests by HTTP or on the stream. Each is retried across the nodes under one key, so it takes effect once."""
+"""The layer above the transports. Each request is retried across the nodes under one key, so it takes effect once."""
 
 from __future__ import annotations
 
@@ -8,56 +8,46 @@ import math
 import os
 import random
 import re
-import ssl
 import time
 import weakref
-from contextlib import suppress
 from functools import partial
 from hashlib import sha256
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, Unpack
 from urllib.parse import parse_qs, quote, urlsplit
 
 import msgspec
-from msgspec.structs import replace
 
-from trimaran import __version__
-from trimaran.client.background import CONNECTIONS
-from trimaran.client.credentials import TemporaryKey, find_key
-from trimaran.client.errors import AccessDenied, APIError, Unencodable, without_password
-from trimaran.client.pem import context_trusting
+from trimaran.client import clock
+from trimaran.client.background import CONNECTIONS, LOOP
+from trimaran.client.credentials import TemporaryKey
+from trimaran.client.errors import APIError, Unavailable, Unencodable, without_password
 from trimaran.client.transport.attempts import (
     MSGPACK,
     RESPONSE_TIMEOUT_S,
     Request,
     RetryableError,
-    attempt_by_http,
-    basic,
-    interpret,
+    TransportUnusableError,
 )
-from trimaran.client.transport.stream import Stream, StreamBrokenError
-from trimaran.client.transport.streams import Streams, frame_for
-from trimaran.client.transport.temporary_keys import KEY_EXPIRED, TemporaryKeys
+from trimaran.client.transport.settings import Settings
+from trimaran.client.transport.temporary_keys import KEY_EXPIRED, IssuedKey, TemporaryKeys
 
 if TYPE_CHECKING:
-    import aiohttp
+    from trimaran.client.transport.connections import Connections
+    from trimaran.client.transport.direct import DirectConnection
+    from trimaran.client.transport.stream import Stream
 
-DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
-"""The addresses of `trimaran local`."""
 BACKOFF_S = 0.05
 """Backoff after every node has failed, multiplied by the number of attempts so far and capped at one second. It
 is then shortened by up to half, so that clients that failed together do not retry together.
 """
 _jitter = random.SystemRandom().uniform  # An application may have seeded the shared generator.
-SECRET_CHARACTERS_MIN = 32
-"""An invalid URL of this length may be a key, so no error quotes it."""
+REPEAT_S_MAX = 270.0
+"""How long a write with an unknown outcome may be repeated. A busy cluster remembers its key for five minutes."""
+QUEUE_WAIT_S_MAX = 20.0
+"""A receive without `wait_ms` waits as long as its queue's setting says, which is at most this."""
 LOG_OUTAGE_AFTER_S = 1.0
 """Longer outages are logged, so that a program that is retrying does not appear to hang."""
-FRAME_BYTES_MAX = 256 * 1024
-"""Larger requests use HTTP, so that they do not delay the acks and lease extensions on the stream."""
 ENCODING_ERRORS = (TypeError, UnicodeEncodeError, OverflowError, RecursionError)
-_OPTIONS = {"Idempotency-Key": "idempotency_key", "traceparent": "traceparent", "tracestate": "tracestate"}
-"""The option of a frame for each HTTP header."""
 log = logging.getLogger("trimaran")
 
 
@@ -66,6 +56,23 @@ class Response(NamedTuple):
 
     document: Any
     is_repeat: bool
+
+
+class RequestOptions(TypedDict, total=False):
+    """The options of a request."""
+
+    idempotency_key: str | None
+    """Identifies the request across the caller's own retries. Defaults to a random key."""
+    deduplicate: bool
+    """False omits the idempotency key. Requests on receipts are safe to repeat without one."""
+    only_new: bool
+    """Whether to fail if the resource already exists."""
+    by_program: bool
+    """Whether definitions files must leave the created resource and the changed settings alone."""
+    trace: dict[str, str] | None
+    """W3C Trace Context headers."""
+    response_timeout_s: float
+    """How long to wait for each node's response, in addition to the wait of a long poll."""
 
 
 class Nodes:
@@ -86,314 +93,235 @@ class Nodes:
         Every node is tried at least once, even if `retry_timeout_s` is 0. `media_type` is the encoding of both requests
         and responses. `uses_stream` needs MessagePack.
         """
-        given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
-        access_key = find_key(access_key)
-        named = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
-        self.urls = [_with_scheme(url, has_key=bool(access_key)) for url in named]
-        for url in self.urls or [given]:
-            if not _is_url(url):
-                shown = repr(url) if len(url) < SECRET_CHARACTERS_MIN and "@" not in url else "****"
-                raise ValueError(f"{shown} is not a valid node URL: give one or more, such as http://127.0.0.1:7700")
-            if access_key and "@" in urlsplit(url).netloc:
-                raise ValueError(
-                    f"{without_password(url)} contains an access key, and another one is set or saved: remove the "
-                    "one in the URL, and give the key that you want in TRIMARAN_KEY"
-                )
-        self.headers = {
-            "Content-Type": media_type,
-            "Accept": media_type,
-            "User-Agent": f"trimaran-python/{__version__}",
-        }
-        self._codec: Any = msgspec.msgpack if media_type == MSGPACK else msgspec.json
-        self.temporary_keys: TemporaryKeys | None = None
-        if isinstance(access_key, TemporaryKey):
-            self.temporary_keys = TemporaryKeys(access_key, self.urls)
-        elif access_key:
-            if ":" not in access_key:
-                raise ValueError("the access key must have the form ID:SECRET")
-            self.headers["Authorization"] = basic(access_key)
-        self._ca_file = os.path.expanduser(ca_file or os.environ.get("TRIMARAN_CA", "").strip()) or None
-        if self._ca_file and not Path(self._ca_file).is_file():
-            raise ValueError(f"CA file {self._ca_file} not found: set ca or TRIMARAN_CA to the cluster's ca.crt")
-        self._tls: ssl.SSLContext | None = None
+        self.settings = Settings(urls, access_key, ca_file, media_type)
+        self.urls = self.settings.urls
+        credentials = self.settings.temporary_key
+        self.temporary_keys = None if credentials is None else TemporaryKeys(credentials, self.urls)
         self.retry_timeout_s = retry_timeout_s
-        self._http: aiohttp.ClientSession | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._codec: Any = msgspec.msgpack if media_type == MSGPACK else msgspec.json
         self._uses_stream = uses_stream
-        self._streams: Streams | None = None
+        self._connections: Connections | None = None
         self._has_logged_outage = False
         self.old_node_seen_s = -math.inf
         """When a node last refused a field of a receive that its release does not know."""
 
     async def close(self) -> None:
         """Close the connections."""
-        self._tls = None
-        http, self._http = self._http, None
-        streams, self._streams = self._streams, None
-        if http is not None:
+        self.settings.loaded_tls = None
+        connections, self._connections = self._connections, None
+        if connections is not None:
             self._finalizer.detach()
-            await _close(http, streams, self.temporary_keys)
+            await connections.close()
 
     async def stream(self, *, is_urgent: bool = False) -> Stream | None:
         """Return the stream for a subscription, opening it if necessary. None means that HTTP must be used.
 
         With `is_urgent`, a recent failure does not delay the next attempt to open it.
         """
-        await self._session()
-        return (
-            None if self._streams is None else await self._streams.for_subscription(self.urls[0], is_urgent=is_urgent)
-        )
+        connections = await self._connect()
+        return await connections.for_subscription(self.urls[0], is_urgent=is_urgent) if self._uses_stream else None
 
     def accepts_carried_acks(self) -> bool:
         """Whether the preferred node is known to accept acks in a receive."""
-        return self._streams is not None and self._streams.accepts_carried_acks(self.urls[0])
+        return self._connections is not None and self._connections.accepts_carried_acks(self.urls[0])
 
     def stop_carrying_acks(self) -> None:
         """Record that a node has rejected acks in a receive."""
-        if self._streams is not None:
-            self._streams.stop_carrying_acks()
+        if self._connections is not None:
+            self._connections.stop_carrying_acks()
 
     async def request(
-        self,
-        method: str,
-        path: str,
-        document: Any = None,
-        *,
-        idempotency_key: str | None = None,
-        deduplicate: bool = True,
-        only_new: bool = False,
-        by_program: bool = False,
-        trace: dict[str, str] | None = None,
-        response_timeout_s: float = RESPONSE_TIMEOUT_S,
+        self, method: str, path: str, document: Any = None, **options: Unpack[RequestOptions]
     ) -> Response:
-        """Send a request, and retry on other nodes until it succeeds or the retry timeout passes.
-
-        Args:
-            method: The HTTP method.
-            path: The path, including any query string.
-            document: The request body.
-            idempotency_key: Identifies the request across the caller's own retries. Defaults to a random key.
-            deduplicate: Whether to send an idempotency key. Requests on receipts are safe to repeat without one.
-            only_new: Whether to fail if the resource already exists.
-            by_program: Whether definitions files must leave the created resource and the changed settings alone.
-            trace: W3C Trace Context headers.
-            response_timeout_s: How long to wait for each node's response.
-
-        Raises:
-            APIError: The cluster rejected the request.
-            Unavailable: No node completed the request in time.
-            Unencodable: `document` cannot be encoded.
-        """
-        wait_s = _wait_s(path, document)
-        request = self.prepare(
-            method,
-            path,
-            document,
-            idempotency_key=idempotency_key,
-            deduplicate=deduplicate,
-            trace=trace,
-            response_timeout_s=response_timeout_s + wait_s,
-        )
-        if wait_s:
+        """Prepare and perform a request, which may be a long poll. `path` includes any query string."""
+        request = self.prepare(method, path, document, **options)
+        if wait_s := _wait_s(path, document):
+            request.timeout_s += wait_s
             request.wait_until_s = time.monotonic() + wait_s
-        if only_new:
-            request.headers["If-None-Match"] = "*"
-        if by_program:
-            request.headers["Trimaran-Owner"] = "program"
+        elif path.endswith("/receive") and not (isinstance(document, dict) and "wait_ms" in document):
+            request.timeout_s += QUEUE_WAIT_S_MAX
         return await self.perform(request)
 
-    def prepare(
-        self,
-        method: str,
-        path: str,
-        document: Any,
-        *,
-        idempotency_key: str | None = None,
-        deduplicate: bool = True,
-        trace: dict[str, str] | None = None,
-        response_timeout_s: float = RESPONSE_TIMEOUT_S,
-    ) -> Request:
-        """Encode a request. See `request` for the arguments. Raises `Unencodable`."""
+    def prepare(self, method: str, path: str, document: Any, **options: Unpack[RequestOptions]) -> Request:
+        """Encode a request with the body `document`. Raises `Unencodable`."""
+        trace = options.get("trace")
         headers = {name: value for name, value in trace.items() if value.isprintable()} if trace else {}
-        if deduplicate and method != "GET":
-            headers["Idempotency-Key"] = (
-                os.urandom(16).hex() if idempotency_key is None else _header_value(idempotency_key)
-            )
+        if options.get("deduplicate", True) and method != "GET":
+            key = options.get("idempotency_key")
+            headers["Idempotency-Key"] = os.urandom(16).hex() if key is None else _header_value(key)
+        if options.get("only_new"):
+            headers["If-None-Match"] = "*"
+        if options.get("by_program"):
+            headers["Trimaran-Owner"] = "program"
         try:
             data = None if document is None else self._codec.encode(document)
         except ENCODING_ERRORS as error:
             raise Unencodable(f"cannot encode the request, so nothing was sent: {error}") from error
-        return Request(method, path, data, headers, response_timeout_s)
+        return Request(method, path, data, headers, options.get("response_timeout_s", RESPONSE_TIMEOUT_S))
 
-    async def perform(
-        self, request: Request, *, failed: tuple[str, RetryableError] | None = None, is_repeat: bool = False
-    ) -> Response:
-        """Send an encoded request, with the retries and errors of `request`.
-
-        Args:
-            request: The request.
-            failed: The URL and the failure of a first attempt that the caller has made.
-            is_repeat: Whether the request may have taken effect already.
-        """
-        attempts = 0
-        untrusted = 0
-        first_failure_s = 0.0
-        failures: dict[str, str] = {}
+    async def perform(self, request: Request, attempts: _Attempts | None = None) -> Response:
+        """Send a request until it succeeds. Raises `APIError` for a rejection, and `Unavailable` if time runs out."""
+        attempts = attempts or _Attempts(self, request)
         while True:
-            url = self.urls[0]
-            attempts += 1
-            if failed is not None:
-                url, failure = failed
-                failed = None
-            else:
-                try:
-                    try:
-                        document = await self._attempt(url, request)
-                    except StreamBrokenError:  # The node may be healthy, so this does not count as an attempt.
-                        is_repeat = True
-                        document = await self._attempt_by_http(url, request)
-                except RetryableError as error:
-                    failure = error
-                except APIError as rejection:
-                    if is_repeat:
-                        rejection.outcome = "unknown"
-                    raise
-                else:
+            if attempts.pause_s is not None:
+                await asyncio.sleep(attempts.pause_s)
+            connections = await self._connect()
+            with attempts as url:
+                if self.temporary_keys is not None:
+                    attempts.authorize(await self.temporary_keys.get(connections.http, url))
+                transport = connections if self._uses_stream and not attempts.stays else connections.http
+                document = await transport.send(url, request)
+                if not (request.wait_until_s and attempts.continue_poll(document)):
                     self._has_logged_outage = False
-                    return Response(document, is_repeat)
-            failures[without_password(url)] = str(failure)
-            is_repeat |= failure.is_unknown
-            untrusted += failure.is_untrusted
-            pause_s = failure.pause_s
-            if not pause_s:
-                _demote(self.urls, url)
-                pause_s = 0.0 if attempts % len(self.urls) else min(BACKOFF_S * attempts, 1.0) * _jitter(0.5, 1)
-            # The retry timeout starts at the first failure, so it excludes the wait of a long poll.
-            first_failure_s = first_failure_s or time.monotonic()
-            elapsed_s = time.monotonic() - first_failure_s
-            has_tried_all = attempts >= len(self.urls) or failure.pause_s
-            if (has_tried_all and elapsed_s + pause_s > self.retry_timeout_s) or untrusted >= len(self.urls):
-                raise failure.final_error(failures, self.retry_timeout_s, "unknown" if is_repeat else "not_done")
-            if LOG_OUTAGE_AFTER_S < elapsed_s < self.retry_timeout_s and not self._has_logged_outage:
-                self._has_logged_outage = True
-                cause = "the cluster limits the rate of requests" if failure.pause_s else "the cluster is unavailable"
-                shown = without_password(url)
-                log.warning("%s; retrying for up to %g s. %s: %s", cause, self.retry_timeout_s, shown, failure)
-            await asyncio.sleep(pause_s)
+                    return Response(document, attempts.unknown_s < math.inf)
 
-    def tls_context(self) -> ssl.SSLContext:
-        """Return the TLS settings. They are created once, because loading the system's certificates is slow."""
-        if self._tls is None:
-            self._tls = context_trusting(self._ca_file)
-        return self._tls
+    def perform_blocking(self, request: Request, direct: DirectConnection) -> Any:
+        """Like `perform`, but make the first attempt in the caller's thread if possible. Returns only the document."""
+        attempts = _Attempts(self, request)
+        with attempts as url:
+            if (keys := self.temporary_keys) is not None and (key := keys.fresh) is not None:
+                attempts.authorize(key)
+            if url not in direct.unsupported and (keys is None or attempts.key is not None):
+                return direct.send(url, request)
+        return LOOP.run(self.perform(request, attempts)).document
 
-    async def _attempt(self, url: str, request: Request) -> Any:
-        """Send the request to one node. Raises `RetryableError` if a retry may succeed, and `APIError` otherwise."""
-        await self._session()
-        if self._streams is not None and (frame := frame_for(request)):
-            kind, name, body = frame
-            stream = self._streams.for_request(url)
-            size = len(body) + len(request.path) + sum(map(len, request.headers.values()))
-            if (
-                stream is not None
-                and kind not in stream.missing_features
-                and size < min(FRAME_BYTES_MAX, stream.message_bytes_max // 2)
-            ):
-                options = {_OPTIONS[name]: value for name, value in request.headers.items() if name in _OPTIONS}
-                return await stream.request(kind, name, msgspec.Raw(body), options, timeout_s=request.timeout_s)
-        return await self._attempt_by_http(url, request)
-
-    async def _attempt_by_http(self, url: str, request: Request) -> Any:
-        http = await self._session()
-        if self.temporary_keys is not None:
-            return await self._attempt_with_temporary_key(http, self.temporary_keys, url, request)
-        return await _send(http, url, request)
-
-    async def _attempt_with_temporary_key(
-        self, http: aiohttp.ClientSession, keys: TemporaryKeys, url: str, request: Request
-    ) -> Any:
-        """Send the request by HTTP, and again with a new key if its key expires before or during the request."""
-        was_refused = False
-        while True:
-            key = await keys.get(http, url)
-            try:
-                document = await _send(http, url, request, key.authorization)
-            except AccessDenied as denied:
-                if denied.error_type != KEY_EXPIRED:
-                    raise
-                keys.discard(key)
-                if was_refused:  # Even a new key has expired, so the nodes' clocks may differ.
-                    raise RetryableError(str(denied), rejection=denied) from None
-                was_refused = True
-                continue
-            # A node ends a long poll when its key expires.
-            if not key.expires_s <= time.monotonic() < request.wait_until_s or (document or {}).get("messages"):
-                return document
-            was_refused = False
-            request = self._with_remaining_wait(request)
-
-    def _with_remaining_wait(self, request: Request) -> Request:
-        """Shorten a long poll that is sent again. The idempotency key of a receive does not cover its wait."""
-        wait_ms = max(0, round(1000 * (request.wait_until_s - time.monotonic())))
-        path, count = re.subn(r"(?<=[?&]wait_ms=)\d+", str(wait_ms), request.path)
-        if count:
-            return replace(request, path=path)
-        return replace(request, data=self._codec.encode(self._codec.decode(request.data) | {"wait_ms": wait_ms}))
-
-    async def _session(self) -> aiohttp.ClientSession:
-        """Return the HTTP session. A session is bound to its event loop, so each `asyncio.run` gets a new one."""
-        loop = asyncio.get_running_loop()
-        if self._loop is not loop:
-            if self._loop is not None and self._loop.is_running():
+    async def _connect(self) -> Connections:
+        """Return the connections. They are bound to their event loop, so each `asyncio.run` gets new ones."""
+        if self._connections is not None and self._connections.loop is not asyncio.get_running_loop():
+            if self._connections.loop.is_running():
                 raise RuntimeError(
                     "this AsyncClient is in use by another event loop: create one per loop, or use Client"
                 )
             await self.close()
-            self._loop = loop
-        if self._http is None:
-            import aiohttp
+        if self._connections is None:
+            from trimaran.client.transport.connections import Connections
 
-            from trimaran.client.transport.resolver import Resolver
-
-            tls = self.tls_context() if self._ca_file else True
-            connector = aiohttp.TCPConnector(limit=0, ssl=tls, resolver=Resolver())
-            self._http = aiohttp.ClientSession(headers=self.headers, connector=connector)
-            keys = self.temporary_keys
-            self._streams = Streams(self._http, keys, partial(_demote, self.urls)) if self._uses_stream else None
-            CONNECTIONS[self] = loop
-            self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(
-                self, _close_soon, loop, self._http, self._streams, keys
-            )
+            self._connections = Connections(self.settings, self.temporary_keys, partial(_demote, self.urls))
+            CONNECTIONS[self] = self._connections.loop
+            self._finalizer: weakref.finalize[Any, Nodes] = weakref.finalize(self, self._connections.close_soon)
             self._finalizer.atexit = False
-        return self._http
+        return self._connections
 
 
-async def _send(http: aiohttp.ClientSession, url: str, request: Request, authorization: str = "") -> Any:
-    response, data = await attempt_by_http(http, url, request, authorization)
-    return interpret(url, request.path, response.status, response.headers, data)
+class _Attempts:
+    """The retry policy for one request. It does no I/O, so it serves both blocking and asynchronous code.
+
+    Each attempt is a block, `with attempts as url:`. Its failure is suppressed if another attempt should follow.
+    """
+
+    pause_s: float | None = None
+    """How long to wait before the next attempt."""
+    stays = False
+    """Whether the next attempt goes to the same node, at once and by HTTP, because the node was not at fault."""
+    unknown_s = math.inf
+    """The start of the first attempt that may have taken effect."""
+    _count = _untrusted = 0
+    _first_failure_s = 0.0
+    _was_refused = False
+
+    def __init__(self, nodes: Nodes, request: Request) -> None:
+        self._nodes = nodes
+        self._request = request
+        self._failures: dict[str, str] = {}
+
+    def __enter__(self) -> str:
+        self.key: IssuedKey | None = None
+        self.pause_s = None
+        self._started_s = clock.now_s()
+        if self._started_s > self.unknown_s + REPEAT_S_MAX and _relies_on_its_key(self._request):
+            cause = f"the request may have taken effect, and a retry after {REPEAT_S_MAX:g} s could duplicate it"
+            raise self._unavailable(cause, "Check whether it took effect before you repeat it")
+        if not self.stays:
+            self._url = self._nodes.urls[0]
+        return self._url
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        match error:
+            case None:
+                pass
+            case RetryableError():
+                self._fail_over(error)
+            case TransportUnusableError():
+                self.unknown_s = min(self.unknown_s, self._started_s)
+                self.stays = True
+            case APIError() if error.error_type == KEY_EXPIRED and self.key and self._nodes.temporary_keys:
+                self._nodes.temporary_keys.discard(self.key)
+                if self._was_refused:  # Even a new key has expired, so the nodes' clocks may differ.
+                    self._fail_over(RetryableError(str(error), rejection=error))
+                else:
+                    self.stays = self._was_refused = True
+            case _:
+                if isinstance(error, APIError) and self._outcome == "unknown":
+                    error.outcome = "unknown"
+                return False
+        return True
+
+    def authorize(self, key: IssuedKey) -> None:
+        """Make this attempt with a temporary key."""
+        self.key = key
+        self._request.headers["Authorization"] = key.authorization
+
+    def continue_poll(self, document: Any) -> bool:
+        """If the node has ended a long poll only because its key expired, plan the rest of it, and return True."""
+        request = self._request
+        now_s = time.monotonic()
+        if not (self.key and self.key.expires_s <= now_s < request.wait_until_s) or (document or {}).get("messages"):
+            return False
+        wait_ms = round(1000 * (request.wait_until_s - now_s))  # The idempotency key does not cover the wait.
+        request.path, is_in_query = re.subn(r"(?<=[?&]wait_ms=)\d+", str(wait_ms), request.path)
+        if not is_in_query:
+            request.data = self._nodes._codec.encode(self._nodes._codec.decode(request.data) | {"wait_ms": wait_ms})
+        self.stays = True
+        self._was_refused = False
+        return True
+
+    @property
+    def _outcome(self) -> Literal["not_done", "unknown"]:
+        return "unknown" if self.unknown_s < math.inf else "not_done"
+
+    def _fail_over(self, failure: RetryableError) -> None:
+        """Choose the node and the pause for the next attempt, or raise the final error."""
+        nodes = self._nodes
+        shown = without_password(self._url)
+        self._failures[shown] = str(failure)
+        self._count += 1
+        self._untrusted += failure.is_untrusted
+        self.stays = self._was_refused = False
+        if failure.is_unknown:
+            self.unknown_s = min(self.unknown_s, self._started_s)
+        self.pause_s = failure.pause_s
+        if not failure.pause_s:
+            _demote(nodes.urls, self._url)
+            self.pause_s = 0.0 if self._count % len(nodes.urls) else min(BACKOFF_S * self._count, 1.0) * _jitter(0.5, 1)
+        # The retry timeout starts at the first failure, so it excludes the wait of a long poll.
+        self._first_failure_s = self._first_failure_s or time.monotonic()
+        elapsed_s = time.monotonic() - self._first_failure_s
+        has_tried_all = self._count >= len(nodes.urls) or failure.pause_s
+        if (has_tried_all and elapsed_s + self.pause_s > nodes.retry_timeout_s) or self._untrusted >= len(nodes.urls):
+            if failure.rejection is not None:
+                failure.rejection.outcome = self._outcome
+                raise failure.rejection from None
+            cause = f"no node completed the request within {nodes.retry_timeout_s:g} s"
+            remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
+            raise (self._unavailable() if failure.is_untrusted else self._unavailable(cause, remedy)) from None
+        if LOG_OUTAGE_AFTER_S < elapsed_s < nodes.retry_timeout_s and not nodes._has_logged_outage:
+            nodes._has_logged_outage = True
+            cause = "the cluster limits the rate of requests" if failure.pause_s else "the cluster is unavailable"
+            log.warning("%s; retrying for up to %g s. %s: %s", cause, nodes.retry_timeout_s, shown, failure)
+
+    def _unavailable(self, cause: str = "", remedy: str = "") -> Unavailable:
+        details = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
+        return Unavailable(". ".join(filter(None, (cause, details, remedy))) + ".", self._outcome, self._failures)
+
+
+def _relies_on_its_key(request: Request) -> bool:
+    """Whether a repetition could create duplicates. That of a receive only leases other messages."""
+    return request.method == "POST" and "Idempotency-Key" in request.headers and not request.path.endswith("/receive")
 
 
 def _demote(urls: list[str], url: str) -> None:
-    """Move a failed node to the end."""
-    urls.sort(key=url.__eq__)
-
-
-async def _close(http: aiohttp.ClientSession, streams: Streams | None, keys: TemporaryKeys | None) -> None:
-    try:
-        if streams is not None:
-            await streams.close()
-        if keys is not None:
-            await keys.close()
-    finally:
-        await http.close()
-
-
-def _close_soon(
-    loop: asyncio.AbstractEventLoop, http: aiohttp.ClientSession, streams: Streams | None, keys: TemporaryKeys | None
-) -> None:
-    """Close the connections of a garbage-collected client. Safe to call from any thread."""
-    with suppress(RuntimeError):  # The loop is closed.
-        loop.call_soon_threadsafe(lambda: loop.create_task(_close(http, streams, keys)))
+    """Move a failed node to the end. Another thread could see an empty list during `list.sort`."""
+    urls[:] = sorted(urls, key=url.__eq__)
 
 
 def _wait_s(path: str, document: Any) -> float:
@@ -403,24 +331,6 @@ def _wait_s(path: str, document: Any) -> float:
         return max(0, wait_ms) / 1000 if isinstance(wait_ms, int) else 0.0
     wait_ms_text = parse_qs(urlsplit(path).query).get("wait_ms", ["0"])[0] if "wait_ms" in path else "0"
     return int(wait_ms_text) / 1000 if wait_ms_text.isdecimal() else 0.0
-
-
-def _with_scheme(url: str, *, has_key: bool) -> str:
-    """Add http:// to HOST:PORT, unless that guess could send a key or a token over a network unencrypted."""
-    address = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d+(/.*)?", url)
-    if address is None:
-        return url
-    if has_key and not re.fullmatch(r"localhost|127(\.\d+){3}|\[::1\]", address[1]):
-        raise ValueError(f"{url!r} has no scheme, and an access key is set: write https://{url} or http://{url}")
-    return f"http://{url}"
-
-
-def _is_url(url: str) -> bool:
-    try:
-        parts = urlsplit(url)
-        return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
-    except ValueError:
-        return False
 
 
 def _header_value(idempotency_key: str) -> str:

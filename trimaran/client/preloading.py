@@ -16,9 +16,7 @@ def preload() -> None:
 
     Interfaces for asyncio call this when they are imported, so that their first request does not stall an event loop.
     """
-    import aiohttp  # noqa: F401
-
-    from trimaran.client.transport import progress, resolver  # noqa: F401
+    from trimaran.client.transport import connections  # noqa: F401
 
 
 def preload_if_private() -> None:

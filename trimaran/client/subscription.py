@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.errors import APIError, Unavailable, Unencodable
@@ -16,7 +16,9 @@ from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.messages import AsyncMessage, messages_of
 from trimaran.client.nodes import ENCODING_ERRORS, Response
 from trimaran.client.options import Duration, milliseconds
-from trimaran.client.transport.stream import Stream
+
+if TYPE_CHECKING:
+    from trimaran.client.transport.stream import Stream
 
 T = TypeVar("T")
 WAIT_S = 20.0

@@ -135,6 +135,8 @@ class Connection:
 
 class Transport(Connection, asyncio.Transport):
     via = "http"
+    _unsent = 0
+    _sent_s = 0.0
 
     def attach(self, protocol: Any) -> Any:
         self._protocol = protocol
@@ -146,15 +148,20 @@ class Transport(Connection, asyncio.Transport):
             self.loop.call_soon(self._protocol.data_received, data)
 
     def write(self, data: Any) -> None:
-        if self.cluster.upload_bytes_per_s and len(data) > 1024:
-            self._protocol.pause_writing()
-            self.loop.call_later(len(data) / self.cluster.upload_bytes_per_s, self._finish_write, bytes(data))
+        if self._unsent or (self.cluster.upload_bytes_per_s and len(data) > 1024):
+            if not self._unsent:
+                self._protocol.pause_writing()
+            self._unsent += len(data)
+            self._sent_s = max(self._sent_s, self.loop.time()) + len(data) / self.cluster.upload_bytes_per_s
+            self.loop.call_at(self._sent_s, self._finish_write, bytes(data))
         else:
             self.loop.call_soon(self._feed, bytes(data))
 
     def _finish_write(self, data: bytes) -> None:
         if self.is_open:
-            self._protocol.resume_writing()
+            self._unsent -= len(data)
+            if not self._unsent:
+                self._protocol.resume_writing()
             self._feed(data)
 
     def close(self) -> None:

@@ -46,10 +46,10 @@ def test_token_that_is_malformed_is_not_sent(cluster: Cluster, token: Any, text:
 def test_ca_file_is_loaded_once(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     loaded = []
     monkeypatch.setattr(
-        "trimaran.client.nodes.context_trusting",
+        "trimaran.client.transport.settings.context_trusting",
         lambda path: loaded.append(path) or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
     )
     client = cluster.client(ca=__file__)
     cluster.run(client.queue("q").info())
     assert loaded == [__file__]
-    assert client.nodes.tls_context() is client.nodes.tls_context()
+    assert client.nodes.settings.tls_context() is client.nodes.settings.tls_context()

@@ -68,3 +68,9 @@ def test_deadline_ends_a_stalled_upload(cluster: Cluster, sender: Sender) -> Non
     with pytest.raises(Unavailable, match="timed out") as raised:
         sender(retry_timeout=0)("x" * 70_000)
     assert (raised.value.outcome, cluster.now_s) == ("unknown", 45)
+
+
+def test_deadline_of_a_receive_allows_for_the_wait_that_its_queue_may_set(cluster: Cluster) -> None:
+    cluster.script("receive", FROZEN, Reply(body={}))
+    cluster.blocking_client().request("POST", "/v1/queues/q/receive", {})
+    assert cluster.route() == "a@0 b@35"

@@ -117,3 +117,12 @@ def test_closing_stops_a_subscription_that_has_not_started_yet(cluster: Cluster)
     cluster.put()
     assert cluster.run(receiving).id == 1
     cluster.run(messages.aclose())
+
+
+def test_stopping_waits_only_once_for_a_release_that_is_stuck(cluster: Cluster) -> None:
+    client = cluster.client()
+    held = hold(cluster, 1, client)
+    cluster.fail_all(FROZEN)
+    cluster.run(client.release(held))
+    cluster.run(client.close())
+    assert cluster.now_s == 5

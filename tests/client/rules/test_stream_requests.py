@@ -3,6 +3,7 @@
 import asyncio
 from typing import Any
 
+import msgspec
 import pytest
 
 from tests.client.rules.cluster import FROZEN, LOST, NOT_DONE, OK, UNKNOWN, Cluster, Reply, problem, throttled
@@ -64,6 +65,26 @@ def test_stream_request_times_out_only_after_silence(cluster: Cluster) -> None:
     cluster.run(queue.send("x"))
     assert [(call.at_s, call.via) for call in cluster.calls("send")] == [(0, "stream"), (15.55, "http")]
     assert not cluster.streams
+
+
+def test_stream_deadline_restarts_with_each_piece_of_a_message(cluster: Cluster, queue: AsyncQueue) -> None:
+    data = msgspec.msgpack.encode([("ok", 1, {"messages": [{"message_id": 7}]})])
+    cluster.script("send", Reply(pieces=(bytes([0x82, len(data)]), data[:9], data[9:]), after_s=14))
+    assert (cluster.run(queue.send("x")), cluster.route("send")) == (7, "a@0")
+
+
+def test_stream_requests_have_their_own_deadlines(cluster: Cluster, queue: AsyncQueue) -> None:
+    cluster.faults["a"] = FROZEN
+    request = queue.client.nodes.request
+    cluster.gather(*[request("POST", "/v1/queues/q/complete", {}, response_timeout_s=each) for each in (9, 2, 5)])
+    assert cluster.route("complete") == "a@0 a@0 a@0 b@2 b@5 b@9"
+
+
+def test_stream_upload_may_outlast_the_deadline(cluster: Cluster, queue: AsyncQueue) -> None:
+    cluster.upload_bytes_per_s = 20_000
+    assert cluster.gather(*[queue.send_batch(["x" * 100_000]) for _ in range(8)]) == [[each] for each in range(1, 9)]
+    assert [call.via for call in cluster.calls("send")] == ["stream"] * 8
+    assert cluster.now_s > 40
 
 
 def test_stream_responses_may_come_in_any_order_or_too_late(cluster: Cluster, queue: AsyncQueue) -> None:

@@ -68,7 +68,7 @@ def test_temporary_key_of_a_blocking_send_is_replaced(cluster: Cluster) -> None:
     cluster.script("send", OK, EXPIRED, EXPIRED)
     queue = cluster.blocking_client(key=KEY).queue("q")
     assert [queue.send("x") for _ in range(3)] == [1, 2, 3]
-    assert keys_used(cluster) == "k1 k1 k1 k2 k2"
+    assert (cluster.route("send"), keys_used(cluster)) == ("a@0 a@0 a@0 b@0 b@0", "k1 k1 k2 k3 k3")
     assert [call.via for call in cluster.calls("send")] == ["http", "direct", "http", "http", "direct"]
 
 

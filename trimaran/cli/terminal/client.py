@@ -120,10 +120,10 @@ class Client:
         """Like `request`, but faster for a command's only request, which must not be a long poll."""
         from trimaran.cli.terminal.quick_connection import QuickConnection
 
-        with _command_errors(path), closing(QuickConnection(self._nodes)) as connection:
+        with _command_errors(path), closing(QuickConnection(self._nodes.settings)) as connection:
             request = self._nodes.prepare("POST", path, content, response_timeout_s=RESPONSE_TIMEOUT_S)
-            if "/." not in self.urls[0] + path and connection.open():  # only aiohttp resolves dot segments
-                return cast(_R, connection.request(request))
+            if "/." not in self.urls[0] + path and connection.open(self.urls[0]):  # only aiohttp resolves dot segments
+                return cast(_R, self._nodes.perform_blocking(request, connection))
             return cast(_R, in_background(self._nodes.perform(request)).document)
 
     def pages(self, path: str, key: str, *, returns: type[_R]) -> list[_R]:

@@ -9,8 +9,8 @@ from io import BytesIO
 from types import SimpleNamespace
 from typing import Any
 
-from trimaran.client.transport.attempts import RetryableError
-from trimaran.client.transport.direct import DirectConnection, UnsupportedResponseError, read_response
+from trimaran.client.transport.attempts import RetryableError, TransportUnusableError
+from trimaran.client.transport.direct import DirectConnection, read_response
 
 OPEN_S = 0.25
 """Time for the name lookup and the handshakes. After it, aiohttp takes over, which tries addresses in parallel."""
@@ -19,15 +19,15 @@ OPEN_S = 0.25
 class QuickConnection(DirectConnection):
     """A direct connection that leaves all failures to connect to aiohttp, and also reads HTTP/1.0 and chunks."""
 
-    def open(self) -> bool:
-        """Connect to the preferred node. If this returns False, the caller must use `Nodes` instead."""
+    def open(self, url: str) -> bool:
+        """Connect to a node. If this returns False, the caller must use `Nodes.perform` instead."""
 
         def connect() -> None:
             with suppress(RetryableError):
-                self._connect(self._nodes.urls[0])
+                self._connect(url)
             self.release()
 
-        if not self.acquire():
+        if url in self.unsupported or self._settings.temporary_key or not self.acquire():
             return False
         thread = threading.Thread(target=connect, daemon=True)  # a name lookup has no timeout
         thread.start()
@@ -41,7 +41,7 @@ class QuickConnection(DirectConnection):
         with connection.makefile("rb") as reader:
             if not (received := reader.peek()):
                 raise EOFError
-            with suppress(UnsupportedResponseError, EOFError):
+            with suppress(TransportUnusableError, EOFError):
                 return read_response(BytesIO(received).read)
             from http.client import HTTPException, HTTPResponse  # slow to import
 
@@ -51,7 +51,7 @@ class QuickConnection(DirectConnection):
                     response.begin()
                     fields = {name.lower(): value for name, value in response.getheaders()}
                     if response.status < 200 or "content-encoding" in fields:
-                        raise UnsupportedResponseError
+                        raise TransportUnusableError
                     return response.status, fields, response.read()
             except HTTPException as error:
                 raise RetryableError(f"invalid HTTP response: {type(error).__name__}", is_unknown=True) from error

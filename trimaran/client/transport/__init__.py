@@ -1,1 +1,1 @@
-"""The connections to a node: HTTP, the stream, and the direct connection of a blocking send."""
+"""The transports: HTTP, the stream, and the direct connection of a blocking send. See `attempts.Transport`."""

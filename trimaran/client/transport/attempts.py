@@ -1,33 +1,37 @@
-"""One attempt of a request at one node, and the meaning of its response or failure, on any kind of connection."""
+"""The interface of the transports: one attempt at one node, and the meaning of its response or failure."""
 
-from __future__ import annotations
-
-import base64
 import errno
+import socket
 import ssl
+import sys
 from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Protocol, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
 
-from trimaran.client.errors import APIError, Unavailable, api_error, without_password
+from trimaran.client.errors import APIError, api_error, without_password
 
-if TYPE_CHECKING:
-    import aiohttp
-
+T_co = TypeVar("T_co", covariant=True)
 CONNECT_TIMEOUT_S = 2.0
 """A node that does not accept a connection within this time is treated as down."""
 RESPONSE_TIMEOUT_S = 15.0
 """Response timeout, in addition to any long-poll time. It exceeds the time for which a node holds a request."""
+PIECE_BYTES = 64 * 1024
+"""Large requests are sent in pieces, so that their progress is visible."""
 JSON = "application/json"
 MSGPACK = "application/msgpack"
+_TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
+"""Windows lacks this option. Python builds for old Linux systems lack only the constant."""
 _HOSTNAME_MISMATCH = (62, 64)
 """OpenSSL's verification codes for a host name mismatch and an IP address mismatch."""
 
 
-class Request(msgspec.Struct):
+@dataclass(slots=True, repr=False)  # The headers may hold a temporary key.
+class Request:
     """An encoded request. Every attempt sends the same bytes under the same idempotency key."""
 
     method: str
@@ -38,88 +42,53 @@ class Request(msgspec.Struct):
     """How long one node may take to respond, or to take or send the next piece of a large body."""
     wait_until_s: float = 0.0
     """For a long poll, the monotonic time at which its wait ends."""
+    token: bytes = b""
+    """A secret in `data`. Errors quote the response of a server that is not a node, which may quote the request."""
 
 
+class Transport(Protocol[T_co]):
+    """A way to reach a node. It never retries, and leaves the choice of the node and the key to `Nodes`."""
+
+    def send(self, url: str, request: Request) -> T_co:
+        """Return the decoded response, or an awaitable of it. Raises `RetryableError` and `APIError`."""
+
+
+@dataclass(eq=False)
 class RetryableError(Exception):
-    """An attempt failed, and the request should be retried."""
+    """An attempt failed, and another one may succeed."""
 
-    def __init__(
-        self,
-        detail: str,
-        *,
-        is_unknown: bool = False,
-        is_untrusted: bool = False,
-        pause_s: float = 0.0,
-        rejection: APIError | None = None,
-    ) -> None:
-        """Describe a failed attempt.
+    detail: str
+    is_unknown: bool = False
+    """Whether the attempt may have taken effect."""
+    is_untrusted: bool = False
+    """Whether the node's certificate failed verification."""
+    pause_s: float = 0.0
+    """If not zero, wait this long and retry the same node."""
+    rejection: APIError | None = None
+    """The error to raise if this was the last attempt."""
 
-        Args:
-            detail: The cause of the failure.
-            is_unknown: Whether the attempt may have taken effect.
-            is_untrusted: Whether the node's certificate failed verification.
-            pause_s: If not zero, wait this long and retry the same node.
-            rejection: The error to raise if this was the last attempt.
-        """
-        super().__init__(detail.rstrip("."))
-        self.is_unknown = is_unknown
-        self.is_untrusted = is_untrusted
-        self.pause_s = pause_s
-        self._rejection = rejection
-
-    def final_error(
-        self, failures: dict[str, str], retry_timeout_s: float, outcome: Literal["not_done", "unknown"]
-    ) -> Exception:
-        """Return the exception to raise when no attempts are left."""
-        if self._rejection is not None:
-            self._rejection.outcome = outcome
-            return self._rejection
-        details = "; ".join(f"{url}: {reason}" for url, reason in failures.items())
-        if self.is_untrusted:
-            return Unavailable(f"{details}.", outcome, failures)
-        remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
-        return Unavailable(
-            f"no node completed the request within {retry_timeout_s:g} s. {details}. {remedy}.", outcome, failures
-        )
+    def __str__(self) -> str:
+        return self.detail.rstrip(".")
 
 
-def basic(access_key: str) -> str:
-    """Return the Authorization header for ID:SECRET."""
-    return "Basic " + base64.b64encode(access_key.encode()).decode()
+class TransportUnusableError(Exception):
+    """The stream has ended, or only aiohttp can read the response. The node may have completed the request."""
 
 
-async def attempt_by_http(
-    http: aiohttp.ClientSession, url: str, request: Request, authorization: str = ""
-) -> tuple[aiohttp.ClientResponse, bytes]:
-    """Send a request to one node, and return the response with its body. Raises `RetryableError`."""
-    import aiohttp
-
-    from trimaran.client.transport import progress
-
-    try:
-        return await progress.exchange(
-            *(http, request.method, url + request.path, request.data, request.timeout_s),
-            headers=request.headers | {"Authorization": authorization} if authorization else request.headers,
-            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
-            allow_redirects=False,
-        )
-    except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
-        cause = error.certificate_error if isinstance(error, aiohttp.ClientConnectorCertificateError) else error
-        raise RetryableError(
-            describe(cause, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
-        ) from error
-    except aiohttp.ServerDisconnectedError as error:
-        raise RetryableError(describe(EOFError()), is_unknown=True) from error
-    except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
-        raise RetryableError(describe(error), is_unknown=True) from error
+def limit_unsent(connection: Any) -> None:
+    """Keep the kernel from buffering megabytes for a socket, which would hide the progress of an upload."""
+    if _TCP_NOTSENT_LOWAT is not None and connection is not None:
+        with suppress(OSError):
+            connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, 2 * PIECE_BYTES)
 
 
-def interpret(url: str, path: str, status: int, headers: Mapping[str, str], data: bytes) -> Any:
+def interpret(url: str, request: Request, status: int, headers: Mapping[str, str], data: bytes) -> Any:
     """Decode an HTTP response. Raises `RetryableError` if a retry may succeed, and `APIError` for other failures.
 
     `headers` must accept lower-case names.
     """
-    document = _decode(url, path, status, headers, data)
+    shown = data.replace(request.token, b"[token]") if request.token else data
+    document = _decode(url, request.path, status, headers, shown)
     if status < 300:
         return document
     retry_after = headers.get("retry-after")
@@ -135,6 +104,12 @@ def failure(status: int, problem: dict[str, Any], retry_after_s: float | None) -
         outcome = f" (outcome: {problem['outcome']})" if "outcome" in problem else ""
         return RetryableError(str(rejection).rstrip(".") + outcome, is_unknown=problem.get("outcome") != "not_done")
     return rejection
+
+
+def connection_failure(error: BaseException, *, is_connecting: bool = False) -> RetryableError:
+    """Return the exception for a failed connection. Once it is open, the request may have taken effect."""
+    detail = describe(error, is_connecting=is_connecting)
+    return RetryableError(detail, is_unknown=not is_connecting, is_untrusted=isinstance(error, ssl.CertificateError))
 
 
 def describe(error: BaseException, *, is_connecting: bool = False) -> str:

@@ -1,7 +1,4 @@
-"""A connection in the caller's thread, which saves a blocking send two switches between threads.
-
-It makes only the first attempt of a request. `Nodes` makes all retries, under the same idempotency key.
-"""
+"""A connection in the caller's thread, which saves a blocking send two switches between threads."""
 
 from __future__ import annotations
 
@@ -11,16 +8,15 @@ import ssl
 import time
 import weakref
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
 from trimaran.client.background import LOOP
-from trimaran.client.errors import AccessDenied
-from trimaran.client.nodes import Nodes
 from trimaran.client.threads import is_gevent_active, native_lock, thread_id
-from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, Request, RetryableError, describe, interpret
-from trimaran.client.transport.pieces import PIECE_BYTES, limit_unsent
-from trimaran.client.transport.temporary_keys import KEY_EXPIRED
+from trimaran.client.transport import attempts
+from trimaran.client.transport.attempts import PIECE_BYTES, Request, TransportUnusableError, connection_failure
+from trimaran.client.transport.settings import Settings
 
 IDLE_S = 15.0
 """An idle connection is replaced after this time, because a firewall may have dropped it silently."""
@@ -29,39 +25,25 @@ _PLAIN_URL = re.compile(r"[\w.:/\[\]-]+", re.ASCII)
 """A URL without credentials, and without characters that need encoding."""
 
 
-class UnsupportedResponseError(Exception):
-    """The response is not plain HTTP/1.1 with a Content-Length, so only aiohttp can read it."""
-
-
 class DirectConnection:
     """One keep-alive HTTP connection to the preferred node, used by one caller at a time."""
 
-    def __init__(self, nodes: Nodes) -> None:
-        self._nodes = nodes
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
         self._lock = native_lock()
         self._socket: socket.socket | None = None
         self._url = ""
         self._prefix = ""
         self._headers = ""
-        self._authorization = ""
-        """The header line of the temporary key for the current request."""
         self._owner: int | None = None
         """Under gevent, the thread that opened the socket, which no other thread can use."""
         self._used_s = 0.0
-        self._unsupported = {url for url in nodes.urls if not _PLAIN_URL.fullmatch(url)}
+        self.unsupported = {url for url in settings.urls if not _PLAIN_URL.fullmatch(url)}
         """URLs that need aiohttp, because of their form or because of the responses that they gave."""
 
     def acquire(self) -> bool:
         """Reserve the connection until `release`. Returns False if the caller must use the background loop instead."""
-        keys = self._nodes.temporary_keys
-        key = None if keys is None else keys.fresh
-        if self._nodes.urls[0] in self._unsupported or (keys is not None and key is None):
-            return False
-        if not (LOOP.can_block and self._lock.acquire(blocking=False)):
-            return False
-        if key is not None:
-            self._authorization = f"Authorization: {key.authorization}\r\n"
-        return True
+        return LOOP.can_block and self._lock.acquire(blocking=False)
 
     def release(self) -> None:
         """End the reservation."""
@@ -73,30 +55,13 @@ class DirectConnection:
             self._disconnect()
             self._lock.release()
 
-    def request(self, request: Request) -> Any:
-        """Send a request and return the decoded response. Retries and errors are those of `Nodes.request`."""
-        url = self._nodes.urls[0]
-        try:
-            return self._attempt(url, request)
-        except RetryableError as error:
-            failure = error
-        except AccessDenied as denied:
-            if denied.error_type != KEY_EXPIRED:
-                raise
-            return LOOP.run(self._nodes.perform(request)).document
-        except UnsupportedResponseError:
-            self._unsupported.add(url)
-            return LOOP.run(self._nodes.perform(request, is_repeat=True)).document
-        return LOOP.run(self._nodes.perform(request, failed=(url, failure))).document
-
-    def _attempt(self, url: str, request: Request) -> Any:
+    def send(self, url: str, request: Request) -> Any:
+        """Make one attempt, and block until it ends."""
         connection = self._socket if self._socket is not None and self._is_usable(self._socket, url) else None
         connection = connection or self._connect(url)
         data = request.data or b""
         headers = "".join([f"{name}: {value}\r\n" for name, value in request.headers.items()])
-        head = (
-            f"{request.method} {self._prefix}{request.path} HTTP/1.1\r\n{self._headers}{self._authorization}{headers}"
-        )
+        head = f"{request.method} {self._prefix}{request.path} HTTP/1.1\r\n{self._headers}{headers}"
         is_reusable = False
         try:
             connection.settimeout(request.timeout_s)
@@ -110,13 +75,16 @@ class DirectConnection:
                 is_sent = False
             status, fields, body = self._read(connection)
             is_reusable = is_sent and fields.get("connection", "").lower() != "close"
+        except TransportUnusableError:
+            self.unsupported.add(url)
+            raise
         except (OSError, EOFError) as error:
-            raise RetryableError(describe(error), is_unknown=True) from error
+            raise connection_failure(error) from error
         finally:
             self._used_s = time.monotonic()
             if not is_reusable:
                 self._disconnect()
-        return interpret(url, request.path, status, fields, body)
+        return attempts.interpret(url, request, status, fields, body)
 
     def _read(self, connection: socket.socket) -> tuple[int, dict[str, str], bytes]:
         return read_response(connection.recv)
@@ -139,21 +107,20 @@ class DirectConnection:
         parts = urlsplit(url)
         is_tls = parts.scheme == "https"
         host = parts.hostname
+        port = parts.port or (443 if is_tls else 80)
         try:
-            connection = socket.create_connection((host, parts.port or (443 if is_tls else 80)), CONNECT_TIMEOUT_S)
+            connection = socket.create_connection((host, port), attempts.CONNECT_TIMEOUT_S)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            limit_unsent(connection)
+            attempts.limit_unsent(connection)
             if is_tls:
-                connection = self._nodes.tls_context().wrap_socket(connection, server_hostname=host)
+                connection = self._settings.tls_context().wrap_socket(connection, server_hostname=host)
         except (OSError, UnicodeError) as error:
-            raise RetryableError(
-                describe(error, is_connecting=True), is_untrusted=isinstance(error, ssl.CertificateError)
-            ) from error
+            raise connection_failure(error, is_connecting=True) from error
         self._socket = connection
         self._url = url
         self._owner = _owner()
         self._prefix = parts.path
-        headers = {"Host": parts.netloc} | self._nodes.headers
+        headers = {"Host": parts.netloc} | self._settings.headers
         self._headers = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         self._close_socket = weakref.finalize(self, connection.close)
         self._close_socket.atexit = False
@@ -170,23 +137,29 @@ def _owner() -> int | None:
 
 
 def read_response(recv: Callable[[int], bytes]) -> tuple[int, dict[str, str], bytes]:
-    """Return a response's status, its headers with lower-case names, and its body."""
+    """Read plain HTTP/1.1 with a Content-Length. Returns the status, the headers in lower case, and the body."""
     data = recv(65536)
     while (end := data.find(b"\r\n\r\n")) < 0:
         if len(data) > HEAD_BYTES_MAX or not b"HTTP/1.1 ".startswith(data[:9]):
-            raise UnsupportedResponseError
+            raise TransportUnusableError
         data += _read_more(recv)
-    first, *lines = data[:end].decode("latin-1").split("\r\n")
+    status, fields, length = _parse_head(data[:end])
+    body = data[end + 4 :]
+    while len(body) < length:
+        body += _read_more(recv)
+    return status, fields, body[:length]
+
+
+@lru_cache(maxsize=8)  # Successive responses mostly have the same head.
+def _parse_head(head: bytes) -> tuple[int, dict[str, str], int]:
+    first, *lines = head.decode("latin-1").split("\r\n")
     fields = {name.lower(): value.strip() for name, _, value in [line.partition(":") for line in lines]}
     status = first[9:12]
     length = fields.get("content-length", "")
     is_encoded = "transfer-encoding" in fields or "content-encoding" in fields
     if is_encoded or not (first.startswith("HTTP/1.1 ") and status.isdecimal() and length.isdecimal()):
-        raise UnsupportedResponseError
-    body = data[end + 4 :]
-    while len(body) < int(length):
-        body += _read_more(recv)
-    return int(status), fields, body[: int(length)]
+        raise TransportUnusableError
+    return int(status), fields, int(length)
 
 
 def _read_more(recv: Callable[[int], bytes]) -> bytes:

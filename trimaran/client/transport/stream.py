@@ -8,17 +8,16 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+import aiohttp
 import msgspec
 
 from trimaran.client.errors import AccessDenied, APIError, without_password
-from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, RESPONSE_TIMEOUT_S, RetryableError, failure
+from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S, RetryableError, TransportUnusableError, failure
 from trimaran.client.transport.forks import not_inherited
+from trimaran.client.transport.http import HttpTransport
 from trimaran.client.transport.temporary_keys import KEY_EXPIRED, IssuedKey, TemporaryKeys
-
-if TYPE_CHECKING:
-    import aiohttp
 
 SUBPROTOCOL = "trimaran.v1.msgpack"
 REOPEN_AFTER_FAILURE_S = 1.0
@@ -29,6 +28,8 @@ HEARTBEAT_S = 20.0
 IDLE_S = 60.0
 """A stream without subscriptions is closed after this time, or up to twice as long, without a request."""
 CLOSE_TIMEOUT_S = 1.0
+MESSAGE_BYTES_MAX = 256 * 1024
+"""The node responds only to whole WebSocket messages, so a larger one would hide the progress of a slow upload."""
 FEATURES = frozenset({"one_per_group", "return_after_ms", "silence_ms", "complete", "input"})
 """The fields of a subscription, and the frames, that are sent only to a node whose hello lists them."""
 _ARRAY_HEADER_BYTES = 5
@@ -46,10 +47,6 @@ class _Listener(NamedTuple):
     on_accepted: Callable[[], None]
 
 
-class StreamBrokenError(Exception):
-    """The stream ended before the response arrived, so the request may have taken effect."""
-
-
 class _RefusedError(Exception):
     """The node or a proxy does not provide a stream."""
 
@@ -62,7 +59,7 @@ class Stream:
     """
 
     def __init__(
-        self, url: str, http: aiohttp.ClientSession, keys: TemporaryKeys | None, on_node_failure: Callable[[], None]
+        self, url: str, http: HttpTransport, keys: TemporaryKeys | None, on_node_failure: Callable[[], None]
     ) -> None:
         self.url = url
         self._keys = keys
@@ -83,7 +80,10 @@ class Stream:
         self._loop = asyncio.get_running_loop()
         self._ids = count(1)
         self._requests: dict[int, asyncio.Future[Any]] = {}
-        self._timers: dict[int, asyncio.TimerHandle] = {}
+        self._timeouts: dict[int, tuple[float, float]] = {}
+        """The start and the timeout of each request. They share one timer, because timers are costly."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._check_s = math.inf
         self._subscriptions: dict[int, _Listener] = {}
         self._frames: list[bytes] = []
         self._credits: list[bytes] = []
@@ -96,21 +96,23 @@ class Stream:
         self.task.add_done_callback(lambda _: self._end())
 
     async def request(self, kind: str, *arguments: Any, timeout_s: float = RESPONSE_TIMEOUT_S) -> Any:
-        """Send a frame and return its response. Raises `APIError`, `RetryableError` and `StreamBrokenError`.
+        """Send a frame and return its response. Raises `APIError`, `RetryableError` and `TransportUnusableError`.
 
         The timeout restarts whenever the node sends something, because the response may be behind deliveries.
         """
         if self._has_ended:
-            raise StreamBrokenError
+            raise TransportUnusableError
         number = next(self._ids)
         self._is_used |= kind != "auth"
         self._write(self._frames, (kind, number, *arguments))
         response = self._requests[number] = self._loop.create_future()
-        self._timers[number] = self._loop.call_later(timeout_s, self._time_out, number, timeout_s)
+        now_s = self._loop.time()
+        self._timeouts[number] = now_s, timeout_s
+        self._check_by(now_s + timeout_s)
         try:
             return await response
         finally:
-            self._timers.pop(number).cancel()
+            del self._timeouts[number]
             del self._requests[number], response  # An exception would otherwise be in a cycle with its future.
             self._close_if_finished()
 
@@ -141,7 +143,7 @@ class Stream:
         try:
             with suppress(RetryableError, APIError):
                 await self.request("unsubscribe", subscription)
-        except StreamBrokenError:
+        except TransportUnusableError:
             return False
         finally:
             del self._subscriptions[subscription]
@@ -168,28 +170,36 @@ class Stream:
         if not (self.is_open or self._requests or self._subscriptions or self._has_ended or self.task.cancelling()):
             self.task.cancel()
 
-    def _time_out(self, number: int, timeout_s: float) -> None:
-        if (left_s := self._heard_s + timeout_s - self._loop.time()) > 0:
-            self._timers[number] = self._loop.call_later(left_s, self._time_out, number, timeout_s)
-        elif not (response := self._requests[number]).done():
-            response.set_exception(RetryableError("timed out", is_unknown=True))
-            self._leave_node()
+    def _check_by(self, due_s: float) -> None:
+        if due_s < self._check_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._check_s = due_s
+            self._timer = self._loop.call_at(due_s, self._time_out)
+
+    def _time_out(self) -> None:
+        self._check_s = math.inf
+        for number, (started_s, timeout_s) in self._timeouts.items():
+            if (due_s := max(started_s, self._heard_s) + timeout_s) > self._loop.time():
+                self._check_by(due_s)
+            elif not (response := self._requests[number]).done():
+                response.set_exception(RetryableError("timed out", is_unknown=True))
+                self._leave_node()
 
     def _write(self, frames: list[bytes], frame: tuple[Any, ...]) -> None:
         frames.append(_encode(frame))
         self._has_frames.set()
 
-    async def _run(self, http: aiohttp.ClientSession) -> None:
-        import aiohttp
-
-        redirects = aiohttp.TraceConfig()
-        redirects.on_request_redirect.append(_refuse_redirect)
+    async def _run(self, http: HttpTransport) -> None:
+        hooks = aiohttp.TraceConfig()
+        hooks.on_request_redirect.append(_refuse_redirect)
+        hooks.on_request_end.append(self._watch_input)
         session = aiohttp.ClientSession(
-            connector=http.connector,
+            connector=http.session.connector,
             connector_owner=False,
-            headers=http.headers,
-            timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S),
-            trace_configs=[redirects],
+            headers=http.session.headers,
+            timeout=http.session.timeout,
+            trace_configs=[hooks],
         )
         socket = None
         helpers = []
@@ -231,8 +241,6 @@ class Stream:
                 session.detach()
 
     async def _connect(self, session: aiohttp.ClientSession) -> aiohttp.ClientWebSocketResponse:
-        import aiohttp
-
         url = f"{self.url}/v1/stream"
         try:
             return await session.ws_connect(url, protocols=[SUBPROTOCOL], max_msg_size=0, heartbeat=HEARTBEAT_S)
@@ -248,9 +256,21 @@ class Stream:
         self.node_has_streams = status == 426
         raise _RefusedError(f"HTTP {status}")
 
-    async def _read_hello(self, socket: aiohttp.ClientWebSocketResponse) -> None:
-        import aiohttp
+    async def _watch_input(self, _session: object, _context: object, upgrade: Any) -> None:
+        """Count the parts of a WebSocket message as progress, because aiohttp reports only whole ones."""
 
+        def on_data(data: bytes) -> None:
+            self._heard_s = self._loop.time()
+            parse(data)
+
+        if upgrade.response.status == 101:
+            with suppress(AttributeError, NotImplementedError):  # The connection has ended, or cannot be watched.
+                protocol = upgrade.response.connection.protocol
+                parse = protocol.data_received
+                protocol.data_received = on_data
+                protocol.transport.set_protocol(protocol)  # uvloop caches the method
+
+    async def _read_hello(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         if socket.protocol != SUBPROTOCOL:
             raise _RefusedError("the subprotocol was not accepted")
         message = await socket.receive()
@@ -298,23 +318,20 @@ class Stream:
         self._keys.discard(self._key)
         return True
 
-    async def _renew(self, http: aiohttp.ClientSession, keys: TemporaryKeys, key: IssuedKey) -> None:
+    async def _renew(self, http: HttpTransport, keys: TemporaryKeys, key: IssuedKey) -> None:
         """Send each new temporary key to the node, which would otherwise close the stream when the old one expires."""
-        while True:
-            latest = await keys.successor(http, key)
-            try:
-                await self.request("auth", {"key_id": latest.id, "secret": latest.secret})
-                key = self._key = latest
-            except RetryableError:
-                await asyncio.sleep(key.retry_s)
-            except (APIError, StreamBrokenError):  # A token of another holder, for example, needs a new stream.
-                self.retire()
-                return
+
+        async def present(latest: IssuedKey) -> None:
+            await self.request("auth", {"key_id": latest.id, "secret": latest.secret})
+            self._key = latest
+
+        with suppress(APIError, TransportUnusableError):  # A token of another holder, for example, needs a new stream.
+            await keys.follow(http, key, present)
+        self.retire()
 
     async def _send_frames(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         """Write the frames of each pass of the event loop in as few WebSocket messages as the limits allow."""
-        import aiohttp
-
+        bytes_max = min(self.message_bytes_max, MESSAGE_BYTES_MAX)
         with suppress(aiohttp.ClientError, OSError):  # The reader notices that the connection has ended.
             while True:
                 await self._has_frames.wait()
@@ -325,7 +342,7 @@ class Stream:
                 start = size = 0
                 for index, frame in enumerate(frames):
                     size += len(frame)
-                    if size > self.message_bytes_max or index - start == self._frames_max:
+                    if (size > bytes_max and index > start) or index - start == self._frames_max:
                         await socket.send_bytes(_array(frames[start:index]))
                         start = index
                         size = len(frame)
@@ -342,7 +359,7 @@ class Stream:
         self.retire()
         for response in self._requests.values():
             if not response.done():
-                response.set_exception(StreamBrokenError())
+                response.set_exception(TransportUnusableError())
 
 
 def _array(items: list[bytes]) -> bytes:

@@ -12,8 +12,8 @@ import logging
 import math
 import random
 import time
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
 
 import msgspec
 
@@ -21,19 +21,10 @@ from trimaran.client.credentials import TemporaryKey, no_temporary_key
 from trimaran.client.errors import AccessDenied, APIError, without_password
 from trimaran.client.threads import call_in_thread
 from trimaran.client.transport import program_keys
-from trimaran.client.transport.attempts import (
-    JSON,
-    RESPONSE_TIMEOUT_S,
-    Request,
-    RetryableError,
-    attempt_by_http,
-    basic,
-    interpret,
-)
+from trimaran.client.transport.attempts import JSON, RESPONSE_TIMEOUT_S, Request, RetryableError, Transport
+from trimaran.client.transport.settings import basic
 
-if TYPE_CHECKING:
-    import aiohttp
-
+Http = Transport[Awaitable[Any]]
 PATH = "/v1/temporary-keys"
 KEY_EXPIRED = "key-expired"
 """The type of the error that a node gives an expired key."""
@@ -89,31 +80,36 @@ class TemporaryKeys:
         key = self._key
         return key if key is not None and time.monotonic() < min(self._renew_s, key.expires_s) else None
 
-    async def get(self, http: aiohttp.ClientSession, url: str) -> IssuedKey:
+    async def get(self, http: Http, url: str) -> IssuedKey:
         """Return a key that has not expired, from the node at `url` if there is none.
 
         Raises `AccessDenied`, and `RetryableError` if another attempt or another node may succeed.
         """
         now_s = time.monotonic()
-        if self._key is not None and now_s < self._key.expires_s:
+        if (key := self._key) is not None and now_s < key.expires_s:
             if now_s >= self._renew_s:
-                self._start(_RENEWAL, self._renew(http, self._key))
-            return self._key
+                self._start(_RENEWAL, self._renew(http, key))
+            return key
         task = self._start(url, self._exchange_or_borrow(http, url))
         await asyncio.wait({task})  # Cancelling one request must not cancel the exchange of the others.
         if task.cancelled():
             raise RetryableError("the client was closed")
-        key: IssuedKey = task.result()
-        return key
+        issued: IssuedKey = task.result()
+        return issued
 
-    async def successor(self, http: aiohttp.ClientSession, key: IssuedKey) -> IssuedKey:
-        """Wait until `key` has been replaced, and return the current key. This renews it when that is due."""
-        while self._key is None or self._key is key:
-            if (left_s := self._renew_s - time.monotonic()) > 0:
+    async def follow(self, http: Http, key: IssuedKey, present: Callable[[IssuedKey], Awaitable[None]]) -> None:
+        """Renew `key` for a connection that outlives it, and `present` each successor until the node accepts it."""
+        while True:
+            if (latest := self._key) is not None and latest is not key:
+                try:
+                    await present(latest)
+                    key = latest
+                except RetryableError:
+                    await asyncio.sleep(key.retry_s)
+            elif (left_s := self._renew_s - time.monotonic()) > 0:
                 await asyncio.sleep(left_s)
             else:
                 await asyncio.wait({self._start(_RENEWAL, self._renew(http, key))})
-        return self._key
 
     def discard(self, key: IssuedKey) -> None:
         """Stop using a key that a node has refused. A suspended process or a clock step makes a key expire early."""
@@ -140,7 +136,7 @@ class TemporaryKeys:
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         return task
 
-    async def _renew(self, http: aiohttp.ClientSession, key: IssuedKey) -> None:
+    async def _renew(self, http: Http, key: IssuedKey) -> None:
         """Ask each node in turn for a new key. If none gives one, the old key stays in use until it expires."""
         for url in list(self._urls):
             try:
@@ -157,7 +153,7 @@ class TemporaryKeys:
             left_s = max(0.0, key.expires_s - time.monotonic())
             log.warning("cannot renew the temporary key, which expires in %.0f s; retrying. %s", left_s, cause)
 
-    async def _exchange_or_borrow(self, http: aiohttp.ClientSession, url: str) -> IssuedKey:
+    async def _exchange_or_borrow(self, http: Http, url: str) -> IssuedKey:
         try:
             return await self._exchange(http, url)
         except RetryableError:
@@ -187,7 +183,7 @@ class TemporaryKeys:
         self._key = key
         return key
 
-    async def _exchange(self, http: aiohttp.ClientSession, url: str) -> IssuedKey:
+    async def _exchange(self, http: Http, url: str) -> IssuedKey:
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 token = await call_in_thread(self._credentials._read_token, "trimaran-token")
@@ -203,15 +199,13 @@ class TemporaryKeys:
         return key
 
 
-async def _request_key(http: aiohttp.ClientSession, url: str, key_id: str, token: str) -> IssuedKey:
+async def _request_key(http: Http, url: str, key_id: str, token: str) -> IssuedKey:
     """Make one exchange. Its errors must not pass for those of the request that needs the key, such as `NotFound`."""
     body = msgspec.json.encode({"key": key_id, "token": token})
     request = Request("POST", PATH, body, {"Content-Type": JSON, "Accept": JSON}, RESPONSE_TIMEOUT_S)
+    request.token = token.encode()
     try:
-        response, data = await attempt_by_http(http, url, request)
-        # Errors quote the response of a server that is not a node, which may quote the request.
-        document = interpret(url, PATH, response.status, response.headers, data.replace(token.encode(), b"[token]"))
-        return msgspec.convert(document, IssuedKey)
+        return msgspec.convert(await http.send(url, request), IssuedKey)
     except RetryableError as error:
         if error.pause_s:
             raise

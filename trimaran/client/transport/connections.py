@@ -1,24 +1,21 @@
-"""The choice between the stream and HTTP, and the opening and replacing of a client's one stream."""
-
-from __future__ import annotations
+"""A client's connections on one event loop, and the choice between the stream and HTTP. This imports aiohttp."""
 
 import asyncio
 import math
-import os
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from typing import Any
 from urllib.parse import unquote
 
 import msgspec
 
 from trimaran.client.transport.attempts import Request
-from trimaran.client.transport.stream import Stream
+from trimaran.client.transport.http import HttpTransport
+from trimaran.client.transport.settings import Settings
+from trimaran.client.transport.stream import MESSAGE_BYTES_MAX, Stream
 from trimaran.client.transport.temporary_keys import TemporaryKeys
-
-if TYPE_CHECKING:
-    import aiohttp
 
 _ROUTE = re.compile(r"/v1/(queues|topics)/([^/?#]+)/(\w+)")
 _INPUT = re.compile(r"/v1/queues/([^/?#]+)/messages/([0-9]{1,16})/input(\?check_only=true)?")
@@ -31,20 +28,11 @@ _FRAMES = {
     ("queues", "complete"): "complete",
     ("topics", "messages"): "publish",
 }
-_SWITCH = dict.fromkeys(("", "1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
+_OPTIONS = {"Idempotency-Key": "idempotency_key", "traceparent": "traceparent", "tracestate": "tracestate"}
+"""The option of a frame for each HTTP header."""
 
 
-def is_enabled(argument: bool | None) -> bool:
-    """Return the client's `stream` argument, which defaults to TRIMARAN_STREAM. Raises `ValueError`."""
-    if argument is not None:
-        return argument
-    text = os.environ.get("TRIMARAN_STREAM", "").strip()
-    if text.lower() not in _SWITCH:
-        raise ValueError(f"TRIMARAN_STREAM is {text!r}: set it to true or false")
-    return _SWITCH[text.lower()]
-
-
-def frame_for(request: Request) -> tuple[str, str, bytes] | None:
+def _frame_for(request: Request) -> tuple[str, str, bytes] | None:
     """Return the type, the queue or topic, and the body of the frame that stands for a request, if there is one."""
     if request.method == "POST" and request.data and (frame := _frame_for_post(request.path)):
         return *frame, request.data
@@ -61,13 +49,12 @@ def _frame_for_post(path: str) -> tuple[str, str] | None:
     return (kind, unquote(route[2])) if route and kind else None
 
 
-class Streams:
-    """Keeps one stream open, to the node that the client prefers. `on_node_failure` is called with a URL."""
+class Connections:
+    """An HTTP pool, and one stream to the node that the client prefers. `on_node_failure` is called with a URL."""
 
-    def __init__(
-        self, http: aiohttp.ClientSession, keys: TemporaryKeys | None, on_node_failure: Callable[[str], None]
-    ) -> None:
-        self._http = http
+    def __init__(self, settings: Settings, keys: TemporaryKeys | None, on_node_failure: Callable[[str], None]) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.http = HttpTransport(settings)
         self._keys = keys
         self._on_node_failure = on_node_failure
         self._latest: dict[str, Stream] = {}
@@ -77,16 +64,19 @@ class Streams:
         self._tasks: set[asyncio.Task[None]] = set()
         self._has_requested = False
 
-    def for_request(self, url: str) -> Stream | None:
-        """Return an open stream to `url`. Otherwise return None, and start to open one for later requests.
-
-        The first request opens none, because many clients make only one.
-        """
-        if self._has_requested:
-            stream = self._stream(url)
-            return stream if stream.is_open else None
-        self._has_requested = True
-        return None
+    def send(self, url: str, request: Request) -> Awaitable[Any]:
+        """Make one attempt on the stream. If that is not open yet, or cannot carry the request, use HTTP."""
+        if frame := _frame_for(request):
+            kind, name, body = frame
+            # The first request opens no stream, because many clients make only one.
+            if self._has_requested and (stream := self._stream(url)).is_open and kind not in stream.missing_features:
+                # A large request would delay the acks and lease extensions behind it.
+                size = len(body) + len(request.path) + sum(map(len, request.headers.values()))
+                if size < min(MESSAGE_BYTES_MAX, stream.message_bytes_max // 2):
+                    options = {_OPTIONS[name]: value for name, value in request.headers.items() if name in _OPTIONS}
+                    return stream.request(kind, name, msgspec.Raw(body), options, timeout_s=request.timeout_s)
+            self._has_requested = True
+        return self.http.send(url, request)
 
     async def for_subscription(self, url: str, *, is_urgent: bool = False) -> Stream | None:
         """Return an open stream to `url`, or None. It waits for the opening, unless the previous one failed."""
@@ -103,7 +93,7 @@ class Streams:
         stream = self._latest.get(url)
         if stream is None or stream.is_open:
             return False
-        return stream.node_has_streams and asyncio.get_running_loop().time() < stream.reopen_s
+        return stream.node_has_streams and self.loop.time() < stream.reopen_s
 
     def stop_carrying_acks(self) -> None:
         """Record that a node has rejected acks in a receive. It holds until the next attempt to open a stream."""
@@ -111,24 +101,33 @@ class Streams:
             stream.node_has_streams = False
 
     async def close(self) -> None:
-        """Close all streams. Their requests in flight raise `StreamBrokenError`."""
-        tasks = {task for task in self._tasks if task.get_loop() is asyncio.get_running_loop()}
-        for task in tasks:
-            if not task.cancelling():
-                task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
+        """Close everything. Requests in flight fail."""
+        try:
+            if self._tasks and self.loop is asyncio.get_running_loop():
+                for task in self._tasks:
+                    if not task.cancelling():
+                        task.cancel()
+                await asyncio.wait(self._tasks)
+            if self._keys is not None:
+                await self._keys.close()
+        finally:
+            await self.http.session.close()
+
+    def close_soon(self) -> None:
+        """Close the connections of a garbage-collected client. Safe to call from any thread."""
+        with suppress(RuntimeError):  # The loop is closed.
+            self.loop.call_soon_threadsafe(lambda: self.loop.create_task(self.close()))
 
     def _stream(self, url: str) -> Stream:
         stream = self._latest.get(url)
-        if stream is None or (not stream.is_open and stream.reopen_s <= asyncio.get_running_loop().time()):
+        if stream is None or (not stream.is_open and stream.reopen_s <= self.loop.time()):
             if stream is None or stream.has_opened:
                 self._failed.discard(url)
             else:
                 self._failed.add(url)
             for other in self._latest.values():
                 other.retire()
-            stream = self._latest[url] = Stream(url, self._http, self._keys, lambda: self._on_node_failure(url))
+            stream = self._latest[url] = Stream(url, self.http, self._keys, lambda: self._on_node_failure(url))
             self._tasks.add(stream.task)
             stream.task.add_done_callback(self._tasks.discard)
         return stream

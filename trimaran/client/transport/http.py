@@ -1,0 +1,75 @@
+"""The transport that can carry every request: HTTP, through aiohttp."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import aiohttp
+
+from trimaran.client.transport import attempts
+from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, PIECE_BYTES, Request, connection_failure
+from trimaran.client.transport.resolver import Resolver
+from trimaran.client.transport.settings import Settings
+
+
+class _Upload(aiohttp.Payload):
+    """A request body that reports each piece that the connection has taken."""
+
+    _autoclose = True
+
+    def __init__(self, data: bytes, on_progress: Callable[[], None]) -> None:
+        super().__init__(data)
+        self._data = data
+        self._size = len(data)
+        self._on_progress = on_progress
+
+    def decode(self, encoding: str = "utf-8", errors: str = "strict") -> str:
+        return str(self._data, encoding, errors)
+
+    async def write(self, writer: Any) -> None:
+        if writer.transport is not None:
+            attempts.limit_unsent(writer.transport.get_extra_info("socket"))
+        view = memoryview(self._data)
+        for start in range(0, len(view), PIECE_BYTES):
+            await writer.write(view[start : start + PIECE_BYTES])
+            await writer.drain()
+            self._on_progress()
+
+
+class HttpTransport:
+    """A pool of connections, which is bound to the running event loop."""
+
+    def __init__(self, settings: Settings) -> None:
+        tls = settings.tls_context() if settings.ca_file else True
+        connector = aiohttp.TCPConnector(limit=0, ssl=tls, resolver=Resolver())
+        timeout = aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S)
+        self.session = aiohttp.ClientSession(headers=settings.headers, connector=connector, timeout=timeout)
+
+    async def send(self, url: str, request: Request) -> Any:
+        """Make one attempt. Its timeout restarts with every piece, so that a slow link is not taken for a dead node."""
+
+        def restart_timeout() -> None:
+            with suppress(RuntimeError):  # The request has already ended.
+                timeout.reschedule(asyncio.get_running_loop().time() + request.timeout_s)
+
+        data = request.data
+        body = _Upload(data, restart_timeout) if data is not None and len(data) > PIECE_BYTES else data
+        exchange = self.session.request(
+            request.method, url + request.path, data=body, headers=request.headers, allow_redirects=False
+        )
+        pieces = []
+        try:
+            async with asyncio.timeout(request.timeout_s) as timeout, exchange as response:
+                while not response.content.is_eof():
+                    restart_timeout()
+                    pieces.append(await response.content.readany())
+                pieces.append(await response.read())
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            cause = error.certificate_error if isinstance(error, aiohttp.ClientConnectorCertificateError) else error
+            raise connection_failure(cause, is_connecting=True) from error
+        except aiohttp.ServerDisconnectedError as error:
+            raise connection_failure(EOFError()) from error
+        except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
+            raise connection_failure(error) from error
+        return attempts.interpret(url, request, response.status, response.headers, b"".join(pieces))

@@ -1,0 +1,92 @@
+"""Where and how a client connects, from its arguments and the environment."""
+
+import base64
+import os
+import re
+import ssl
+from urllib.parse import urlsplit
+
+from trimaran import __version__
+from trimaran.client.credentials import TemporaryKey, find_key
+from trimaran.client.errors import without_password
+from trimaran.client.pem import context_trusting
+
+DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
+"""The addresses of `trimaran local`."""
+SECRET_CHARACTERS_MIN = 32
+"""An invalid URL of this length may be a key, so no error quotes it."""
+_SWITCH = dict.fromkeys(("", "1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
+
+
+class Settings:
+    """The URLs, headers and certificates that all transports use. Creating it raises `ValueError`."""
+
+    def __init__(
+        self, urls: str | None, access_key: str | TemporaryKey | None, ca_file: str | None, media_type: str
+    ) -> None:
+        given = urls or os.environ.get("TRIMARAN_URL") or DEFAULT_URL
+        access_key = find_key(access_key)
+        named = [url.strip().rstrip("/") for url in given.split(",") if url.strip()]
+        self.urls = [_with_scheme(url, has_key=bool(access_key)) for url in named]
+        for url in self.urls or [given]:
+            if not _is_url(url):
+                shown = repr(url) if len(url) < SECRET_CHARACTERS_MIN and "@" not in url else "****"
+                raise ValueError(f"{shown} is not a valid node URL: give one or more, such as http://127.0.0.1:7700")
+            if access_key and "@" in urlsplit(url).netloc:
+                raise ValueError(
+                    f"{without_password(url)} contains an access key, and another one is set or saved: remove the "
+                    "one in the URL, and give the key that you want in TRIMARAN_KEY"
+                )
+        self.headers = {
+            "Content-Type": media_type,
+            "Accept": media_type,
+            "User-Agent": f"trimaran-python/{__version__}",
+        }
+        self.temporary_key = access_key if isinstance(access_key, TemporaryKey) else None
+        if access_key and isinstance(access_key, str):
+            if ":" not in access_key:
+                raise ValueError("the access key must have the form ID:SECRET")
+            self.headers["Authorization"] = basic(access_key)
+        self.ca_file = os.path.expanduser(ca_file or os.environ.get("TRIMARAN_CA", "").strip()) or None
+        if self.ca_file and not os.path.isfile(self.ca_file):
+            raise ValueError(f"CA file {self.ca_file} not found: set ca or TRIMARAN_CA to the cluster's ca.crt")
+        self.loaded_tls: ssl.SSLContext | None = None
+
+    def tls_context(self) -> ssl.SSLContext:
+        """Return the TLS settings. They are created once, because loading the system's certificates is slow."""
+        if self.loaded_tls is None:
+            self.loaded_tls = context_trusting(self.ca_file)
+        return self.loaded_tls
+
+
+def basic(access_key: str) -> str:
+    """Return the Authorization header for ID:SECRET."""
+    return "Basic " + base64.b64encode(access_key.encode()).decode()
+
+
+def wants_stream(argument: bool | None) -> bool:
+    """Return the client's `stream` argument, which defaults to TRIMARAN_STREAM. Raises `ValueError`."""
+    if argument is not None:
+        return argument
+    text = os.environ.get("TRIMARAN_STREAM", "").strip()
+    if text.lower() not in _SWITCH:
+        raise ValueError(f"TRIMARAN_STREAM is {text!r}: set it to true or false")
+    return _SWITCH[text.lower()]
+
+
+def _with_scheme(url: str, *, has_key: bool) -> str:
+    """Add http:// to HOST:PORT, unless that guess could send a key or a token over a network unencrypted."""
+    address = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d+(/.*)?", url)
+    if address is None:
+        return url
+    if has_key and not re.fullmatch(r"localhost|127(\.\d+){3}|\[::1\]", address[1]):
+        raise ValueError(f"{url!r} has no scheme, and an access key is set: write https://{url} or http://{url}")
+    return f"http://{url}"
+
+
+def _is_url(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
