@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Generic, TypeVar, is_typeddict
 
@@ -16,6 +18,7 @@ JSON = "application/json"
 """The value of that attribute."""
 _MASK = "*" * 10
 """pydantic writes this in place of a secret."""
+_SURROGATE = re.compile(r"\\ud[89a-f]", re.IGNORECASE)
 _BUILT_INS: list[tuple[type, Callable[[Any], Any]]] = [(str, str.__str__), (int, int.__int__), (float, float.__float__)]
 """The functions that copy an instance of a subclass to its built-in type, whichever methods the subclass overrides."""
 
@@ -60,7 +63,7 @@ class BodyCodec(Generic[T]):
     def _decode(self, body: str | bytes, attributes: Mapping[str, Any]) -> Any:
         body_type: Any = self._body_type
         if body_type is None:
-            return msgspec.json.decode(body) if attributes.get(CONTENT_TYPE) == JSON else body
+            return from_json(body, Any) if attributes.get(CONTENT_TYPE) == JSON else body
         if body_type is str or body_type is bytes:
             if type(body) is not body_type:
                 raise ValueError(f"the body is {type(body).__name__}, not {body_type.__name__}")
@@ -77,7 +80,13 @@ def from_json(text: str | bytes | msgspec.Raw, body_type: Any) -> Any:
     """Decode JSON as the given type. Raises `ValueError` if it does not match the type."""
     if hasattr(body_type, "model_validate_json"):
         return body_type.model_validate_json(bytes(text) if isinstance(text, msgspec.Raw) else text)
-    return msgspec.json.decode(text, type=body_type, dec_hook=_decode_model)
+    try:
+        return msgspec.json.decode(text, type=body_type, dec_hook=_decode_model)
+    except msgspec.DecodeError as error:
+        # JavaScript writes half a surrogate pair for text that was cut inside an emoji, and msgspec refuses that.
+        if isinstance(error, msgspec.ValidationError) or not isinstance(text, str) or not _SURROGATE.search(text):
+            raise
+        return msgspec.convert(json.loads(text), body_type, str_keys=True, dec_hook=_decode_model)
 
 
 def encode_model(body: Any) -> Any:

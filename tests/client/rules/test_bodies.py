@@ -86,3 +86,13 @@ def test_body_survives_its_encoding(cluster: Cluster, body_type: Any, body: Any,
 def test_body_of_the_wrong_type_is_not_sent(cluster: Cluster, body_type: Any, body: Any, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         cluster.blocking_client().queue("q", body_type).send(body)
+
+
+@pytest.mark.parametrize("body_type", [None, dict[str, str]])
+def test_json_with_half_a_surrogate_pair_is_decoded(cluster: Cluster, body_type: Any) -> None:
+    cluster.put(body=r'{"text":"cut \ud83d"}', attributes=JSON)
+    cluster.put(body=r'{"text":"cut \ud83d', attributes=JSON)
+    whole, truncated = cluster.blocking_client().queue("q", body_type).receive_batch(2)
+    assert whole.body == {"text": "cut \ud83d"}
+    with pytest.raises(ValueError, match="cannot decode the body"):
+        _ = truncated.body
