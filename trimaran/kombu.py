@@ -10,31 +10,40 @@ import asyncio
 import logging
 import os
 import re
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from datetime import UTC, datetime
-from functools import partial
+from functools import lru_cache
 from typing import Any
+from uuid import uuid4
 
 from kombu.transport import TRANSPORT_ALIASES, virtual
-from kombu.utils.json import dumps, loads
-from kombu.utils.url import parse_url
+from kombu.utils.json import loads
 
 import trimaran
 from trimaran import APIError, AsyncMessage, Client, NotFound, TrimaranError, Unavailable
 from trimaran.adapters.amqp_arguments import warn_ignored
-from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards
+from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, encode, send_options
+from trimaran.adapters.kombu_options import url_parts, warn_about_options
+from trimaran.adapters.kombu_publisher import Publisher
+from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
+from trimaran.adapters.kombu_worker import adapt_worker
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
-from trimaran.client.names import KEY_BYTES_MAX, sanitize_name
-from trimaran.client.options import Options
+from trimaran.client.names import sanitize_name
+from trimaran.client.options import Options, encode_options
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.threads import Event
 
 RETRY_TIMEOUT_S = 10.0
 """How long a request is retried before the error is raised to kombu, which then reconnects."""
+PROBE_TIMEOUT_S = 2.0
+"""How long a new connection waits for one node before it tries the next."""
+CONTROL_REPLIES = re.compile(r"reply\..+\.pidbox")
+PART_OF = "kombu-part-of"
+"""The attribute of each part of a control reply that exceeds one message: an id, and the length of the whole."""
 TRANSIENT = 1
 """The AMQP delivery mode of messages that may be dropped."""
 REPLY_QUEUE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -50,7 +59,11 @@ class Channel(Topology):
     def __init__(self, connection: Transport, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._notify = connection.notify
+        self._transport_options = connection.client.transport_options
         self._prefetcher = Prefetcher(self._on_fetched)
+        self._is_event_exchange = lru_cache(is_celery_event_exchange)
+        self._parts: dict[str, str] = {}
+        """The control replies that have arrived in part."""
         self._consumers: dict[str, str] = {}
         """Queue names by consumer tag."""
         self._callbacks: dict[str, tuple[Callable[[Any], None], bool]] = {}
@@ -71,15 +84,13 @@ class Channel(Topology):
             self.basic_cancel(tag)
 
     def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
-        """Publish to the exchange, or else send to the queue `routing_key`. Returns once the message is durable."""
+        """Publish to the exchange, or else send to the queue `routing_key`. Tasks and results are durable on return."""
         self._inplace_augment_message(message, exchange, routing_key)
-        body = dumps(message)
-        options = self._options(message)
+        body = encode(message)
+        options = send_options(message, self._get_message_priority(message), self._transport_options)
         if exchange:
-            if has_wildcards(routing_key):
-                options["attributes"] = {LITERAL_KEY: routing_key}
-            topic = self._client.topic(sanitize_name(self._prefix + exchange), str)
-            topic.publish(body, routing_key=routing_key or NO_KEY, **options)
+            is_transient = message["properties"].get("delivery_mode") == TRANSIENT and "task" not in message["headers"]
+            self._publish(body, exchange, routing_key, options, is_transient=is_transient)
             return
         try:
             self._queue(routing_key).send(body, **options)
@@ -89,21 +100,25 @@ class Channel(Topology):
             if properties.get("delivery_mode") != TRANSIENT and (not is_late_reply or "task" in message["headers"]):
                 raise
 
-    def _options(self, message: dict[str, Any]) -> Options:
-        """Return the send options for a message. A Celery task's id becomes its key, and its ETA its delivery time."""
-        headers = message["headers"]
-        properties = message["properties"]
-        options = Options()
-        if priority := self._get_message_priority(message):
-            options["priority"] = priority
-        if (expiration := properties.get("expiration")) is not None:
-            options["ttl"] = max(int(expiration), 1) / 1000
-        if eta := headers.get("eta"):
-            due = datetime.fromisoformat(eta)
-            options["at"] = due if due.tzinfo else due.replace(tzinfo=UTC)
-        if "task" in headers and len(str(headers.get("id", "")).encode()) in range(1, KEY_BYTES_MAX + 1):
-            options["key"] = str(headers["id"])
-        return options
+    def _publish(self, body: str, exchange: str, routing_key: str, options: Options, *, is_transient: bool) -> None:
+        """Publish to an exchange. Celery's events and control replies are only buffered."""
+        attributes = {LITERAL_KEY: routing_key} if has_wildcards(routing_key) else {}
+        routing_key = routing_key or NO_KEY
+        is_reply = is_transient and CONTROL_REPLIES.fullmatch(exchange)
+        is_buffered = is_reply or (is_transient and self._is_event_exchange(exchange))
+        parts = [body]
+        if is_reply and len(body) > BODY_BYTES_MAX:  # Its queue has only one consumer, which joins the parts.
+            attributes[PART_OF] = f"{uuid4()} {len(body)}"
+            parts = [body[at : at + BODY_BYTES_MAX] for at in range(0, len(body), BODY_BYTES_MAX)]
+        if attributes:
+            options["attributes"] = attributes
+        for part in parts:
+            if is_buffered and LOOP.has_thread and not LOOP.is_shut_down and self.connection.belongs_to_this_process:
+                message = encode_options(options) | {"body": part, "routing_key": routing_key}
+                self.connection.publisher.publish(self._topic(exchange), message)
+            else:
+                topic = self._client.topic(sanitize_name(self._prefix + exchange), str)
+                topic.publish(part, routing_key=routing_key, **options)
 
     def encode_body(self, body: str | bytes, encoding: str | None = None) -> tuple[str, str | None]:
         """Leave text unencoded so that it is readable in the queue, and encode bytes as base64."""
@@ -127,9 +142,13 @@ class Channel(Topology):
         target = self._queue(queue)
         self._consumers[consumer_tag] = queue
         self._callbacks[target.name] = callback, no_ack
+        if (strategy := self._transport_options.get("queue_order_strategy")) in ("priority", "sorted"):
+            names = sorted(self._consumers.values()) if strategy == "sorted" else self._consumers.values()
+            self._prefetcher.ranks = {self._queue(name).name: rank for rank, name in enumerate(names)}
         LOOP.run(self._prefetcher.add_queue(target.core, self._lease(queue)))
         if queue in self._temporary:
             self._delete_at_exit(queue)
+            self._expire_when_abandoned(queue)
 
     def _on_fetched(self, error: Exception | None) -> None:
         if isinstance(error, NotFound):
@@ -158,8 +177,9 @@ class Channel(Topology):
         if queue is None:
             return
         LOOP.run(self._prefetcher.remove_queue(self._queue(queue).core))
+        self._parts.clear()
         if queue in self._temporary:
-            self.queue_delete(queue)
+            self.discard(queue)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Return one message without waiting, or None if the queue is empty."""
@@ -179,18 +199,25 @@ class Channel(Topology):
                 LOOP.start(self._prefetcher.resume())
                 continue
             self._prefetcher.unsettled[receipt] = message
+            whole = None
+            if part_of := str(message.attributes.get(PART_OF, "")):
+                whole = self._parts.pop(part_of, "") + message.body
+                if not part_of.endswith(f" {len(whole)}"):
+                    self._parts[part_of] = whole
+                    self.basic_ack(receipt)
+                    continue
             count += 1
             callback, no_ack = self._callbacks[message.queue.name]
-            if (converted := self._to_kombu(message, no_ack)) is not None:
+            if (converted := self._to_kombu(message, no_ack, whole)) is not None:
                 callback(converted)
         if count:
             LOOP.start(self._prefetcher.resume())
         return count
 
-    def _to_kombu(self, message: AsyncMessage[str], no_ack: bool) -> Any:
+    def _to_kombu(self, message: AsyncMessage[str], no_ack: bool, whole: str | None = None) -> Any:
         """Convert a message to kombu's class. A message in another format is dead-lettered, and None is returned."""
         try:
-            payload = loads(message.body)
+            payload = loads(whole or message.body)
             payload["properties"]["delivery_tag"] = message.receipt
             payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
             converted = self.Message(payload, channel=self)
@@ -253,19 +280,20 @@ class Transport(virtual.Transport, Aliased):
 
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
-        if without_scheme := [address for address in client.alt if "://" not in address]:
-            raise ValueError(f"every broker URL must start with trimaran://, but got {without_scheme[0]}")
-        addresses = [(client.hostname, client.port)]
-        addresses += [(parsed["hostname"], parsed["port"]) for parsed in map(parse_url, client.alt)]
-        urls = [self._node_url(host or "127.0.0.1", port or self.default_port, client.ssl) for host, port in addresses]
-        self._credentials: dict[str, Any] = {
-            "key": f"{client.userid}:{client.password}" if client.userid else client.transport_options.get("key"),
-            "ca": client.ssl.get("ca_certs") if isinstance(client.ssl, dict) else None,
-        }
-        self._url = urls[0]
-        self.create_client = partial(Client, ",".join(dict.fromkeys(urls)), **self._credentials)
-        """Internal: returns a new client for all nodes."""
+        parts = url_parts(client)
+        addresses = [(client.hostname, client.port), *((each["hostname"], each["port"]) for each in parts[:-1])]
+        self._addresses = {self._node_url(*address): address for address in addresses}
+        key = client.transport_options.get("key")
+        # After a failover, kombu forgets the access key of the first URL.
+        if login := next((each for each in (vars(client), *parts) if each["userid"]), None):
+            secret = login["password"]
+            key = f"{login['userid']}:{secret() if callable(secret) else secret}"
+        self._urls = list(self._addresses)
+        self._credentials = {"key": key, "ca": client.ssl.get("ca_certs") if isinstance(client.ssl, dict) else None}
         self.cluster = self.create_client(retry_timeout=RETRY_TIMEOUT_S)
+        self.publisher = Publisher(self.cluster.core)
+        if "celery.worker.consumer.mingle" in sys.modules:
+            adapt_worker()
         self.exclusive_queues: set[str] = set()
         """Internal: the queues that are deleted when this connection closes."""
         self._process = os.getpid()
@@ -273,9 +301,13 @@ class Transport(virtual.Transport, Aliased):
         self._error: Exception | None = None
         self._hub: Any = None
 
-    @staticmethod
-    def _node_url(host: str, port: int, is_secure: object) -> str:
-        return f"http{'s' if is_secure else ''}://{f'[{host}]' if ':' in host else host}:{port}"
+    def create_client(self, retry_timeout: float) -> Client:
+        """Internal: return a new client for all nodes."""
+        return Client(",".join(self._urls), retry_timeout=retry_timeout, **self._credentials)
+
+    def _node_url(self, host: str | None, port: int | None) -> str:
+        host = f"[{host}]" if host and ":" in host else host
+        return f"http{'s' if self.client.ssl else ''}://{host or '127.0.0.1'}:{port or self.default_port}"
 
     @property
     def belongs_to_this_process(self) -> bool:
@@ -287,9 +319,18 @@ class Transport(virtual.Transport, Aliased):
         return trimaran.__version__
 
     def establish_connection(self) -> Transport:
-        """Check that the node chosen by kombu is reachable. Later requests can fail over to any node."""
-        with Client(self._url, retry_timeout=0, **self._credentials) as client:
-            client.request("GET", "/v1/cluster")
+        """Find a node that responds, and prefer it. Later requests can fail over to any node."""
+        warn_about_options(self.client)
+        with self.create_client(retry_timeout=0) as client:
+            nodes = client.core.nodes
+            try:
+                LOOP.run(nodes.request("GET", "/v1/cluster", response_timeout_s=PROBE_TIMEOUT_S))
+            except Unavailable:  # The nodes may only be slow. kombu's retries give each of them a turn.
+                with Client(self._urls[0], retry_timeout=0, **self._credentials) as first:
+                    first.request("GET", "/v1/cluster")
+            else:
+                self._urls = self.cluster.core.nodes.urls[:] = nodes.urls
+                self.client.hostname, self.client.port = self._addresses[nodes.urls[0]]
         super().establish_connection()
         return self
 
@@ -301,7 +342,8 @@ class Transport(virtual.Transport, Aliased):
                 each.cancel_consumers()
             with suppress(TrimaranError):
                 for queue in list(self.exclusive_queues):
-                    channel.queue_delete(queue)
+                    channel.discard(queue)
+        self.publisher.flush()
         super().close_connection(connection)
         self._hub = self._error = None
         if self.belongs_to_this_process:

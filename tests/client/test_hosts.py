@@ -73,6 +73,30 @@ async def test_gevent_process_does_not_look_asynchronous_and_greenlets_wait_inde
     assert sorted(map(int, await bodies(client, "q"))) == list(range(1, 51))
 
 
+EVENTLET = """
+import warnings; warnings.simplefilter("ignore")
+import eventlet; eventlet.monkey_patch()
+import asyncio, trimaran
+
+queue = trimaran.Client().queue("q", int).create()
+waiting = eventlet.spawn(queue.receive_batch)
+assert asyncio._get_running_loop() is None, "Django's ORM rejects queries in a thread with a running loop"
+
+async def send():
+    own = asyncio.get_running_loop()
+    queue.send_batch([0])
+    assert asyncio.get_running_loop() is own
+asyncio.run(send())
+waiting.wait()[0].ack()
+list(eventlet.GreenPool().imap(queue.send, range(1, 51)))
+"""
+
+
+async def test_eventlet_process_does_not_look_asynchronous(node, client):
+    await run(node, EVENTLET)
+    assert sorted(map(int, await bodies(client, "q"))) == list(range(1, 51))
+
+
 C_FORK = """
 import ctypes, os, trimaran
 queue = trimaran.Client(retry_timeout=2).queue("q", str).create()

@@ -50,7 +50,7 @@ def warn_ignored(subject: str, arguments: Mapping[str, Any] | None) -> None:
         warn_once(f"Trimaran does not support the {subject} argument {name}={value!r}, and ignores it. {remedy}.")
 
 
-@lru_cache(maxsize=100)
+@lru_cache(maxsize=1000)
 def warn_once(text: str) -> None:
     """Log a warning, unless it was logged before. kombu repeats its declarations."""
     log.warning("%s", text)

@@ -19,11 +19,13 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from trimaran.adapters.amqp_arguments import queue_settings, warn_ignored, warn_once
 from trimaran.adapters.intake import lease_of
+from trimaran.adapters.kombu_options import name_prefix
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
-from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError
+from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError, Unavailable
 from trimaran.client.names import sanitize_name
+from trimaran.client.threads import call_in_thread
 
 NO_KEY = "-"
 """Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
@@ -38,6 +40,8 @@ NEWER_SETTINGS = {
 """The settings that a cluster may not know yet, newest first, with the warning for their omission."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
+DISCARD_TIMEOUT_S = 3.0
+ABANDONED_AFTER_S = 3600
 BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
 """The names of the subscriptions that `queue_bind` creates."""
 _DELETE_AT_EXIT: dict[tuple[int, str], Callable[..., Client]] = {}
@@ -58,7 +62,7 @@ class Topology(virtual.Channel):
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._client: Client = connection.cluster
-        self._prefix: str = connection.client.transport_options.get("queue_name_prefix", "")
+        self._prefix = name_prefix(connection.client)
         self._temporary: set[str] = set()
         """Queues that are deleted when their consumer is cancelled."""
         self._restorable: dict[str, dict[str, Any]] = {}
@@ -134,21 +138,35 @@ class Topology(virtual.Channel):
         now_s = time.monotonic()
         renewed_s = self._renewed_s.get(queue)
         if renewed_s is None or now_s - renewed_s >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
-            self._queue(queue).create(delete_unused_after=expiry_s)
+            with suppress(AccessDenied):  # This key may only send.
+                self._queue(queue).create(delete_unused_after=expiry_s)
             self._renewed_s[queue] = now_s
 
+    def _expire_when_abandoned(self, queue: str) -> None:
+        """Make the cluster delete a temporary queue if its consumer is killed. Until it has one, it must stay."""
+        if (info := self._info(queue)) and not info["settings"].get(f"{EXPIRY}_ms"):
+            with suppress(APIError):
+                self._queue(queue).create(delete_unused_after=ABANDONED_AFTER_S)
+                self._restorable.get(queue, {})[EXPIRY] = ABANDONED_AFTER_S
+
     async def _declare_again(self, queue: str) -> None:
-        """Create a missing queue if it is restorable. Raises `NotFound` for other missing queues."""
+        """Create a missing queue and its bindings if it is restorable. Raises `NotFound` for other missing queues."""
         try:
             await self._queue(queue).core.info()
         except NotFound:
             if queue not in self._restorable or _EXITING.is_set():
                 raise
             try:
-                await asyncio.to_thread(self._create, queue, self._restorable[queue])
+                await call_in_thread(lambda: self._create_and_bind(queue), "trimaran-restore")
             except AccessDenied:
                 log.warning("queue %s was deleted, and this access key cannot create it: waiting for it", queue)
                 await asyncio.sleep(MISSING_QUEUE_INTERVAL_S)
+
+    def _create_and_bind(self, queue: str) -> None:
+        self._create(queue, self._restorable[queue])
+        for binding in list(self.state.queue_bindings(queue)):
+            with suppress(NotFound):  # The exchange was deleted too.
+                self.queue_bind(queue, *binding)
 
     def _delete_at_exit(self, queue: str) -> None:
         """Delete a queue when this process ends. An AMQP broker would notice that the connection has closed."""
@@ -158,10 +176,18 @@ class Topology(virtual.Channel):
         """Delete the queue, and the bindings that this connection declared for it."""
         if if_empty and self._size(queue):
             return
-        for binding in list(self.state.queue_bindings(queue)):
-            self.queue_unbind(queue, binding.exchange, binding.routing_key)
+        LOOP.run(self._delete(queue))
+
+    def discard(self, queue: str) -> None:
+        """Internal: delete a temporary queue without waiting out an outage. It then expires instead."""
+        with suppress(TimeoutError, Unavailable):
+            LOOP.run(asyncio.wait_for(self._delete(queue), DISCARD_TIMEOUT_S))
+
+    async def _delete(self, queue: str) -> None:
+        for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
+            await self._unbind(queue, exchange, routing_key)
         with suppress(NotFound):
-            self._queue(queue).delete()
+            await self._queue(queue).core.delete()
         _DELETE_AT_EXIT.pop((os.getpid(), self._queue(queue).name), None)
         self.connection.exclusive_queues.discard(queue)
         self._temporary.discard(queue)
@@ -240,6 +266,13 @@ class Topology(virtual.Channel):
             self._put(path, params)
         self.state.binding_declare(queue, exchange, routing_key, arguments)
 
+    def count_bound_queues(self, exchange: str) -> int:
+        """Internal: return the number of an exchange's bindings whose queues exist."""
+        with suppress(NotFound):
+            listed = self._client.request("GET", f"{self._topic(exchange)}/subscriptions")["subscriptions"]
+            return sum(each["queue_exists"] for each in listed)
+        return 0
+
     def _delete_stale_bindings(self, exchange: str) -> bool:
         """Delete the subscriptions that expired queues left behind, and return whether there were any."""
         path = f"{self._topic(exchange)}/subscriptions"
@@ -259,9 +292,11 @@ class Topology(virtual.Channel):
         self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
     ) -> None:
         """Delete the subscription that `queue_bind` created."""
-        exchange = exchange or "amq.direct"
+        LOOP.run(self._unbind(queue, exchange or "amq.direct", routing_key))
+
+    async def _unbind(self, queue: str, exchange: str, routing_key: str) -> None:
         with suppress(NotFound):
-            self._client.request("DELETE", self._subscription(queue, exchange, routing_key))
+            await self._client.core.request("DELETE", self._subscription(queue, exchange, routing_key))
         self.state.binding_delete(queue, exchange, routing_key)
 
     def _put(self, path: str, params: dict[str, Any]) -> None:
@@ -284,6 +319,11 @@ def _celery_apps() -> list[Any]:
     return [sys.modules["celery"].current_app]
 
 
+def is_celery_event_exchange(exchange: str) -> bool:
+    """Return whether a Celery application of this process sends its events and heartbeats to the exchange."""
+    return any(app.configured and app.conf.event_exchange == exchange for app in _celery_apps())
+
+
 def _is_celery_task_queue(queue: str) -> bool:
     """Return whether a Celery application of this process has the queue. Its worker would exit if it were missing."""
     return any(queue in app.amqp.queues for app in _celery_apps() if "amqp" in vars(app))
@@ -301,6 +341,6 @@ def _delete_own_queues() -> None:
         if process == os.getpid():
             try:
                 with create_client(retry_timeout=0) as client, suppress(NotFound):
-                    client.queue(name).delete()
-            except TrimaranError:  # Do not delay the exit. The queues expire instead.
+                    LOOP.run(asyncio.wait_for(client.queue(name).core.delete(), DISCARD_TIMEOUT_S))
+            except (TrimaranError, TimeoutError):  # Do not delay the exit. The queues expire instead.
                 return

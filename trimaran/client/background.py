@@ -17,7 +17,15 @@ from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, finalize, ref
 
-from trimaran.client.threads import Event, is_gevent_active, native_lock, start_thread, thread_id, unpatched
+from trimaran.client.threads import (
+    Event,
+    is_gevent_active,
+    isolate_loop,
+    native_lock,
+    start_thread,
+    thread_id,
+    unpatched,
+)
 
 T = TypeVar("T")
 INLINE_SLICE_S = 0.05
@@ -171,6 +179,7 @@ class _Loop:
             is_ready.release()
         with self._inline_lock:
             self._running_thread = thread_id()
+            isolate_loop()
             loop.run_forever()
 
     def _run_slice(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -58,6 +58,8 @@ class Prefetcher:
         """The subscriptions of removed queues, which stay without credit while messages are unsettled."""
         self.prefetch = 0
         """Maximum number of messages that are buffered or unsettled; 0 means unlimited."""
+        self.ranks: dict[str, int] = {}
+        """By queue name. A queue is polled only while those of a lower rank are empty."""
         self.fetched: dict[str, AsyncMessage[str]] = {}
         """Buffered messages that the consumer has not taken yet, by receipt."""
         self.unsettled: dict[str, AsyncMessage[str]] = {}
@@ -189,6 +191,9 @@ class Prefetcher:
                     raise error
                 if self._lingering:
                     await self._stop_lingering()
+                if not self._subscriptions and not self._lingering:  # The owner may never call `close`.
+                    self._task = None
+                    return
                 if len(self._subscriptions) == 1 or not await self._poll():
                     self._grant_credit()
                     await self._changed.wait()
@@ -198,7 +203,7 @@ class Prefetcher:
     async def _poll(self) -> bool:
         """Fetch from the first queue in the rotation that has messages, and return whether there was one."""
         async with self._polling:
-            for queue in list(self._queues):
+            for queue in sorted(self._queues, key=lambda queue: self.ranks.get(queue.name, 0)):
                 if not self._wants_more:
                     return False
                 subscription = self._subscriptions[queue]

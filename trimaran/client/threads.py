@@ -1,8 +1,9 @@
-"""Operating-system threads, and waiting for them, in plain processes and under gevent or uWSGI.
+"""Operating-system threads, and waiting for them, in plain processes and under gevent, eventlet or uWSGI.
 
 gevent replaces threads with greenlets. asyncio keeps the running loop per thread, so a loop in a greenlet would make
-the whole process look asynchronous, which Django's ORM and `asyncio.run` reject. The client therefore always uses a
-real thread, and greenlets wait for it through their hub.
+the whole process look asynchronous, which Django's ORM and `asyncio.run` reject. The client therefore uses a real
+thread, and greenlets wait for it through their hub. eventlet's locks, such as those of `logging`, fail between real
+threads, so there the loop stays in a greenlet, and is hidden from the others.
 """
 
 from __future__ import annotations
@@ -47,6 +48,26 @@ def start_thread(run: Callable[[], object], name: str) -> bool:
     except RuntimeError:  # Python 3.12 starts no threads in `atexit` functions.
         return False
     return True
+
+
+def isolate_loop() -> None:
+    """Under eventlet, give the calling greenlet a running loop of its own, as if it were a real thread."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher is None or not patcher.is_monkey_patched("thread"):
+        return
+    greenlet = import_module("greenlet")
+    own = greenlet.getcurrent()
+    hidden = [asyncio._get_running_loop()]
+    asyncio._set_running_loop(None)
+
+    def on_switch(event: str, greenlets: tuple[object, object]) -> None:
+        if own in greenlets:
+            hidden.append(asyncio._get_running_loop())
+            asyncio._set_running_loop(hidden.pop(0))
+        if previous is not None:
+            previous(event, greenlets)
+
+    previous = greenlet.settrace(on_switch)
 
 
 async def call_in_thread(function: Callable[[], T], name: str) -> T:

@@ -1,0 +1,265 @@
+"""Celery's features on the kombu transport: mingle, control commands, events, order, expiry and large tasks."""
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+from celery import Celery
+from celery.worker.consumer.mingle import Mingle
+from kombu import Connection, Exchange, Producer, Queue
+from kombu.common import Broadcast
+from kombu.exceptions import OperationalError
+from kombu.utils.json import loads
+
+from tests.api.keys import keyed_gateway, make_granted_key
+from tests.api.test_grants import ADMIN
+from tests.aws.callers import KEY_ID, SECRET
+from tests.client import test_kombu
+from tests.client.test_kombu import TIMEOUT_S, queue_names
+from tests.waiting import eventually_blocking
+from trimaran import Full, Unavailable
+from trimaran.adapters.amqp_arguments import warn_once
+
+cluster = test_kombu.cluster
+scenario = test_kombu.scenario
+EVENTS = Queue("monitor", Exchange("celeryev", type="topic"), "#")
+
+
+@contextmanager
+def application(url):
+    warn_once.cache_clear()
+    with Celery(broker=url.replace("http", "trimaran"), set_as_current=False) as app:
+        yield app
+        app.pool.force_close_all()
+
+
+@pytest.fixture
+def app(cluster):
+    with application(cluster.url) as app:
+        yield app
+
+
+def mingle(app, revoked):
+    """Run a new worker's mingle step, which adds to `revoked`."""
+    state = SimpleNamespace(revoked=revoked, merge_revoked=revoked.update)
+    with app.connection() as connection:
+        worker = SimpleNamespace(
+            app=app, connection=connection, hostname="new", controller=SimpleNamespace(state=state)
+        )
+        step = Mingle(worker)
+        assert step.enabled
+        step.start(worker)
+    return revoked
+
+
+@pytest.mark.parametrize("count", [1, 50_000])
+def test_mingle_passes_revoked_ids_to_a_new_worker(app, scenario, monkeypatch, count):
+    monkeypatch.setattr("trimaran.adapters.kombu_worker.REPLY_TIMEOUT_S", 60)
+    assert mingle(app, set()) == set()
+    ids = [str(uuid4()) for _ in range(count)]
+    handlers = {"hello": lambda state, **_: {"revoked": ids}}
+    app.control.mailbox.Node("old", channel=scenario.connection.channel(), handlers=handlers).listen()
+    with ThreadPoolExecutor() as threads:
+        threads.submit(scenario.connection.drain_events, timeout=TIMEOUT_S)
+        assert len(mingle(app, set(ids[1:]))) == count
+
+
+@pytest.mark.parametrize("grants", [["manager:celery"], ["manager:celery*,reply*,old*"]], ids=["topic", "queue"])
+async def test_worker_starts_if_its_key_does_not_permit_mingle(caplog, grants):
+    def check(port):
+        url = f"http://{KEY_ID}:{SECRET.replace('/', '%2F')}@127.0.0.1:{port}"
+        with application(url) as app, app.connection() as connection:
+            if "old" in grants[0]:
+                app.control.mailbox.get_queue("old")(connection).declare()
+            mingle(app, set())
+
+    async with keyed_gateway() as node:
+        make_granted_key(node, ADMIN, SECRET, "admin:*")
+        make_granted_key(node, KEY_ID, SECRET, *grants)
+        await asyncio.to_thread(check, node.port)
+    assert "may run revoked tasks" in caplog.text
+
+
+def test_worker_starts_if_a_quota_does_not_permit_mingle(app, scenario, cluster, caplog):
+    app.control.mailbox.get_queue("old")(scenario.connection).declare()
+    cluster.request("PUT", "/v1/quotas/*", {"queues": 1})
+    mingle(app, set())
+    assert "may run revoked tasks" in caplog.text
+
+
+def test_new_producer_passes_a_frozen_first_node(cluster, monkeypatch):
+    monkeypatch.setattr("trimaran.kombu.PROBE_TIMEOUT_S", 1)
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        urls = f"http://127.0.0.1:{frozen.getsockname()[1]};{cluster.url}"
+        with application(urls) as app:
+            app.send_task("greet", retry=False)
+    assert cluster.queue("celery").info()["ready"] == 1
+
+
+def test_connection_waits_for_a_node_that_is_only_slow(app, monkeypatch):
+    monkeypatch.setattr("trimaran.kombu.PROBE_TIMEOUT_S", 1e-6)
+    with app.connection() as connection:
+        assert connection.connect()
+
+
+def hold_requests(connection, monkeypatch):
+    """Make background requests fail until the returned state is open."""
+    state = SimpleNamespace(is_open=False, attempts=0)
+    request = connection.transport.cluster.core.request
+
+    async def held(*arguments, **options):
+        state.attempts += 1
+        if not state.is_open:
+            raise Unavailable("no node responded", "not_done")
+        return await request(*arguments, **options)
+
+    monkeypatch.setattr(connection.transport.cluster.core, "request", held)
+    return state
+
+
+def test_events_do_not_wait_in_an_outage_and_the_newest_arrive_in_order(app, scenario, monkeypatch, caplog):
+    monkeypatch.setattr("trimaran.adapters.kombu_publisher.BUFFER_SIZE", 3)
+    monkeypatch.setattr("trimaran.adapters.kombu_publisher.FLUSH_TIMEOUT_S", 60)
+    monitor = EVENTS(scenario.connection)
+    monitor.declare()
+    with app.connection() as connection:
+        outage = hold_requests(connection, monkeypatch)
+        dispatcher = app.events.Dispatcher(connection, buffer_while_offline=False)
+        for number in range(6):
+            dispatcher.send("worker-heartbeat", number=number)
+            eventually_blocking(lambda: outage.attempts, timeout_s=TIMEOUT_S)
+        outage.is_open = True
+    assert [message.payload["number"] for message in iter(monitor.get, None)] == [0, 3, 4, 5]
+    assert caplog.text.count("Dropping the oldest") == 1
+
+
+def test_connection_closes_in_an_outage(app, monkeypatch, caplog):
+    monkeypatch.setattr("trimaran.adapters.kombu_publisher.FLUSH_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("trimaran.adapters.kombu_topology.DISCARD_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("trimaran.adapters.kombu_topology._DELETE_AT_EXIT", {})
+    with app.connection() as connection:
+        app.control.mailbox.Node("worker", channel=connection.channel()).listen()
+        monkeypatch.setattr(connection.transport.cluster.core, "request", lambda *_, **__: asyncio.Event().wait())
+        app.events.Dispatcher(connection).send("worker-offline")
+    assert "Dropping unsent" in caplog.text
+
+
+def test_commands_and_transient_messages_are_still_confirmed(app, scenario, cluster):
+    cluster.queue("full").create(messages_max=1).send("x")
+    for exchange in (app.control.mailbox.exchange, Exchange("news", type="fanout")):
+        Queue("full", exchange)(scenario.connection).declare()
+    with pytest.raises(OperationalError):
+        app.control.revoke("7")
+    for headers in ({}, {"task": "greet"}):
+        with pytest.raises(Full):
+            Producer(scenario.connection).publish("x", exchange="news", delivery_mode=1, headers=headers)
+
+
+SCRIPT = """
+import celery, gc, os, sys
+app = celery.Celery(broker=sys.argv[1])
+app.control.ping(timeout=0.01)
+celery.Celery(broker=sys.argv[1]).control.ping(timeout=0.01, connection=app.connection())
+gc.collect()
+dispatcher = app.events.Dispatcher(app.connection())
+dispatcher.send("task-before")
+if not (child := os.fork()):
+    dispatcher.send("task-child")
+    dispatcher.connection.close()
+    os._exit(0)
+os.waitpid(child, 0)
+dispatcher.send("task-last")
+"""
+
+
+def test_script_without_the_import_sends_each_event_once_and_exits_silently(scenario, cluster):
+    monitor = EVENTS(scenario.connection)
+    monitor.declare()
+    command = [sys.executable, "-Wignore::DeprecationWarning", "-c", SCRIPT, cluster.url.replace("http", "trimaran")]
+    environment = os.environ | {"CELERY_CONFIG_MODULE": "trimaran.kombu"}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert sorted(each.payload["type"] for each in iter(monitor.get, None)) == [
+        "task-before",
+        "task-child",
+        "task-last",
+    ]
+
+
+def test_worker_hears_commands_after_another_of_the_same_name_has_stopped(app, scenario, cluster):
+    mailbox = app.control.mailbox.get_queue("worker")
+    with scenario.consumer(mailbox):
+        with app.connection() as old:
+            mailbox(old).declare()
+        (topic,) = cluster.request("GET", "/v1/topics")["topics"]
+        path = f"/v1/topics/{topic['topic']}/subscriptions"
+        eventually_blocking(lambda: cluster.request("GET", path)["subscriptions"], timeout_s=TIMEOUT_S)
+        app.control.revoke("7")
+        assert scenario.next().payload["method"] == "revoke"
+
+
+def test_auto_delete_queue_gets_an_expiry_with_its_first_consumer(scenario, cluster):
+    consumer = scenario.consumer(Broadcast("news"))
+    queue = cluster.queue(*queue_names(cluster))
+    assert not queue.info()["settings"]["delete_unused_after_ms"]
+    with consumer:
+        assert queue.info()["settings"]["delete_unused_after_ms"] == 3_600_000
+
+
+@pytest.mark.parametrize(("strategy", "expected"), [("priority", "bbaa"), ("sorted", "aabb")])
+def test_queue_order_strategy_empties_the_first_queue_first(scenario, strategy, expected):
+    scenario.connection.transport_options["queue_order_strategy"] = strategy
+    scenario.send("a", "a", "a")
+    scenario.send("b", "b", "b", "b")
+    busy = Queue("b")(scenario.connection).get()
+    with scenario.consumer("b", "a", prefetch=1):
+        busy.ack()
+        for _ in range(4):
+            scenario.next().ack()
+    assert "".join(message.payload for message in scenario.received) == expected
+
+
+@pytest.mark.parametrize(
+    ("order", "expected"), [(None, [50, 3, 0]), ("highest_first", [50, 3, 0]), ("lowest_first", [0, 3, 50])]
+)
+def test_priority_order_is_chosen_or_warned_about(app, scenario, caplog, order, expected):
+    app.conf.broker_transport_options = {"priority_order": order} if order else {}
+    for priority in (3, None, 50):
+        app.send_task("greet", priority=priority)
+    assert [each.properties["priority"] for each in iter(Queue("celery")(scenario.connection).get, None)] == expected
+    assert (caplog.text.count("priority_order"), caplog.text.count("above 9")) == (order is None, 1)
+
+
+@pytest.mark.parametrize("options", [{}, {"revoke_expired": True}])
+def test_expired_task_reaches_a_worker_on_request(app, scenario, cluster, options):
+    app.conf.broker_transport_options = options
+    app.send_task("greet", expires=5)
+    cluster.advance_time(10)
+    assert (Queue("celery")(scenario.connection).get() is not None) == bool(options)
+
+
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+@pytest.mark.parametrize("count", [100, 60_000])
+def test_only_an_oversized_task_is_compressed_and_plain_kombu_reads_it(app, cluster, serializer, count):
+    rows = [{"name": f"Zoë {number}"} for number in range(count)]
+    app.send_task("load", [rows], serializer=serializer, argsrepr="rows")
+    (stored,) = cluster.queue("celery", str).receive_batch()
+    with Connection("memory://") as plain:
+        message = plain.channel().message_to_python(loads(stored.body))
+    message.accept = {message.content_type}
+    assert (message.payload[0][0] == rows, "compression" in message.headers) == (True, count > 100)
+
+
+def test_connection_uses_the_virtual_host_or_warns(cluster, caplog):
+    for options in ({}, {"virtual_host_as_prefix": True}):
+        with application(f"{cluster.url}/staging") as app:
+            app.conf.broker_transport_options = options
+            app.send_task("greet")
+    assert (queue_names(cluster), len(caplog.messages)) == (["celery", "staging-celery"], 1)

@@ -1,0 +1,56 @@
+"""The body and the send options of the message that carries a kombu envelope."""
+
+from base64 import b64decode, b64encode
+from datetime import UTC, datetime
+from typing import Any
+
+from kombu.compression import compress
+from kombu.utils.json import dumps
+
+from trimaran.adapters.amqp_arguments import warn_once
+from trimaran.client.names import KEY_BYTES_MAX
+from trimaran.client.options import Options
+
+BODY_BYTES_MAX = 1024 * 1024
+PRIORITY_MAX = 9
+
+
+def encode(message: dict[str, Any]) -> str:
+    """Return the envelope as ASCII. If it is too large, its body is compressed, which kombu itself reverses."""
+    text: str = dumps(message)
+    if len(text) <= BODY_BYTES_MAX or message["headers"].get("compression"):
+        return text
+    properties = message["properties"]
+    body, method = compress(b64decode(message["body"]) if properties["body_encoding"] else message["body"], "zlib")
+    changes = {
+        "body": b64encode(body).decode(),
+        "headers": {**message["headers"], "compression": method},
+        "properties": properties | {"body_encoding": "base64"},
+    }
+    return str(dumps(message | changes))
+
+
+def send_options(message: dict[str, Any], priority: int, transport_options: dict[str, Any]) -> Options:
+    """Return the send options for a message. A Celery task's id becomes its key, and its ETA its delivery time."""
+    headers = message["headers"]
+    properties = message["properties"]
+    options = Options()
+    order = transport_options.get("priority_order")
+    if priority and not order and "task" in headers:
+        warn_once(
+            "Trimaran runs the highest priority first, like RabbitMQ, whereas Redis runs the lowest first. Set the "
+            'transport option priority_order to "highest_first" or "lowest_first".'
+        )
+    if priority == PRIORITY_MAX and int(properties["priority"]) > PRIORITY_MAX:
+        warn_once("Trimaran treats priorities above 9 as 9. Use the priorities 0 to 9.")
+    if priority := PRIORITY_MAX - priority if order == "lowest_first" else priority:
+        options["priority"] = priority
+    expires_in_worker = "task" in headers and headers.get("expires") and transport_options.get("revoke_expired")
+    if (expiration := properties.get("expiration")) is not None and not expires_in_worker:
+        options["ttl"] = max(int(expiration), 1) / 1000
+    if eta := headers.get("eta"):
+        due = datetime.fromisoformat(eta)
+        options["at"] = due if due.tzinfo else due.replace(tzinfo=UTC)
+    if "task" in headers and len(str(headers.get("id", "")).encode()) in range(1, KEY_BYTES_MAX + 1):
+        options["key"] = str(headers["id"])
+    return options

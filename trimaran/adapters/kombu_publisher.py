@@ -1,0 +1,91 @@
+"""Publishing in the background, for Celery's events and control replies. A worker sends those on its main loop."""
+
+import asyncio
+import atexit
+import os
+from collections import deque
+from concurrent.futures import Future
+from typing import Any
+from uuid import uuid4
+from weakref import WeakSet
+
+from trimaran.adapters.amqp_arguments import warn_once
+from trimaran.client.background import LOOP
+from trimaran.client.client import AsyncClient
+from trimaran.client.errors import TrimaranError, Unavailable
+
+BUFFER_SIZE = 10_000
+BATCH_SIZE = 500
+BATCH_BYTES = 512 * 1024
+LINGER_S = 0.05
+"""The pause between batches, in which further messages collect."""
+FLUSH_TIMEOUT_S = 2.0
+
+
+class Publisher:
+    """Publishes messages in order. In an outage it keeps the newest ones, and retries."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._process = os.getpid()
+        self._waiting: deque[tuple[str, dict[str, Any]]] = deque(maxlen=BUFFER_SIZE)
+        self._sending = asyncio.Lock()
+        self._is_scheduled = False
+        self._drains: deque[Future[None]] = deque(maxlen=2)  # One is sending, and one waits for the lock.
+        _PUBLISHERS.add(self)
+
+    def publish(self, topic_path: str, message: dict[str, Any]) -> None:
+        """Buffer a message, given in the format of the HTTP API."""
+        if len(self._waiting) == BUFFER_SIZE:
+            warn_once("Dropping the oldest Celery events, because the cluster is unavailable or too slow.")
+        self._waiting.append((topic_path, message))
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._drains.append(LOOP.start(self._drain()))
+
+    def flush(self) -> None:
+        """Wait briefly for the buffered messages, and then stop sending. A forked child leaves them alone."""
+        try:
+            if self._drains and self._process == os.getpid():
+                self._drains[-1].result(FLUSH_TIMEOUT_S)
+        except TimeoutError:
+            warn_once("Dropping unsent Celery events, because the cluster is unavailable or too slow.")
+            while self._drains:
+                self._drains.pop().cancel()
+            self._is_scheduled = False
+
+    async def _drain(self) -> None:
+        async with self._sending:
+            self._is_scheduled = False
+            while self._waiting:
+                await self._send_batch()
+                await asyncio.sleep(LINGER_S if len(self._waiting) < BATCH_SIZE else 0)
+
+    async def _send_batch(self) -> None:
+        path, first = self._waiting.popleft()
+        batch = [first]
+        size = len(first["body"])
+        while self._waiting and self._waiting[0][0] == path and len(batch) < BATCH_SIZE:
+            if (size := size + len(self._waiting[0][1]["body"])) > BATCH_BYTES:
+                break
+            batch.append(self._waiting.popleft()[1])
+        key = uuid4().hex
+        while True:
+            try:
+                await self._client.request("POST", f"{path}/messages", {"messages": batch}, idempotency_key=key)
+            except Unavailable:
+                await asyncio.sleep(1)
+                continue
+            except TrimaranError as error:
+                warn_once(f"Dropping Celery events or control replies for {path}: {error}")
+            return
+
+
+_PUBLISHERS: WeakSet[Publisher] = WeakSet()
+
+
+@atexit.register
+def flush_all(**_: Any) -> None:
+    """Flush the publishers of all connections. Celery's signals pass keyword arguments."""
+    for publisher in list(_PUBLISHERS):
+        publisher.flush()
