@@ -27,8 +27,6 @@ class TrimaranError(Exception):
 class Unavailable(TrimaranError):
     """No node completed the request within the client's `retry_timeout`.
 
-    A send that may have taken effect is retried for at most 270 seconds, while the cluster still remembers its key.
-
     Attributes:
         detail: A description of the failure.
         outcome: `"not_done"` if the request had no effect, or `"unknown"` if it may have taken effect.

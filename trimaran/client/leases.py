@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+import time
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from trimaran.client.clock import now_s as now_s
 from trimaran.client.errors import APIError, NotFound, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
@@ -20,6 +21,13 @@ TICK_S = 0.25
 
 RECEIPTS_MAX = 1000
 """Maximum number of receipts in one request."""
+
+
+def now_s() -> float:
+    """Return a monotonic time that, where the platform allows, includes system suspend, as lease expiry does."""
+    if sys.platform == "win32":
+        return time.monotonic()
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 class SourceQueue(Protocol):

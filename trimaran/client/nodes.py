@@ -17,7 +17,6 @@ from urllib.parse import parse_qs, quote, urlsplit
 
 import msgspec
 
-from trimaran.client import clock
 from trimaran.client.background import CONNECTIONS, LOOP
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import APIError, Unavailable, Unencodable, without_password
@@ -42,7 +41,7 @@ is then shortened by up to half, so that clients that failed together do not ret
 """
 _jitter = random.SystemRandom().uniform  # An application may have seeded the shared generator.
 REPEAT_S_MAX = 270.0
-"""How long a write with an unknown outcome may be repeated. A busy cluster remembers its key for five minutes."""
+"""How long a write with an unknown outcome is safe to repeat. A busy cluster remembers its key for five minutes."""
 QUEUE_WAIT_S_MAX = 20.0
 """A receive without `wait_ms` waits as long as its queue's setting says, which is at most this."""
 LOG_OUTAGE_AFTER_S = 1.0
@@ -217,7 +216,7 @@ class _Attempts:
     """The start of the first attempt that may have taken effect."""
     _count = _untrusted = 0
     _first_failure_s = 0.0
-    _was_refused = False
+    _was_refused = _has_warned = False
 
     def __init__(self, nodes: Nodes, request: Request) -> None:
         self._nodes = nodes
@@ -227,10 +226,11 @@ class _Attempts:
     def __enter__(self) -> str:
         self.key: IssuedKey | None = None
         self.pause_s = None
-        self._started_s = clock.now_s()
-        if self._started_s > self.unknown_s + REPEAT_S_MAX and _relies_on_its_key(self._request):
-            cause = f"the request may have taken effect, and a retry after {REPEAT_S_MAX:g} s could duplicate it"
-            raise self._unavailable(cause, "Check whether it took effect before you repeat it")
+        self._started_s = time.monotonic()
+        if self._started_s > self.unknown_s + REPEAT_S_MAX and not self._has_warned and _needs_its_key(self._request):
+            self._has_warned = True
+            cause = "is retried so late that the cluster may have forgotten its key, so it may take effect twice"
+            log.warning("POST %s %s. Use a retry_timeout of at most 240 s, or a dedup_id", self._request.path, cause)
         if not self.stays:
             self._url = self._nodes.urls[0]
         return self._url
@@ -301,20 +301,18 @@ class _Attempts:
             if failure.rejection is not None:
                 failure.rejection.outcome = self._outcome
                 raise failure.rejection from None
-            cause = f"no node completed the request within {nodes.retry_timeout_s:g} s"
-            remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
-            raise (self._unavailable() if failure.is_untrusted else self._unavailable(cause, remedy)) from None
+            detail = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
+            if not failure.is_untrusted:
+                remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
+                detail = f"no node completed the request within {nodes.retry_timeout_s:g} s. {detail}. {remedy}"
+            raise Unavailable(f"{detail}.", self._outcome, self._failures) from None
         if LOG_OUTAGE_AFTER_S < elapsed_s < nodes.retry_timeout_s and not nodes._has_logged_outage:
             nodes._has_logged_outage = True
             cause = "the cluster limits the rate of requests" if failure.pause_s else "the cluster is unavailable"
             log.warning("%s; retrying for up to %g s. %s: %s", cause, nodes.retry_timeout_s, shown, failure)
 
-    def _unavailable(self, cause: str = "", remedy: str = "") -> Unavailable:
-        details = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
-        return Unavailable(". ".join(filter(None, (cause, details, remedy))) + ".", self._outcome, self._failures)
 
-
-def _relies_on_its_key(request: Request) -> bool:
+def _needs_its_key(request: Request) -> bool:
     """Whether a repetition could create duplicates. That of a receive only leases other messages."""
     return request.method == "POST" and "Idempotency-Key" in request.headers and not request.path.endswith("/receive")
 

@@ -123,41 +123,25 @@ def test_retries_end_a_minute_after_the_first_failure(cluster: Cluster, sender: 
     assert cluster.route() == "a@0 b@15 c@30 a@45.15 b@60.15"
 
 
-def test_send_with_an_unknown_outcome_is_repeated_only_while_its_key_is_remembered(
-    cluster: Cluster, sender: Sender
-) -> None:
-    cluster.script("send", throttled(1000))
-    cluster.always["send"] = FROZEN
-    with pytest.raises(Unavailable, match="could duplicate it") as raised:
-        sender(retry_timeout=2000)("x")
-    assert raised.value.outcome == "unknown"
-    assert 1254 < cluster.calls()[-1].at_s <= 1270
-
-
-def test_send_is_not_repeated_after_a_long_suspension(cluster: Cluster, sender: Sender) -> None:
-    cluster.script("send", FROZEN)
-    cluster.loop.call_later(1, setattr, cluster.loop, "suspended_s", 600)
-    with pytest.raises(Unavailable, match="could duplicate it"):
-        sender()("x")
-    assert cluster.route() == "a@0"
-
-
 @pytest.mark.parametrize(
-    ("method", "path", "has_key", "outcome"),
+    ("method", "path", "has_key", "outcome", "outage_s", "warnings"),
     [
-        ("POST", "messages", True, "not_done"),
-        ("POST", "receive", True, "unknown"),
-        ("POST", "ack", False, "unknown"),
-        ("PUT", "push", True, "unknown"),
+        ("POST", "messages", True, "unknown", 250, 0),
+        ("POST", "messages", True, "unknown", 290, 1),
+        ("POST", "messages", True, "unknown", 700, 1),
+        ("POST", "messages", True, "not_done", 700, 0),
+        ("POST", "receive", True, "unknown", 700, 0),
+        ("POST", "ack", False, "unknown", 700, 0),
+        ("PUT", "push", True, "unknown", 700, 0),
     ],
 )
-def test_request_that_cannot_be_duplicated_outlasts_a_long_outage(
-    cluster: Cluster, method: str, path: str, has_key: bool, outcome: str
+def test_request_outlasts_a_long_outage_and_warns_if_it_may_be_duplicated(
+    cluster: Cluster, caplog, method, path, has_key, outcome, outage_s, warnings
 ) -> None:
     cluster.fail_all(problem(503, after_s=14, outcome=outcome))
-    cluster.loop.call_later(700, cluster.fail_all, Reply(body={}))
+    cluster.loop.call_later(outage_s, cluster.fail_all, Reply(body={}))
     cluster.run(cluster.client(retry_timeout=3000).nodes.request(method, f"/v1/queues/q/{path}", deduplicate=has_key))
-    assert cluster.now_s >= 700
+    assert caplog.text.count("may take effect twice") == warnings
 
 
 def test_retries_are_logged_once_for_each_outage_of_more_than_a_second(
