@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import os
-import signal
-import socket
-import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from tests import programs
 from tests.processes.nodes import free_ports
-from tests.waiting import eventually_blocking
+from tests.processes.servers import listening
 
 ERLANG_FLAGS = "-kernel inet_dist_use_interface {127,0,0,1} +S 1 +sbwt none +sbwtdcpu none +sbwtdio none"
 """The last four keep idle schedulers from spinning."""
@@ -43,26 +40,6 @@ def running_rabbitmq(folder: Path) -> Iterator[str]:
     }
     with ExitStack() as stack:
         # Without a running epmd, the node would start one as a daemon, which would outlive the test.
-        stack.enter_context(_listening(server.with_name("epmd"), epmd_port, environment, folder))
-        stack.enter_context(_listening(server, port, environment, folder))
+        stack.enter_context(listening(server.with_name("epmd"), epmd_port, environment, folder))
+        stack.enter_context(listening(server, port, environment, folder))
         yield f"127.0.0.1:{port}"
-
-
-@contextmanager
-def _listening(program: Path, port: int, environment: dict[str, str], folder: Path) -> Iterator[None]:
-    log = folder / f"{program.name}.out"
-    with log.open("w") as output:
-        process = subprocess.Popen([program], env=environment, stdout=output, stderr=output, start_new_session=True)
-    try:
-        eventually_blocking(lambda: _accepts(port) or process.poll() is not None)
-        assert process.poll() is None, log.read_text()
-        yield
-    finally:
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
-
-
-def _accepts(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
