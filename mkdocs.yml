@@ -64,6 +64,7 @@ nav:
       - use/sqs.md
       - use/sns.md
       - use/migrating.md
+      - use/celery-migration.md
       - Integrations:
           - use/adapters.md
           - use/celery.md

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.manual.guides.rabbitmq import running_rabbitmq
 from tests.manual.guides.runner import DUMMY_AWS, Programs
 from trimaran import Client
 
@@ -31,3 +32,9 @@ def programs(request: pytest.FixtureRequest, tmp_path: Path, client: Client) -> 
     """The programs of the module's `PAGE`. They end before the cluster does."""
     with closing(Programs(request.module.PAGE, tmp_path)) as opened:
         yield opened
+
+
+@pytest.fixture(scope="package")
+def amqp_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as address:
+        yield f"amqp://guest:guest@{address}/%2F"

@@ -11,7 +11,6 @@ import pika
 import pytest
 from pika import BasicProperties
 
-from tests.manual.guides.rabbitmq import running_rabbitmq
 from tests.manual.guides.runner import create_queue
 from tests.waiting import eventually_blocking
 from trimaran.testing import InMemoryCluster
@@ -19,6 +18,7 @@ from trimaran.testing import InMemoryCluster
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.filterwarnings("ignore:BlockingConnection")]
 PAGE = "migrating.md"
 MIB = 1024 * 1024
+DAY_S = 24 * 3600
 KILLED_AT_FIFTH_CALL = """
 import itertools, os, pkgutil, runpy, signal, sys
 
@@ -47,12 +47,6 @@ def orders(client):
 
 def bodies(queue):
     return [message["body"] for message in queue.peek()]
-
-
-@pytest.fixture(scope="module")
-def amqp_url(tmp_path_factory):
-    with running_rabbitmq(tmp_path_factory.mktemp("rabbitmq")) as address:
-        yield f"amqp://guest:guest@{address}/%2F"
 
 
 class Source:
@@ -182,6 +176,21 @@ def test_rabbitmq_bridge_exits_at_a_full_queue_and_leaves_the_message(source, pr
     assert (bodies(orders), source.status(source.unmoved).message_count) == (["first"], 0)
 
 
+@pytest.mark.parametrize("dedup_by", ["content", "required_id"])
+def test_rabbitmq_bridge_keeps_equal_messages_in_a_queue_that_others_use(source, programs, client, dedup_by):
+    orders = client.queue("orders").create(dedup_by=dedup_by, dedup_window=60, retention=60 * DAY_S, attempts_max=3)
+    orders.send("theirs", dedup_id="1")
+    client.advance_time(20 * DAY_S)
+    settings = orders.info()["settings"]
+    create_queue(PAGE, client.url)
+    source.declare("classic")
+    source.publish("equal", headers={"task": "not Celery's", "id": 1})
+    source.publish("equal")
+    source.drain(programs, orders)
+    assert bodies(orders) == ["theirs", "equal", "equal", "last"]
+    assert orders.info()["settings"] == settings | {"dedup_window_ms": 3_600_000}
+
+
 @pytest.mark.parametrize(("arguments", "kept"), [({}, False), ({"x-delivery-limit": -1}, True)])
 def test_rabbitmq_discards_a_message_after_repeated_restarts_unless_the_limit_is_lifted(source, arguments, kept):
     """The reason for the page's warning."""
@@ -252,6 +261,34 @@ def test_sqs_bridge_keeps_attributes_and_leaves_a_refused_message_in_place(old, 
     assert typed["MessageAttributes"] == attributes
 
 
+def test_sqs_bridge_keeps_traces_and_the_values_of_numbers_in_a_queue_that_others_use(old, sqs, client, programs):
+    new = boto3.client("sqs", endpoint_url=client.url)
+    target = new.create_queue(QueueName="orders", Attributes={"VisibilityTimeout": "77"})["QueueUrl"]
+    new.send_message(QueueUrl=target, MessageBody="theirs")
+    create_queue(PAGE, client.url)
+    numbers = ["1541815603606036481", str(2**64 - 1), str(-(2**63)), "1798761600.123456"]
+    strings = [str(2**64), "0.12345678901234567891"]
+    sent = [*numbers, *strings, "0.00001"]
+    attributes = {f"n{index}": {"DataType": "Number", "StringValue": text} for index, text in enumerate(sent)}
+    root = f"Root=1-{'a' * 8}-{'b' * 24}"
+    traces = [f"{root};Parent={'c' * 16};Sampled={flag}" for flag in (0, 1)]
+    url = sqs.create_queue(QueueName="old")["QueueUrl"]
+    for trace in (*traces, root):
+        system = {"AWSTraceHeader": {"DataType": "String", "StringValue": trace}}
+        sqs.send_message(QueueUrl=url, MessageBody="x", MessageAttributes=attributes, MessageSystemAttributes=system)
+    programs.start("sqs_bridge.py", url, "orders")
+    programs.wait_until(lambda: not bodies(old.queue("old")))
+
+    everything = {"MessageAttributeNames": ["All"], "MessageSystemAttributeNames": ["All"]}
+    theirs, *traced, last = new.receive_message(QueueUrl=target, MaxNumberOfMessages=10, **everything)["Messages"]
+    assert (theirs["Body"], client.queue("orders").info()["settings"]["lease_ms"]) == ("theirs", 77_000)
+    moved = {name: (each["DataType"], each["StringValue"]) for name, each in last["MessageAttributes"].items()}
+    expected = [("Number", text) for text in numbers] + [("String", text) for text in strings] + [("Number", "1e-05")]
+    assert [moved[name] for name in attributes] == expected
+    assert [message["Attributes"]["AWSTraceHeader"] for message in traced] == traces
+    assert moved["AWSTraceHeader"] == ("String", root)
+
+
 def test_sqs_bridge_exits_at_a_full_queue_and_leaves_the_message(old, sqs, programs, orders):
     url = sqs.create_queue(QueueName="old")["QueueUrl"]
     orders.create(messages_max=1)
@@ -266,3 +303,10 @@ def test_bridge_refuses_a_queue_without_deduplication(client, programs, bridge):
     client.queue("orders").create()
     programs.run(bridge, f"{client.url}/000000000000/old", "orders", status=1)
     assert programs.errors == "orders does not deduplicate: set its dedup_window_ms\n"
+
+
+@pytest.mark.parametrize("bridge", ["rabbitmq_bridge.py", "sqs_bridge.py"])
+def test_bridge_refuses_a_queue_in_which_the_backlog_would_evict_messages(client, programs, orders, bridge):
+    orders.create(messages_max=1, overflow="drop_oldest")
+    programs.run(bridge, f"{client.url}/000000000000/old", "orders", status=1)
+    assert programs.errors == "orders evicts messages when full: set overflow=reject\n"
