@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 from uuid import uuid4
 
@@ -288,8 +288,9 @@ class Transport(virtual.Transport, Aliased):
         if login := next((each for each in (vars(client), *parts) if each["userid"]), None):
             secret = login["password"]
             key = f"{login['userid']}:{secret() if callable(secret) else secret}"
-        self._urls = list(self._addresses)
         self._credentials = {"key": key, "ca": client.ssl.get("ca_certs") if isinstance(client.ssl, dict) else None}
+        self.create_client = partial(Client, ",".join(self._addresses), **self._credentials)
+        """Internal: returns a new client for all nodes."""
         self.cluster = self.create_client(retry_timeout=RETRY_TIMEOUT_S)
         self.publisher = Publisher(self.cluster.core)
         if "celery.worker.consumer.mingle" in sys.modules:
@@ -300,10 +301,6 @@ class Transport(virtual.Transport, Aliased):
         self._wakeup = Event()
         self._error: Exception | None = None
         self._hub: Any = None
-
-    def create_client(self, retry_timeout: float) -> Client:
-        """Internal: return a new client for all nodes."""
-        return Client(",".join(self._urls), retry_timeout=retry_timeout, **self._credentials)
 
     def _node_url(self, host: str | None, port: int | None) -> str:
         host = f"[{host}]" if host and ":" in host else host
@@ -326,10 +323,11 @@ class Transport(virtual.Transport, Aliased):
             try:
                 LOOP.run(nodes.request("GET", "/v1/cluster", response_timeout_s=PROBE_TIMEOUT_S))
             except Unavailable:  # The nodes may only be slow. kombu's retries give each of them a turn.
-                with Client(self._urls[0], retry_timeout=0, **self._credentials) as first:
+                with Client(self.cluster.core.nodes.urls[0], retry_timeout=0, **self._credentials) as first:
                     first.request("GET", "/v1/cluster")
             else:
-                self._urls = self.cluster.core.nodes.urls[:] = nodes.urls
+                self.cluster.core.nodes.urls[:] = nodes.urls
+                self.create_client = partial(Client, ",".join(nodes.urls), **self._credentials)
                 self.client.hostname, self.client.port = self._addresses[nodes.urls[0]]
         super().establish_connection()
         return self
