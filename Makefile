@@ -250,6 +250,9 @@ bench-versus: $(VENV)/ready ## Compare with other brokers (VERSUS)
 bench-tasks: $(VENV)/ready ## Measure tasks and workers (TASKS)
 	$(BIN)/python -m benchmarks.tasks $(TASKS)
 
+bench-events: $(VENV)/ready ## Measure how much task events slow a Celery worker (EVENTS)
+	$(BIN)/python -m benchmarks.tasks.events $(EVENTS)
+
 ##@ Maintenance
 
 # Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"

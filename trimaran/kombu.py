@@ -13,6 +13,7 @@ import re
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
@@ -68,6 +69,7 @@ class Channel(Topology):
         """Queue names by consumer tag."""
         self._callbacks: dict[str, tuple[Callable[[Any], None], bool]] = {}
         """For each queue, its callback and whether messages are acked before the callback runs."""
+        self._keep_alives: dict[str, Future[None]] = {}
         self._restoring: set[asyncio.Task[None]] = set()
 
     def close(self) -> None:
@@ -149,6 +151,7 @@ class Channel(Topology):
         if queue in self._temporary:
             self._delete_at_exit(queue)
             self._expire_when_abandoned(queue)
+            self._keep_alives[consumer_tag] = LOOP.start(self._keep_alive(queue))
 
     def _on_fetched(self, error: Exception | None) -> None:
         if isinstance(error, NotFound):
@@ -178,6 +181,8 @@ class Channel(Topology):
             return
         LOOP.run(self._prefetcher.remove_queue(self._queue(queue).core))
         self._parts.clear()
+        if keep_alive := self._keep_alives.pop(consumer_tag, None):
+            keep_alive.cancel()
         if queue in self._temporary:
             self.discard(queue)
 

@@ -8,6 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
@@ -211,6 +212,24 @@ def test_auto_delete_queue_gets_an_expiry_with_its_first_consumer(scenario, clus
     assert not queue.info()["settings"]["delete_unused_after_ms"]
     with consumer:
         assert queue.info()["settings"]["delete_unused_after_ms"] == 3_600_000
+
+
+def test_auto_delete_queue_outlasts_a_busy_consumer_without_a_stream(cluster, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_STREAM", "false")
+    monkeypatch.setattr("trimaran.adapters.kombu_topology.KEEP_ALIVE_INTERVAL_S", 0.01)
+    with Connection(cluster.url.replace("http", "trimaran")) as connection:
+        nodes = connection.transport.cluster.core.nodes
+        monkeypatch.setattr(nodes, "request", Mock(wraps=nodes.request))
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=1)
+        Producer(channel).publish("long", routing_key="tasks", declare=[Queue("tasks")])
+        assert channel.basic_get("tasks")
+        with connection.Consumer(Queue("news", auto_delete=True), channel=channel):
+            for _ in range(4):
+                cluster.advance_time(1800)
+                nodes.request.reset_mock()
+                eventually_blocking(lambda: nodes.request.call_count > 2, timeout_s=TIMEOUT_S)
+            assert "news" in queue_names(cluster)
 
 
 @pytest.mark.parametrize(("strategy", "expected"), [("priority", "bbaa"), ("sorted", "aabb")])

@@ -42,6 +42,7 @@ RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
 DISCARD_TIMEOUT_S = 3.0
 ABANDONED_AFTER_S = 3600
+KEEP_ALIVE_INTERVAL_S = ABANDONED_AFTER_S / 4
 BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
 """The names of the subscriptions that `queue_bind` creates."""
 _DELETE_AT_EXIT: dict[tuple[int, str], Callable[..., Client]] = {}
@@ -148,6 +149,13 @@ class Topology(virtual.Channel):
             with suppress(APIError):
                 self._queue(queue).create(delete_unused_after=ABANDONED_AFTER_S)
                 self._restorable.get(queue, {})[EXPIRY] = ABANDONED_AFTER_S
+
+    async def _keep_alive(self, queue: str) -> None:
+        """Use a temporary queue until cancelled. A busy consumer without a stream makes no request to it."""
+        while True:
+            await asyncio.sleep(KEEP_ALIVE_INTERVAL_S)
+            with suppress(TrimaranError):
+                await self._client.core.nodes.request("PATCH", self._queue(queue).core.path, {}, by_program=True)
 
     async def _declare_again(self, queue: str) -> None:
         """Create a missing queue and its bindings if it is restorable. Raises `NotFound` for other missing queues."""
