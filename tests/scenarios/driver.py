@@ -1,4 +1,23 @@
-"""Runs a client's driver: a program that takes commands on standard input and reports events, as lines of JSON."""
+"""Runs a client's driver: a program that takes commands on standard input and reports events, as lines of JSON.
+
+docs/use/writing-a-client.md has the basic commands. The event `ready` may list `features`, which add scenarios:
+
+progress        Deadlines restart when data moves. Lines may have a megabyte. If `consume` has `prefetch`, a driver
+                that starts one consumer for each handler must instead start one that asks for this many messages.
+order           Concurrent sends to a group keep the order of their commands.
+stream          The client consumes on a stream, unless TRIMARAN_STREAM is 0.
+temporary_keys  The client reads TRIMARAN_KEY_ID and TRIMARAN_TOKEN_FILE.
+forward         For the body `forward`, the handler sends `forwarded` to its queue in one transaction with the ack.
+publish         `publish` has `topic` and `body`.
+call            `call` has `method`, `path` and perhaps `body`, for any route.
+request         `request` has `queue` and `body`, and waits a minute for the reply.
+values          `send_value` has `queue`, `value` and `attributes`. `respond` consumes a `queue`: it prints `received`
+                with `value` and `attributes`, and replies with the value whose JSON is in the attribute `reply`.
+loose_json      Bodies of any JSON content type are decoded, and so are objects and arrays without a type.
+
+`publish`, `call`, `request` and `send_value` print `returned` with their result as `value`. Values that JSON lacks are
+tagged: {"$bytes": base64}, {"$set": items}, {"$map": pairs}, and {"$integer": digits} above 2**53.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +29,8 @@ import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
+
+import pytest
 
 from tests.typescript.package import application
 from tests.waiting import WAIT_TIMEOUT_S, eventually
@@ -29,6 +50,11 @@ class Driver:
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self.process = process
         self.events: list[dict[str, Any]] = []
+        self.features: list[str] = []
+
+    def need(self, *features: str) -> None:
+        if missing := [each for each in features if each not in self.features]:
+            pytest.skip(f"the client's driver does not list the feature {missing[0]}")
 
     def do(self, command: str, **fields: Any) -> None:
         self.process.stdin.write(json.dumps({"do": command, **fields}).encode() + b"\n")
@@ -45,13 +71,17 @@ class Driver:
         try:
             return (await eventually(found, f"{times} of {event} {fields}"))[0]
         except AssertionError as error:
-            error.add_note(f"The last events: {self.events[-20:]}")
+            error.add_note(f"The last events: {[str(each)[:300] for each in self.events[-20:]]}")
             raise
 
     async def send(self, queue: str, body: str) -> dict[str, Any]:
         """Send a message, and return the event with the result."""
         self.do("send", queue=queue, body=body)
         return await self.expect("sent", body=body)
+
+    async def result(self, command: str, **fields: Any) -> Any:
+        self.do(command, **fields)
+        return (await self.expect("returned", len(self.seen("returned")) + 1))["value"]
 
     async def exits(self, timeout_s: float = WAIT_TIMEOUT_S) -> None:
         """End the input. The driver must then exit by itself, because the client keeps nothing alive."""
@@ -60,19 +90,20 @@ class Driver:
 
     async def read(self) -> None:
         async for line in self.process.stdout:
-            self.events.append(json.loads(line))
+            if line.endswith(b"\n"):  # Killing the driver can cut a line.
+                self.events.append(json.loads(line))
 
 
 @asynccontextmanager
 async def running(command: list[str], variables: Mapping[str, str], retry_timeout_ms: int) -> AsyncIterator[Driver]:
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        *command, str(retry_timeout_ms), env=os.environ | variables, stdin=pipe, stdout=pipe
+        *command, str(retry_timeout_ms), env=os.environ | variables, stdin=pipe, stdout=pipe, limit=2**21
     )
     driver = Driver(process)
     reading = asyncio.create_task(driver.read())
     try:
-        await driver.expect("ready")
+        driver.features = (await driver.expect("ready")).get("features", [])
         yield driver
     finally:
         if process.returncode is None:

@@ -2,55 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 import pytest
-import pytest_asyncio
 
-from tests.processes.nodes import Cluster, free_ports
-from tests.scenarios.driver import Driver, running
-from tests.scenarios.links import Link, linked, response
+from tests.processes.nodes import free_ports
+from tests.scenarios.driver import running
+from tests.scenarios.links import BAD_GATEWAY, response
+from tests.scenarios.rules import rules
+from tests.scenarios.scene import POLLING, holds, listed
 from tests.waiting import eventually
-from trimaran import AsyncClient
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
-BAD_GATEWAY = response(502, "<html>Bad Gateway</html>", "Content-Type: text/html")
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def admin(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[AsyncClient]:
-    async with Cluster(tmp_path_factory.mktemp("node"), 1) as cluster, AsyncClient(cluster.nodes["n1"].url) as client:
-        yield client
-
-
-@pytest.fixture
-def scene(admin: AsyncClient, command: list[str], queue: str):
-    @asynccontextmanager
-    async def start(retry_timeout_ms: int = 30_000) -> AsyncIterator[tuple[Driver, Link, Link]]:
-        await admin.queue(queue).create()
-        port = int(admin.nodes.urls[0].rpartition(":")[2])
-        async with (
-            linked(port) as first,
-            linked(port) as second,
-            running(command, {"TRIMARAN_URL": f"{first.url},{second.url}"}, retry_timeout_ms) as driver,
-        ):
-            yield driver, first, second
-
-    return start
-
-
-async def listed(admin: AsyncClient, queue: str) -> list[tuple[str, str, int]]:
-    return [(each["body"], each["state"], each["attempts"]) for each in await admin.queue(queue).peek()]
-
-
-async def holds(admin: AsyncClient, queue: str, *messages: tuple[str, str, int]) -> None:
-    async def matches() -> bool:
-        return await listed(admin, queue) == list(messages)
-
-    await eventually(matches, f"the queue holds {messages}")
-
-
+@rules(3)
 async def test_lost_response_of_a_send_stores_one_message(scene, admin, queue) -> None:
     async with scene() as (driver, first, _):
         first.loses = b"message_id"
@@ -59,6 +23,7 @@ async def test_lost_response_of_a_send_stores_one_message(scene, admin, queue) -
         assert await listed(admin, queue) == [("once", "ready", 0)]
 
 
+@rules(8, 14)
 async def test_lost_delivery_and_lost_ack_result_in_one_handling(scene, admin, queue) -> None:
     async with scene() as (driver, first, second):
         first.loses, second.loses = b"receipt", b"acked"
@@ -74,6 +39,7 @@ async def test_lost_delivery_and_lost_ack_result_in_one_handling(scene, admin, q
         assert len(driver.seen("started")) == 1
 
 
+@rules(1, 4)
 async def test_error_page_of_a_proxy_moves_the_client_to_the_next_node_for_good(scene, admin, queue) -> None:
     async with scene() as (driver, first, _):
         first.canned = BAD_GATEWAY
@@ -86,6 +52,7 @@ async def test_error_page_of_a_proxy_moves_the_client_to_the_next_node_for_good(
         assert len(await listed(admin, queue)) == 21
 
 
+@rules(4)
 async def test_rate_limit_is_waited_out_and_a_rejection_is_final(scene, queue) -> None:
     async with scene(retry_timeout_ms=180_000) as (driver, first, second):
         first.canned = second.canned = response(429, "{}", "Retry-After: 1")
@@ -106,6 +73,7 @@ async def test_rate_limit_is_waited_out_and_a_rejection_is_final(scene, queue) -
     [(response(503, '{"outcome": "not_done"}'), None), (response(403, "{}"), 403)],
     ids=[503, 403],
 )
+@rules(6)
 async def test_one_unknown_attempt_makes_the_outcome_unknown(scene, queue, at_second, status) -> None:
     async with scene(retry_timeout_ms=0) as (driver, first, second):
         first.loses, second.canned = b"message_id", at_second
@@ -113,6 +81,7 @@ async def test_one_unknown_attempt_makes_the_outcome_unknown(scene, queue, at_se
         assert (failed["outcome"], failed.get("status")) == ("unknown", status)
 
 
+@rules(5, 6)
 async def test_send_that_reaches_no_node_is_not_done(command, queue) -> None:
     urls = ",".join(f"http://127.0.0.1:{port}" for port in free_ports(2))
     async with running(command, {"TRIMARAN_URL": urls}, 300) as driver:
@@ -120,6 +89,7 @@ async def test_send_that_reaches_no_node_is_not_done(command, queue) -> None:
         await driver.exits()
 
 
+@rules(5, 9)
 async def test_outage_is_reported_and_retried_with_pauses(scene, admin, queue) -> None:
     async with scene() as (driver, first, second):
         driver.do("consume", queue=queue, concurrency=1, lease_ms=30_000)
@@ -142,6 +112,7 @@ async def test_outage_is_reported_and_retried_with_pauses(scene, admin, queue) -
         await driver.expect("started", body="after")
 
 
+@rules(12, 14, 15)
 async def test_work_stops_when_the_consumer_is_cut_off_or_the_message_is_cancelled(scene, admin, queue) -> None:
     async with scene() as (driver, first, second):
         cancelled, _ = await admin.queue(queue).send_batch(["hold cancelled", "hold cut off"])
@@ -158,6 +129,7 @@ async def test_work_stops_when_the_consumer_is_cut_off_or_the_message_is_cancell
         await driver.expect("started", 2, body="hold cut off")  # so the aborted handler has not acked it
 
 
+@rules(13, 18)
 async def test_stop_keeps_the_lease_of_a_running_handler_and_takes_no_other_message(scene, admin, queue) -> None:
     async with scene() as (driver, _, _):
         held = await admin.queue(queue).send("hold")
@@ -176,6 +148,7 @@ async def test_stop_keeps_the_lease_of_a_running_handler_and_takes_no_other_mess
         assert await listed(admin, queue) == [("next", "ready", 0)]
 
 
+@rules(7, 17, 18)
 async def test_stop_that_times_out_releases_the_message_without_an_attempt(scene, admin, queue) -> None:
     async with scene() as (driver, _, _):
         await admin.queue(queue).send_batch(["hold", "no free place"])
@@ -189,6 +162,7 @@ async def test_stop_that_times_out_releases_the_message_without_an_attempt(scene
         assert await listed(admin, queue) == [("hold", "ready", 0), ("no free place", "ready", 0)]
 
 
+@rules(10, 11)
 async def test_bad_body_and_long_reason_fail_only_their_messages(scene, admin, queue) -> None:
     async with scene() as (driver, _, _):
         await admin.queue(queue).create(attempts_max=1)
@@ -200,6 +174,7 @@ async def test_bad_body_and_long_reason_fail_only_their_messages(scene, admin, q
         await driver.expect("reported", 2)
 
 
+@rules(9)
 async def test_deleted_queue_ends_the_consumer_with_its_error(scene, admin, queue) -> None:
     async with scene() as (driver, _, _):
         await admin.queue(queue).send("first")
@@ -208,3 +183,31 @@ async def test_deleted_queue_ends_the_consumer_with_its_error(scene, admin, queu
         await admin.queue(queue).delete()
         assert (await driver.expect("ended"))["status"] == 404
         await driver.exits()
+
+
+@rules(16, 17)
+async def test_stop_collects_and_releases_the_message_of_an_open_poll(scene, admin, queue) -> None:
+    async with scene(**POLLING) as (driver, first, _):
+        first.trickles = b"receipt", 600
+        await admin.queue(queue).send("unseen")
+        driver.do("consume", queue=queue, concurrency=1, lease_ms=600_000)
+        await eventually(lambda: first.trickles is None)
+        driver.do("stop", timeout_ms=60_000)
+        await holds(admin, queue, ("unseen", "ready", 0))
+        assert not driver.seen("started")
+
+
+@rules(21)
+async def test_concurrent_sends_to_a_group_keep_their_order_and_fail_alone(scene, admin, queue) -> None:
+    await admin.queue(queue).create(fifo=True, body_bytes_max=30_000)
+    async with scene() as (driver, first, _):
+        driver.need("order")
+        first.loses = b"message_id"
+        sizes = [40_000 if number in (0, 150, 151) else 3 if number % 20 else 20_000 for number in range(300)]
+        bodies = [f"{number:03}".ljust(size) for number, size in enumerate(sizes)]
+        for body in bodies:
+            driver.do("send", queue=queue, body=body, group="g")
+        await driver.expect("sent", len(bodies))
+        assert sorted(int(each["body"]) for each in driver.seen("sent") if each["outcome"] != "done") == [0, 150, 151]
+        stored = await admin.request("POST", f"/v1/queues/{queue}/receive", {"max": 1000})
+        assert [int(each["body"]) for each in stored["messages"]] == [*range(1, 150), *range(152, 300)]

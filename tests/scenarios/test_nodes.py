@@ -9,18 +9,28 @@ from contextlib import contextmanager
 import pytest
 import pytest_asyncio
 
+from tests.identity.issuer import AUDIENCE, SUBJECT, FakeIssuer, running_issuer
 from tests.processes.deployed import Deployed, deployed
 from tests.processes.nodes import Node
 from tests.scenarios.driver import running
+from tests.scenarios.rules import rules
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 RETRY_TIMEOUT_MS = 120_000
+KEY_LIFETIME_MS = 3000
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Deployed]:
-    async with deployed(tmp_path_factory.mktemp("cluster")) as started:
+async def issuer() -> AsyncIterator[FakeIssuer]:
+    async with running_issuer() as started:
+        yield started
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory, issuer: FakeIssuer) -> AsyncIterator[Deployed]:
+    oidc = f'\n[oidc.k8s]\nissuer = "{issuer.url}"\naudience = "{AUDIENCE}"\nlifetime_max_ms = {KEY_LIFETIME_MS}\n'
+    async with deployed(tmp_path_factory.mktemp("cluster"), oidc) as started:
         yield started
 
 
@@ -46,6 +56,7 @@ async def drained(cluster: Deployed, queue: str, via: str = "n1") -> dict[str, i
         return await eventually(counts, "an empty queue")
 
 
+@rules(1, 3, 7)
 async def test_each_node_and_then_all_are_killed_and_every_message_is_handled_in_order(cluster, command, queue) -> None:
     await cluster.admin.queue(queue).create(fifo=True)
     async with running(command, cluster.environment(), RETRY_TIMEOUT_MS) as driver:
@@ -76,6 +87,7 @@ async def test_each_node_and_then_all_are_killed_and_every_message_is_handled_in
     assert len(bodies) - sent <= 4
 
 
+@rules(2, 13)
 async def test_frozen_node_costs_no_lease_and_no_send_and_consuming_resumes(cluster, command, queue) -> None:
     await cluster.admin.queue(queue).create()
     victim = await cluster.leader()
@@ -95,6 +107,7 @@ async def test_frozen_node_costs_no_lease_and_no_send_and_consuming_resumes(clus
 
 
 @pytest.mark.parametrize("dies_meanwhile", [False, True])
+@rules(18)
 async def test_stop_ends_the_process_although_no_node_responds(cluster, command, queue, dies_meanwhile) -> None:
     await cluster.admin.queue(queue).create()
     async with running(command, cluster.environment(), RETRY_TIMEOUT_MS) as driver:
@@ -113,6 +126,7 @@ async def test_stop_ends_the_process_although_no_node_responds(cluster, command,
     await cluster.ready()
 
 
+@rules(9)
 async def test_revoked_key_ends_the_consumer_with_its_error(cluster, command, queue) -> None:
     await cluster.admin.queue(queue).create()
     key = await cluster.create_key(roles=["consumer"])
@@ -124,3 +138,24 @@ async def test_revoked_key_ends_the_consumer_with_its_error(cluster, command, qu
         await cluster.admin.request("DELETE", f"/v1/keys/{key.partition(':')[0]}")
         assert (await driver.expect("ended"))["status"] == 401
         await driver.exits()
+
+
+@rules(19)
+async def test_temporary_key_is_renewed_until_its_token_is_refused(cluster, issuer, command, queue, tmp_path) -> None:
+    await cluster.admin.queue(queue).create()
+    trusts = [{"issuer": "k8s", "claim": "sub", "value": SUBJECT}]
+    key = await cluster.admin.request("POST", "/v1/keys", {"roles": ["producer", "consumer"], "trusts": trusts})
+    (token := tmp_path / "token").write_text(issuer.token())
+    variables = {"TRIMARAN_KEY": "", "TRIMARAN_KEY_ID": key["id"], "TRIMARAN_TOKEN_FILE": str(token)}
+    async with running(command, cluster.environment() | variables, RETRY_TIMEOUT_MS) as driver:
+        driver.need("temporary_keys")
+        driver.do("consume", queue=queue, concurrency=1, lease_ms=30_000)
+        await driver.send(queue, "first")
+        await drained(cluster, queue)
+        token.write_text("no token")
+        await driver.expect("reported")
+        token.write_text(issuer.token())
+        await cluster.admin.queue(queue).send("renewed", delay=KEY_LIFETIME_MS / 2000)
+        await driver.expect("started", body="renewed")
+        token.write_text(issuer.token("system:serviceaccount:shop:other"))
+        assert (await driver.expect("ended"))["status"] == 403

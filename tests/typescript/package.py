@@ -51,5 +51,6 @@ def application() -> Path:
     (traced / "@opentelemetry").symlink_to(TOOLS / "@opentelemetry")
     samples = re.findall(r"```ts\n(.*?)```", read_page("typescript.md"), re.DOTALL)
     (project / "manual.ts").write_text("\n".join(samples))
-    run(project, *COMPILE, "--typeRoots", TOOLS / "@types", *project.glob("*.ts"), *project.glob("traced/*.ts"))
+    programs = [*project.glob("*.ts"), *project.glob("*.cts"), *project.glob("traced/*.ts")]
+    run(project, *COMPILE, "--skipDefaultLibCheck", "--typeRoots", TOOLS / "@types", *programs)
     return project

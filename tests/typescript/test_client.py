@@ -102,7 +102,10 @@ async def test_samples_of_the_manual_run_and_end_on_sigterm(cluster: Deployed) -
         process.terminate()
         return lines
 
+    orders = await cluster.admin.queue("orders").create(retention=60 * 86_400, lease=120)
+    settings = (await orders.info())["settings"]
     output = await node(cluster, "manual.js", meanwhile=terminate)
+    assert (await orders.info())["settings"] == settings | {"attempts_max": 5}
     assert sorted(output.splitlines()) == ["sloop at attempt 1", "{ cents: 500 }"]
     assert [each["body"] for each in await cluster.admin.queue("mails").peek()] == ['{"to":"c7"}']
 
@@ -110,6 +113,9 @@ async def test_samples_of_the_manual_run_and_end_on_sigterm(cluster: Deployed) -
 async def test_package_installs_nothing_else_and_can_be_required(cluster: Deployed) -> None:
     assert [each.name for each in (application() / "node_modules").glob("[!.]*")] == ["trimaran"]
     assert await node(cluster, "--input-type=commonjs", "-p", "typeof require('trimaran').Client") == "function\n"
+    assert await node(cluster, "required.cjs") == "reply, one copy\n"
+    # Like Jest, this cannot require an ES module.
+    assert await node(cluster, "--no-experimental-require-module", "required.cjs") == "reply, two copies\n"
 
 
 async def test_typed_python_queue_shares_bodies_replies_and_the_trace(cluster: Deployed) -> None:
@@ -122,13 +128,23 @@ async def test_typed_python_queue_shares_bodies_replies_and_the_trace(cluster: D
     target = await cluster.admin.queue("relay-out").create()
     sent = await source.send(Boat(2), attributes={"traceparent": f"00-{trace}-{span}-01", "tracestate": "shop=7"})
     printed = json.loads(await node(cluster, "traced/relay.js"))
-    ((name, parent, own),) = printed["spans"]
+    (*_, postponed_status), (name, parent, own, _) = printed["spans"]
+    assert postponed_status == 0
+    del printed["active"]["nack"]
     assert printed["active"] == {"relay-in": None, "receive": None, "messages": own, "transactions": own}
     assert (name, parent) == ("process relay-in", span)
     assert (await source.wait_for(sent))["note"] == '{"ok":true}'
     carried = {"content-type": "application/json", "traceparent": f"00-{trace}-{own}-01", "tracestate": "shop=7"}
     received = [(each.body, each.attributes) for each in await target.receive_batch(10)]
     assert received == [({"oars": 3}, carried), ({"oars": 4}, carried)]
+
+
+async def test_sends_that_share_a_request_keep_their_own_traces(cluster: Deployed) -> None:
+    queue = await cluster.admin.queue("burst").create(fifo=True)
+    await node(cluster, "traced/burst.js")
+    messages = await queue.peek()
+    assert len(messages) == 6
+    assert [each["attributes"].get("traceparent", "")[3:35] for each in messages] == [each["body"] for each in messages]
 
 
 async def test_temporary_key_is_renewed_and_outlasts_a_broken_token_file(cluster, issuer, tmp_path: Path) -> None:

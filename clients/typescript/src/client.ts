@@ -1,26 +1,29 @@
 /** The entry point: one client for all queues and topics of a cluster. */
 
-import { type Consumer, STOP_TIMEOUT_MS, type StopOptions } from "./consumer.js";
+import { STOP_TIMEOUT_MS, type StopOptions } from "./consumer.js";
 import { checkInteger } from "./errors.js";
 import { Nodes } from "./nodes.js";
-import { type CallOptions, Queue, type QueueOptions, Topic } from "./queue.js";
+import { type CallOptions, Queue, type QueueOptions, type Shared, Topic } from "./queue.js";
+import { Sender } from "./sender.js";
 import { type ClientOptions, settingsOf } from "./settings.js";
 import { traceHeaders } from "./tracing.js";
 
+const WAIT_MS_MAX = 20_000;
+
 export class Client {
-  readonly #nodes: Nodes;
-  readonly #consumers = new Set<Consumer>();
+  readonly #shared: Shared;
 
   constructor(options: ClientOptions = {}) {
-    this.#nodes = new Nodes(settingsOf(options));
+    const nodes = new Nodes(settingsOf(options));
+    this.#shared = { nodes, sender: new Sender(nodes), consumers: new Set(), longPolls: 0 };
   }
 
   queue<T = unknown, R = unknown>(name: string, options: QueueOptions<T> = {}): Queue<T, R> {
-    return new Queue(this.#nodes, this.#consumers, name, options);
+    return new Queue(this.#shared, name, options);
   }
 
   topic<T = unknown>(name: string): Topic<T> {
-    return new Topic(this.#nodes, name);
+    return new Topic(this.#shared.sender, name);
   }
 
   /** Call any route of the HTTP API with the same retries as a send, and return its JSON response. */
@@ -32,13 +35,16 @@ export class Client {
     const headers = { ...traceHeaders() };
     // Definitions files neither prune nor reset the resources and settings of programs.
     if (method === "PUT") headers["trimaran-owner"] = "program";
-    return (await this.#nodes.call<D>({ method, path, body, idempotencyKey, signal, headers })).document;
+    const given = (body as { wait_ms?: unknown } | undefined)?.wait_ms ?? /[?&]wait_ms=(\d+)/.exec(path)?.[1];
+    // A receive waits for its queue's `wait_ms` by default.
+    const waitMs = Math.min(Math.abs(Number(given ?? (path.endsWith("/receive") ? Infinity : 0))) || 0, WAIT_MS_MAX);
+    return (await this.#shared.nodes.call<D>({ method, path, body, idempotencyKey, signal, headers, waitMs })).document;
   }
 
   /** Stop all consumers, and wait for the calls in flight. Those that are left after the timeout reject. */
   async close({ timeoutMs = STOP_TIMEOUT_MS }: StopOptions = {}): Promise<void> {
     const deadline = performance.now() + checkInteger("timeoutMs", timeoutMs, 0, 2 ** 31 - 1);
-    await Promise.all([...this.#consumers].map((consumer) => consumer.stop({ timeoutMs })));
-    await this.#nodes.close(Math.max(0, deadline - performance.now()));
+    await Promise.all([...this.#shared.consumers].map((consumer) => consumer.stop({ timeoutMs })));
+    await this.#shared.nodes.close(Math.max(0, deadline - performance.now()));
   }
 }

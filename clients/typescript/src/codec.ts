@@ -1,5 +1,7 @@
 /** Converts between values and messages, as the Python client does. */
 
+import { types } from "node:util";
+import { opaqueKind, toJson } from "./json.js";
 import type { DeliveredOut, MessageIn } from "./wire.js";
 
 const CONTENT_TYPE = "content-type";
@@ -30,17 +32,18 @@ export interface MessageOptions {
 /** Encode a string as text, a `Uint8Array` as bytes, and any other value as JSON. */
 export function encodeMessage(body: unknown, options: MessageOptions): MessageIn {
   const { delayMs, at, ttlMs, priority, group, key, unique, dedupId, attributes } = options;
-  const fields = { delay_ms: delayMs, at: at?.toISOString(), ttl_ms: ttlMs, priority, group, key, unique };
+  const [delay_ms, ttl_ms] = [delayMs, ttlMs].map((ms) => ms && Math.ceil(ms));
+  const fields = { delay_ms, at: at?.toISOString(), ttl_ms, priority, group, key, unique };
   const message: MessageIn = { ...fields, dedup_id: dedupId, attributes: attributes && { ...attributes } };
   const labelled = (type: string) => ({ ...message, attributes: { [CONTENT_TYPE]: type, ...attributes } });
-  if (body instanceof Uint8Array) return { ...message, body_base64: Buffer.from(body).toString("base64") };
+  if (types.isUint8Array(body)) return { ...message, body_base64: Buffer.from(body).toString("base64") };
   if (typeof body === "string") return { ...(OBJECT_OR_ARRAY.test(body) ? labelled("text/plain") : message), body };
-  // JSON would turn a Promise, a Map, a Blob or an ArrayBuffer into `{}`.
-  const kind = body instanceof Object && !("toJSON" in body) && Symbol.toStringTag in body && body[Symbol.toStringTag];
-  const json = kind ? undefined : (JSON.stringify(body) as string | undefined);
+  const kind = opaqueKind(body);
+  const json = kind ? undefined : toJson(body);
   if (json === undefined) {
-    const type = typeof kind === "string" ? kind : typeof body;
-    throw new TypeError(`A body cannot be of type ${type}. Send a string, a Uint8Array or a JSON value.`);
+    throw new TypeError(
+      `A body cannot be of type ${kind ?? typeof body}. Send a string, a Uint8Array or a JSON value.`,
+    );
   }
   return { ...labelled("application/json"), body: json };
 }

@@ -1,18 +1,23 @@
 /** Polls a queue for as many messages as it can start, and runs a handler for each. */
 
 import { randomUUID } from "node:crypto";
-import { setMaxListeners } from "node:events";
-import { APIError, DeadLetter, LeaseLost, RetryLater, TrimaranError, Unavailable, checkInteger } from "./errors.js";
+import { APIError, DeadLetter, LeaseLost, RetryLater, TrimaranError, Unavailable } from "./errors.js";
+import { checkInteger, restored } from "./errors.js";
+import { parseAsTexts, toJson } from "./json.js";
 import { type Lease, Leases } from "./leases.js";
 import { type Message, messageOf } from "./message.js";
-import type { Nodes } from "./nodes.js";
+import type { Nodes, Result } from "./nodes.js";
 import { type Post, type Request, Settler } from "./settler.js";
 import { inConsumerSpan, outsideSpans } from "./tracing.js";
 import { abortable, jittered, sleep } from "./waiting.js";
 import type { DeliveredOut, QueueOut, ReceiveIn, ReceivedOut, SendsIn } from "./wire.js";
 
-/** With the default attempt timeout, a poll on a frozen node is retried before a lease of 30 seconds has expired. */
-const WAIT_MS = 10_000;
+/** Leases run during a response's transfer, so its size is limited. */
+const POLL = { wait_ms: 10_000, bytes_max: 512 * 1024, one_per_group: true };
+/** With the wait, a poll leaves a frozen node as soon as a send does. */
+const POLL_TIMEOUT_MS = 5000;
+/** Once handlers have blocked the event loop for this long, leases are extended before the next one starts. */
+const TURN_MS = 20;
 const LEASE_MS = { least: 1000, usual: 30_000, most: 12 * 3_600_000 };
 const NOTE_BYTES_MAX = 64 * 1024;
 /** The request of an ack may have 128 KiB, and quoting a note can double its size. */
@@ -29,7 +34,7 @@ export interface ConsumeOptions {
   concurrency?: number;
   /** How soon another consumer gets the messages if this one dies. The default is the queue's `lease_ms`. */
   leaseMs?: number;
-  /** The consumer's name in the console and in the messages' histories. */
+  /** The consumer's name in the console and in the messages' histories. A `single_active` queue needs it. */
   name?: string;
   /** Called for outages, failed handlers and lost leases. The default writes to `console.error`. */
   onError?: (error: unknown, messageId?: number) => unknown;
@@ -78,7 +83,6 @@ export class PollingConsumer<T, R> implements Consumer {
     this.#concurrency = checkInteger("concurrency", options.concurrency ?? 1, 1, 1000);
     if (options.leaseMs !== undefined) checkInteger("leaseMs", options.leaseMs, LEASE_MS.least, LEASE_MS.most);
     this.#settler = new Settler(source.name, this.#post);
-    setMaxListeners(0, this.#ended.signal);
     this.done = outsideSpans(() => this.#run()).finally(onEnd);
   }
 
@@ -135,15 +139,16 @@ export class PollingConsumer<T, R> implements Consumer {
   }
 
   async #poll(leases: Leases, max: number): Promise<void> {
-    const { leaseMs } = leases;
-    const consumer = this.options.name;
-    const body: ReceiveIn = { max, lease_ms: leaseMs, wait_ms: WAIT_MS, one_per_group: true, consumer };
-    const poll = { route: "/receive", body, idempotencyKey: randomUUID(), waitMs: WAIT_MS };
+    const body: ReceiveIn = { ...POLL, max, lease_ms: leases.leaseMs, consumer: this.options.name };
+    const attemptTimeoutMs = Math.min(POLL_TIMEOUT_MS, this.source.nodes.attemptTimeoutMs);
+    const poll = { route: "/receive", body, idempotencyKey: randomUUID(), waitMs: POLL.wait_ms, attemptTimeoutMs };
     let result;
     try {
       result = await this.#persist<ReceivedOut>(poll);
       this.#stopping.signal.throwIfAborted();
     } catch (error) {
+      if (error instanceof APIError && error.type === "consumer-required")
+        throw new APIError(error.status, { ...error.problem, remedy: "Call consume(handler, { name })" });
       if (!this.#stopping.signal.aborted) throw error;
       // The poll may have leased messages. Repeating it under its key returns their receipts.
       const repeated = { ...poll, body: { ...body, wait_ms: 0 }, waitMs: 0, ...BRIEFLY };
@@ -151,22 +156,38 @@ export class PollingConsumer<T, R> implements Consumer {
       const receipts = messages.map((message) => message.receipt);
       return this.#settler.release(receipts, BRIEFLY);
     }
-    const { document, isRepeat } = result;
+    // A node that is shutting down ends its polls at once.
+    await (result.document.messages.length ? this.#start(leases, result) : sleep(jittered(100), this.#stopping.signal));
+  }
+
+  async #start(leases: Leases, { document, text, isRepeat, respondedAt }: Result<ReceivedOut>): Promise<void> {
+    const { leaseMs } = leases;
     // An older node does not say how much of a retried poll's lease is left, so that lease is extended at once.
-    const endsAt = performance.now() + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
-    for (const raw of document.messages) {
-      const lease = leases.add(raw.receipt, endsAt);
+    const endsAt = respondedAt + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
+    const leased = document.messages.map((raw) => ({ raw, lease: leases.add(raw.receipt, endsAt) }));
+    let exact: { messages: { attributes: Record<string, string> }[] } | undefined;
+    let turnAt = performance.now();
+    for (const [position, { raw, lease }] of leased.entries()) {
+      // This lets the previous handler run up to its first real wait, but keeps quick handlers' acks in one request.
+      if (position) await new Promise((resolve) => process.nextTick(resolve));
+      if (position && performance.now() - turnAt > TURN_MS) {
+        await leases.catchUp();
+        turnAt = performance.now();
+        if (this.#stopping.signal.aborted) {
+          const unstarted = leased.slice(position).map((each) => each.raw.receipt);
+          return this.#settler.release(unstarted, BRIEFLY);
+        }
+      }
+      const texts = () => (exact ??= parseAsTexts(text) as typeof exact)?.messages[position]?.attributes;
       const finish = () => {
         leases.held.delete(lease);
         this.#tasks.delete(lease);
         this.#wake?.();
       };
       this.#running++;
-      const task = this.#process(raw, lease).catch((error: unknown) => this.#report(error, raw.message_id));
+      const task = this.#process(raw, lease, texts).catch((error: unknown) => this.#report(error, raw.message_id));
       this.#tasks.set(lease, task.finally(finish));
     }
-    // A node that is shutting down ends its polls at once.
-    if (!document.messages.length) await sleep(jittered(100), this.#stopping.signal);
   }
 
   /** Make a request until it succeeds, is refused for good, or the consumer is stopped. */
@@ -189,7 +210,7 @@ export class PollingConsumer<T, R> implements Consumer {
     }
   }
 
-  async #process(raw: DeliveredOut, lease: Lease): Promise<void> {
+  async #process(raw: DeliveredOut, lease: Lease, texts: () => Message["attributeTexts"]): Promise<void> {
     const { receipt, message_id: id } = raw;
     const { signal } = lease.aborter;
     const sends: SendsIn[] = [];
@@ -197,10 +218,13 @@ export class PollingConsumer<T, R> implements Consumer {
     const handle = async () => {
       let note;
       try {
-        const result = await this.handler(messageOf(raw, lease, sends, this.source.parse));
-        // A handler may return early because of the signal, so its return no longer means that the work is done.
         signal.throwIfAborted();
+        const result = await this.handler(messageOf(raw, lease, sends, texts, this.source.parse));
+        // A handler may return early because of the signal, so its return no longer means that the work is done.
+        if (lease.isWatched) signal.throwIfAborted();
         note = this.#noteOf(result, id);
+      } catch (error) {
+        throw restored(error);
       } finally {
         lease.isSettling = true;
         this.#running--;
@@ -224,7 +248,7 @@ export class PollingConsumer<T, R> implements Consumer {
   /** The handler's work is done even if its result cannot be stored, so the message is then acked without it. */
   #noteOf(result: R, id: number): string | undefined {
     try {
-      const note = JSON.stringify(result) as string | undefined;
+      const note = toJson(result);
       if (note === undefined) return note;
       if (Buffer.byteLength(note) <= NOTE_BYTES_MAX && Buffer.byteLength(JSON.stringify(note)) <= QUOTED_NOTE_BYTES_MAX)
         return note;

@@ -65,7 +65,7 @@ export class RetryLater extends Error {
   readonly delayMs: number;
 
   constructor(delayMs: number) {
-    super("postponed by the consumer");
+    super("postponed by the consumer", { cause: { trimaran: "RetryLater", delayMs } });
     this.delayMs = checkInteger("delayMs", Math.ceil(delayMs), 0, 365 * 24 * 3_600_000);
   }
 }
@@ -73,6 +73,16 @@ export class RetryLater extends Error {
 /** Throw this in a handler to dead-letter its message now. The text becomes the dead letter's reason. */
 export class DeadLetter extends Error {
   override name = "DeadLetter";
+  /** @internal */
+  override cause: unknown = (this as Error).cause ?? { trimaran: "DeadLetter" };
+}
+
+/** Restore a `RetryLater` or `DeadLetter` from another thread. Cloning drops an error's class, but keeps its cause. */
+export function restored(error: unknown): unknown {
+  const { cause, message } = Object(error) as { cause?: { trimaran?: string; delayMs: number }; message?: string };
+  if (error instanceof RetryLater || error instanceof DeadLetter) return error;
+  if (cause?.trimaran === "RetryLater") return new RetryLater(cause.delayMs);
+  return cause?.trimaran === "DeadLetter" ? new DeadLetter(message) : error;
 }
 
 export function checkInteger(name: string, value: number, least: number, most: number): number {

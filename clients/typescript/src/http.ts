@@ -8,22 +8,27 @@ import { TLSSocket } from "node:tls";
 const CONNECT_TIMEOUT_MS = 2000;
 /** Idle connections close before a node or a firewall drops them. They never keep the process alive. */
 const IDLE_MS = 10_000;
+const PIECE_BYTES = 64 * 1024;
 
 export interface Exchange {
   method: string;
   headers: Record<string, string>;
-  body: string | undefined;
+  body: Buffer | undefined;
   signal: AbortSignal;
   /** Whether the process may exit meanwhile. */
   isBackground: boolean;
   /** Called once there is a connection. From then on, a failure leaves the outcome unknown. */
   onConnected: () => void;
+  /** Called whenever a piece of the request has left, or one of the response has arrived. */
+  onProgress: () => void;
 }
 
 export interface Response {
   status: number;
   headers: http.IncomingHttpHeaders;
   text: string;
+  /** When the response began, by `performance.now()`. */
+  respondedAt: number;
 }
 
 /** The node's certificate failed verification, which no retry will change. */
@@ -37,27 +42,33 @@ export class Connections {
     this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ca });
   }
 
-  exchange(url: URL, { method, headers, body, signal, isBackground, onConnected }: Exchange): Promise<Response> {
+  exchange(url: URL, { method, headers, body, signal, isBackground, onConnected, onProgress }: Exchange) {
     const isSecure = url.protocol === "https:";
     const agent = isSecure ? this.#secure : this.#plain;
-    return new Promise((resolve, reject) => {
+    return new Promise<Response>((resolve, reject) => {
       const request = (isSecure ? https : http).request(url, { method, headers, signal, agent }, (response) => {
+        const head = { status: response.statusCode ?? 0, headers: response.headers, respondedAt: performance.now() };
         const chunks: Buffer[] = [];
         response.on("data", (chunk: Buffer) => chunks.push(chunk)).on("error", reject);
-        response.on("end", () => {
-          resolve({ status: response.statusCode ?? 0, headers: response.headers, text: String(Buffer.concat(chunks)) });
-        });
+        response.on("end", () => resolve({ ...head, text: String(Buffer.concat(chunks)) })).on("data", onProgress);
+        onProgress();
       });
       request.on("socket", (socket) => {
         if (isBackground) socket.unref();
-        if (request.reusedSocket) onConnected();
+        // Bun does not report a connection.
+        if (request.reusedSocket || process.versions.bun) onConnected();
         else watchConnecting(socket, onConnected);
       });
       request.on("error", (error) => {
         const isUntrusted = request.socket instanceof TLSSocket && Boolean(request.socket.authorizationError);
         reject(isUntrusted ? new Untrusted(`${error.message}: set ca or TRIMARAN_CA to the cluster's ca.crt`) : error);
       });
-      request.end(body);
+      const write = (rest: Buffer | undefined) => {
+        onProgress();
+        if (!rest || rest.length <= PIECE_BYTES) request.end(rest, onProgress);
+        else request.write(rest.subarray(0, PIECE_BYTES), (error) => error ?? write(rest.subarray(PIECE_BYTES)));
+      };
+      write(body);
     });
   }
 

@@ -13,6 +13,8 @@ export class Lease {
   readonly aborter = new AbortController();
   /** Set once the handler has ended. The lease is still extended, but settling the message ends it too. */
   isSettling = false;
+  /** Whether the handler has read its signal, and so may have ended early because of it. */
+  isWatched = false;
   extendAt: number;
 
   constructor(
@@ -27,6 +29,7 @@ export class Lease {
 
 export class Leases {
   readonly held = new Set<Lease>();
+  readonly #extensions = new Set<Promise<void>>();
   #timer: NodeJS.Timeout | undefined;
 
   constructor(
@@ -41,6 +44,13 @@ export class Leases {
     this.held.add(lease);
     this.#timer ??= setInterval(() => this.#tick(), TICK_MS);
     return lease;
+  }
+
+  /** Let the event loop run, and wait for the extensions that are due. */
+  async catchUp(): Promise<void> {
+    await new Promise(setImmediate);
+    this.#tick();
+    await Promise.all(this.#extensions);
   }
 
   /** Stop extending all leases. */
@@ -58,7 +68,10 @@ export class Leases {
         this.#lose(lease, "no extension succeeded in time, or the event loop was blocked");
       else if (now >= lease.extendAt) due.push(lease);
     }
-    while (due.length) void this.#extend(due.splice(0, RECEIPTS_MAX));
+    while (due.length) {
+      const extension = this.#extend(due.splice(0, RECEIPTS_MAX)).finally(() => this.#extensions.delete(extension));
+      this.#extensions.add(extension);
+    }
     if (!this.held.size) this.clear();
   }
 

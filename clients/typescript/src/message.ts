@@ -13,11 +13,13 @@ export interface Message<T = unknown> {
   /** The body as it was sent. Integers above 2^53 keep their digits here. */
   readonly text: string;
   readonly attributes: Attributes;
+  /** The attributes as text. Integers above 2^53 keep their digits here. Only a test's own message can lack it. */
+  readonly attributeTexts?: Readonly<Record<string, string>>;
   /** The number of this delivery, starting at 1. */
   readonly attempt: number;
   /** The message as the HTTP API returned it, with its group, key, routing key and times. */
   readonly raw: Readonly<DeliveredOut>;
-  /** Aborts when the lease is lost, or when `stop` runs out of time. The message is then not acked. */
+  /** Aborts when the lease is lost, or when `stop` runs out of time. If it was read, there is then no ack. */
   readonly signal: AbortSignal;
   /** Send a message if and only if this one is acked. */
   sendWithAck<S>(queue: Pick<Queue<S>, "name" | "send">, body: NoInfer<S>, options?: MessageOptions): void;
@@ -28,6 +30,7 @@ export function messageOf<T>(
   raw: DeliveredOut,
   lease: Lease,
   sends: SendsIn[],
+  texts: () => Message["attributeTexts"],
   parse?: (text: string) => T,
 ): Message<T> {
   return {
@@ -37,9 +40,15 @@ export function messageOf<T>(
       return textOf(raw);
     },
     attributes: raw.attributes,
+    get attributeTexts() {
+      return texts();
+    },
     attempt: raw.attempt,
     raw,
-    signal: lease.aborter.signal,
+    get signal() {
+      lease.isWatched = true;
+      return lease.aborter.signal;
+    },
     sendWithAck({ name }, body, options = {}) {
       if (lease.isSettling) throw new TrimaranError("sendWithAck must be called before the handler ends.");
       const message = encodeMessage(body, options);

@@ -9,6 +9,8 @@ import { Semaphore, abortable, jittered, linked, sleep, withTimeout } from "./wa
 
 /** Further requests wait, so that a burst of sends does not use up the file descriptors. */
 const REQUESTS_MAX = 64;
+/** A request counts once for each such part of its body, so that a slow link is not split between many large ones. */
+const WEIGHT_BYTES = 32 * 1024;
 const PAUSE_MS = { first: 100, longest: 2000 };
 
 export interface Settings {
@@ -29,8 +31,11 @@ export interface Call {
   signal?: AbortSignal;
   /** The duration of a long poll, which is added to each attempt's timeout. */
   waitMs?: number;
+  /** It doubles with each timeout, up to the client's own, because the nodes may only be slow. */
   attemptTimeoutMs?: number;
   retryTimeoutMs?: number;
+  /** Since when the call has waited behind others. That counts towards its retry timeout. */
+  queuedAt?: number;
   /** Whether the request may pass those that wait for a connection. */
   isUrgent?: boolean;
   /** Whether this request gets a temporary key. It has no key itself, and does not keep the process alive. */
@@ -39,7 +44,7 @@ export interface Call {
   onOutage?: (error: TrimaranError) => void;
 }
 
-export interface Result<T> {
+export interface Result<T> extends Response {
   document: T;
   /** Whether an earlier attempt, whose response was lost, may have taken effect. */
   isRepeat: boolean;
@@ -49,7 +54,8 @@ export interface Result<T> {
 
 /** The state of one call across its attempts. */
 interface Progress {
-  body: string | undefined;
+  body: Buffer | undefined;
+  timeoutMs: number;
   headers: Record<string, string>;
   outcome: Outcome;
   untried: Set<string>;
@@ -67,7 +73,7 @@ export class Nodes {
   readonly #urls: string[];
   readonly #credentials: Credentials | undefined;
   readonly #requests = new Semaphore(REQUESTS_MAX);
-  /** The failures since the latest success of any call. */
+  /** The failures since the latest response of a working node. */
   #outage: Record<string, string> = {};
   readonly attemptTimeoutMs: number;
   readonly #retryTimeoutMs: number;
@@ -82,9 +88,15 @@ export class Nodes {
 
   /** Try each node at least once, and go on until the retry timeout. Rejects with `APIError` or `Unavailable`. */
   call<T>(call: Call): Promise<Result<T>> {
+    const retry = (signal: AbortSignal) => this.#retry<T>({ ...call, signal });
+    return call.isExchange ? retry(new AbortController().signal) : this.track(call.signal, retry);
+  }
+
+  /** Run `work` as a call in flight, which `close` waits for or aborts. */
+  track<T>(parent: AbortSignal | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const controller = new AbortController();
-    const result = linked(controller, call.signal, () => this.#retry<T>({ ...call, signal: controller.signal }));
-    if (!call.isExchange) this.#calls.set(controller, result);
+    const result = linked(controller, parent, () => work(controller.signal));
+    this.#calls.set(controller, result);
     return result.finally(() => this.#calls.delete(controller));
   }
 
@@ -96,7 +108,7 @@ export class Nodes {
       timer = setTimeout(abortAll); // The application may react with further calls.
     };
     let timer = setTimeout(abortAll, timeoutMs);
-    // A request for a reply is a series of calls. Its next one starts before the immediate.
+    // In a series of calls, the next one starts before the immediate.
     while (this.#calls.size) await Promise.allSettled(this.#calls.values()).then(() => setImmediate());
     clearTimeout(timer);
     this.#connections.closeIdle();
@@ -105,23 +117,28 @@ export class Nodes {
   async #retry<T>(call: Call & { signal: AbortSignal }): Promise<Result<T>> {
     const progress: Progress = {
       ...encode(call),
+      timeoutMs: call.attemptTimeoutMs ?? this.attemptTimeoutMs,
       outcome: "not_done",
       untried: new Set(),
       failures: {},
       untrusted: 0,
       renewals: 0,
     };
-    const deadline = performance.now() + (call.waitMs ?? 0) + (call.retryTimeoutMs ?? this.#retryTimeoutMs);
+    const weight = Math.min(Math.ceil((progress.body?.length ?? 1) / WEIGHT_BYTES), REQUESTS_MAX / 2);
+    const calledAt = call.queuedAt ?? performance.now();
+    const deadline = calledAt + (call.waitMs ?? 0) + (call.retryTimeoutMs ?? this.#retryTimeoutMs);
     const attempt = () => this.#attempt<T>(call, progress);
-    const attemptUnlessLate = (hasWaited: boolean) => {
+    const inTurn = (hasWaited: boolean) => {
       // In an outage, the requests that have waited for a connection must not each take their turn at timing out.
-      const isLate = hasWaited && performance.now() > deadline && this.#urls.every((url) => url in this.#outage);
-      return isLate ? Promise.reject(new Unavailable(progress.outcome, { ...this.#outage })) : attempt();
+      const isLate = performance.now() > deadline && this.#urls.every((url) => url in this.#outage);
+      if (isLate && (hasWaited || call.queuedAt)) throw new Unavailable(progress.outcome, { ...this.#outage });
+      return attempt();
     };
     for (let pauseMs = PAUSE_MS.first; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS.longest)) {
       Object.assign(progress, { untried: new Set(this.#urls), untrusted: 0, throttled: undefined });
       while (progress.untried.size && !progress.throttled) {
-        const result = await (call.isUrgent ? attempt() : this.#requests.run(call.signal, attemptUnlessLate));
+        const isNext = progress.outcome === "unknown"; // A repetition must not wait until its key is forgotten.
+        const result = await (call.isUrgent ? attempt() : this.#requests.run(call.signal, weight, isNext, inTurn));
         if (result) return result;
       }
       const error = progress.throttled?.error ?? new Unavailable(progress.outcome, progress.failures);
@@ -137,34 +154,35 @@ export class Nodes {
     const url = this.#urls.find((each) => progress.untried.has(each)) ?? "";
     const { method, isExchange: isBackground = false } = call;
     const { body, outcome } = progress;
-    const timeoutMs = (call.attemptTimeoutMs ?? this.attemptTimeoutMs) + (call.waitMs ?? 0);
+    const timeoutMs = progress.timeoutMs + (call.waitMs ?? 0);
     const startedAt = performance.now();
     const headers = { ...progress.headers };
     const onConnected = () => (progress.outcome = "unknown");
     progress.untried.delete(url);
     let response: Response;
     try {
-      response = await withTimeout(timeoutMs, { parent: call.signal, isBackground }, async (signal) => {
+      response = await withTimeout(timeoutMs, { parent: call.signal, isBackground }, async (signal, onProgress) => {
         const key = isBackground ? undefined : this.#credentials?.current();
         if (key) headers.authorization = typeof key === "string" ? key : await abortable(key, signal);
-        const exchange = { method, headers, body, signal, isBackground, onConnected };
-        return this.#connections.exchange(new URL(url + call.path), exchange);
+        const exchange = { method, headers, body, signal, isBackground, onConnected, onProgress };
+        // Bun does not report that a request was aborted.
+        return abortable(this.#connections.exchange(new URL(url + call.path), exchange), signal);
       });
     } catch (error) {
       if (error instanceof APIError) throw new APIError(error.status, error.problem, outcome); // from the exchange
       // A caller whose own deadline is shorter than the attempt's must leave a frozen node too.
       if (call.signal?.aborted && performance.now() - startedAt > (call.waitMs ?? 0)) this.#demote(url);
       if (call.signal?.aborted || (error instanceof TrimaranError && !(error instanceof Unavailable))) throw error;
+      if (error instanceof DOMException && progress.timeoutMs < this.attemptTimeoutMs)
+        progress.timeoutMs = Math.min(2 * progress.timeoutMs, this.attemptTimeoutMs);
       if (error instanceof Untrusted) progress.untrusted++;
       this.#fail(url, progress, error instanceof Unavailable ? (error.failures[url] ?? error) : error);
       return undefined;
     }
     const { status } = response;
     const document = decode(url, response);
-    if (status < 300) {
-      this.#outage = {};
-      return { document: document as T, isRepeat: outcome === "unknown", startedAt };
-    }
+    if (status < 500) this.#outage = {};
+    if (status < 300) return { ...response, document: document as T, isRepeat: outcome === "unknown", startedAt };
     const problem: APIError["problem"] = document ?? {};
     if (status < 500 || status === 507 || problem.outcome === "not_done") progress.outcome = outcome;
     const error = new APIError(status, problem, progress.outcome);
@@ -196,9 +214,11 @@ function encode({ method, body, headers: extra, idempotencyKey }: Call): Pick<Pr
     headers["idempotency-key"] = /^[!-~]{0,255}$/.test(key) ? key : createHash("sha256").update(key).digest("hex");
   }
   if (body === undefined) return { body, headers };
-  const text = JSON.stringify(body);
-  const length = String(Buffer.byteLength(text));
-  return { body: text, headers: { ...headers, "content-type": "application/json", "content-length": length } };
+  const data = Buffer.from(JSON.stringify(body));
+  return {
+    body: data,
+    headers: { ...headers, "content-type": "application/json", "content-length": `${data.length}` },
+  };
 }
 
 /** Decode a response. That of a proxy is converted to the API's error format. */

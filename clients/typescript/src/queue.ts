@@ -4,11 +4,21 @@ import { type MessageOptions, encodeMessage, jsonOrText } from "./codec.js";
 import { type ConsumeOptions, type Consumer, type Handler, PollingConsumer } from "./consumer.js";
 import { NoReply, checkInteger } from "./errors.js";
 import type { Nodes } from "./nodes.js";
-import { traceHeaders } from "./tracing.js";
-import { withTimeout } from "./waiting.js";
-import type { EndOut, PublishedOut, SentOut } from "./wire.js";
+import type { Sender } from "./sender.js";
+import { sleep, withTimeout } from "./waiting.js";
+import type { EndOut } from "./wire.js";
 
 const STEP_MS = { least: 500, most: 15_000 };
+/** Each long poll for a reply holds a connection. Further requests look for their replies at growing intervals. */
+const LONG_POLLS_MAX = 128;
+
+/** @internal */
+export interface Shared {
+  nodes: Nodes;
+  sender: Sender;
+  consumers: Set<Consumer>;
+  longPolls: number;
+}
 
 export interface CallOptions {
   /** Makes your own retries safe: for ten minutes, a repetition with the same key has no effect. */
@@ -31,31 +41,30 @@ export interface RequestOptions extends SendOptions {
 export interface QueueOptions<T> {
   /** Turns the text of a received body into its value. If it throws, the message fails. */
   parse?: (text: string) => T;
+  /** Turns the text of a reply into the result of `request`. */
+  parseReply?: (text: string) => unknown;
 }
 
 /** A queue of bodies of type `T`, whose handlers return `R`. */
 export class Queue<T = unknown, R = unknown> {
-  readonly #nodes: Nodes;
-  readonly #consumers: Set<Consumer>;
+  readonly #shared: Shared;
   readonly #path: string;
-  readonly #parse: QueueOptions<T>["parse"];
+  readonly #options: QueueOptions<T>;
 
   /** @internal */
   constructor(
-    nodes: Nodes,
-    consumers: Set<Consumer>,
+    shared: Shared,
     readonly name: string,
-    { parse }: QueueOptions<T>,
+    { parse, parseReply }: QueueOptions<T>,
   ) {
-    this.#nodes = nodes;
-    this.#consumers = consumers;
+    this.#shared = shared;
     this.#path = `/v1/queues/${encodeURIComponent(name)}`;
-    this.#parse = parse;
+    this.#options = { parse, parseReply };
   }
 
   /** Send a message, and return its id once a majority of the replicas has it on disk. */
   async send(body: T, options: SendOptions = {}): Promise<number> {
-    return post(this.#nodes, `${this.#path}/messages`, encodeMessage(body, options), options);
+    return this.#shared.sender.send(`${this.#path}/messages`, encodeMessage(body, options), options);
   }
 
   /** Send a message, and return its handler's result. Rejects with `NoReply` if the message was sent but has none. */
@@ -67,8 +76,8 @@ export class Queue<T = unknown, R = unknown> {
     let id = 0;
     try {
       return await withTimeout(timeoutMs, { parent: options.signal }, async (signal) => {
-        id = await post(this.#nodes, `${this.#path}/messages`, message, { ...options, signal }, stepMs);
-        return this.#reply(id, signal, stepMs);
+        id = await this.#shared.sender.send(`${this.#path}/messages`, message, { ...options, signal }, stepMs);
+        return this.#shared.nodes.track(signal, (tracked) => this.#reply(id, tracked, stepMs));
       });
     } catch (error) {
       const isTimeout = error instanceof DOMException && !options.signal?.aborted;
@@ -78,21 +87,26 @@ export class Queue<T = unknown, R = unknown> {
 
   /** Start handling messages. A handler that returns acks its message, and one that throws nacks it. */
   consume(handler: Handler<T, R>, options: ConsumeOptions = {}): Consumer {
-    const source = { nodes: this.#nodes, name: this.name, path: this.#path, parse: this.#parse };
-    const consumer: Consumer = new PollingConsumer(source, handler, options, () => this.#consumers.delete(consumer));
-    this.#consumers.add(consumer);
+    const { nodes, consumers } = this.#shared;
+    const source = { nodes, name: this.name, path: this.#path, parse: this.#options.parse };
+    const consumer: Consumer = new PollingConsumer(source, handler, options, () => consumers.delete(consumer));
+    consumers.add(consumer);
     return consumer;
   }
 
   async #reply(id: number, signal: AbortSignal, stepMs: number): Promise<R> {
-    const path = `${this.#path}/await?message_id=${id}&wait_ms=${stepMs}`;
-    const times = { waitMs: stepMs, attemptTimeoutMs: stepMs, retryTimeoutMs: Infinity };
-    const call = { method: "GET", path, signal, isUrgent: true, ...times };
-    for (;;) {
-      const { state, note, fate, reason } = (await this.#nodes.call<EndOut>(call)).document;
+    const shared = this.#shared;
+    for (let pauseMs = 50; ; pauseMs = Math.min(2 * pauseMs, stepMs / 4)) {
+      if (shared.longPolls >= LONG_POLLS_MAX) await sleep(pauseMs, signal);
+      const waitMs = shared.longPolls < LONG_POLLS_MAX ? stepMs : 0;
+      const path = `${this.#path}/await?message_id=${id}&wait_ms=${waitMs}`;
+      const times = { waitMs, attemptTimeoutMs: stepMs, retryTimeoutMs: Infinity };
+      if (waitMs) shared.longPolls++;
+      const poll = shared.nodes.call<EndOut>({ method: "GET", path, signal, isUrgent: waitMs > 0, ...times });
+      const { state, note, fate, reason } = (await poll.finally(() => waitMs && shared.longPolls--)).document;
       if (state === "dead") throw new NoReply(id, reason ?? "dead-lettered");
       if (state !== "gone") continue;
-      if (fate?.event === "acked" && note !== undefined) return jsonOrText(note) as R;
+      if (fate?.event === "acked" && note !== undefined) return (this.#options.parseReply ?? jsonOrText)(note) as R;
       const isAcked = fate === undefined || ["acked", "forgotten"].includes(fate.event);
       throw new NoReply(id, isAcked ? "it was acked without a result" : (fate.reason ?? fate.event));
     }
@@ -101,27 +115,20 @@ export class Queue<T = unknown, R = unknown> {
 
 /** A topic of bodies of type `T`. */
 export class Topic<T = unknown> {
-  readonly #nodes: Nodes;
+  readonly #sender: Sender;
 
   /** @internal */
   constructor(
-    nodes: Nodes,
+    sender: Sender,
     readonly name: string,
   ) {
-    this.#nodes = nodes;
+    this.#sender = sender;
   }
 
   /** Copy a message to the queues of all matching subscriptions atomically, and return its id in the topic. */
   async publish(body: T, options: PublishOptions = {}): Promise<number> {
     const message = { ...encodeMessage(body, options), routing_key: options.routingKey };
     const path = `/v1/topics/${encodeURIComponent(this.name)}/messages`;
-    return post(this.#nodes, path, message, options);
+    return this.#sender.send(path, message, options);
   }
-}
-
-async function post(nodes: Nodes, path: string, body: object, options: CallOptions, attemptTimeoutMs?: number) {
-  const { idempotencyKey, signal } = options;
-  const call = { method: "POST", path, body, idempotencyKey, signal, attemptTimeoutMs, headers: traceHeaders() };
-  const { messages } = (await nodes.call<SentOut | PublishedOut>(call)).document;
-  return messages[0]?.message_id ?? 0;
 }

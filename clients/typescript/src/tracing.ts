@@ -2,6 +2,7 @@
 
 import { createRequire } from "node:module";
 import type * as OpenTelemetry from "@opentelemetry/api";
+import { RetryLater } from "./errors.js";
 import type { DeliveredOut } from "./wire.js";
 
 const TRACEPARENT = /^[\da-f]{2}-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})/;
@@ -53,6 +54,7 @@ export function inConsumerSpan<T>(queue: string, message: DeliveredOut, work: ()
     try {
       return await work();
     } catch (error) {
+      if (error instanceof RetryLater) throw error;
       span.setStatus({ code: api.SpanStatusCode.ERROR });
       if (error instanceof Error) span.recordException(error);
       throw error;

@@ -1,5 +1,6 @@
 /** Ways to wait that end with the reason of an abort signal. */
 
+import { setMaxListeners } from "node:events";
 import { setTimeout as delay } from "node:timers/promises";
 
 export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
@@ -25,6 +26,11 @@ export function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> 
 export async function linked<T>(controller: AbortController, parent: AbortSignal | undefined, work: () => Promise<T>) {
   parent?.throwIfAborted();
   const abort = () => controller.abort(parent?.reason);
+  try {
+    if (parent) setMaxListeners(Infinity, parent); // Any number of calls may share a signal.
+  } catch {
+    // A polyfill has no limit.
+  }
   parent?.addEventListener("abort", abort);
   try {
     return await work();
@@ -35,34 +41,40 @@ export async function linked<T>(controller: AbortController, parent: AbortSignal
   }
 }
 
-/** Run `work` with a signal that aborts after `ms`, or when `parent` does. */
+/** Run `work` with a signal that aborts `ms` after the start or the latest `restart`, or when `parent` does. */
 export function withTimeout<T>(
   ms: number,
   { parent, isBackground }: { parent?: AbortSignal; isBackground?: boolean },
-  work: (signal: AbortSignal) => Promise<T>,
+  work: (signal: AbortSignal, restart: () => void) => Promise<T>,
 ): Promise<T> {
   const controller = new AbortController();
   const timer = setTimeout(() => controller.abort(new DOMException(`timed out after ${ms} ms`, "TimeoutError")), ms);
   if (isBackground) timer.unref();
-  return linked(controller, parent, () => work(controller.signal)).finally(() => clearTimeout(timer));
+  const restart = () => controller.signal.aborted || timer.refresh();
+  return linked(controller, parent, () => work(controller.signal, restart)).finally(() => clearTimeout(timer));
 }
 
-/** Limits the number of tasks that run at once. The others start in order. */
+/** Starts tasks while the total weight of the running ones is below a limit. The others wait in order. */
 export class Semaphore {
   readonly #waiting: (() => void)[] = [];
 
   constructor(private free: number) {}
 
-  async run<T>(signal: AbortSignal, work: (hasWaited: boolean) => Promise<T>): Promise<T> {
-    const turn = this.free-- > 0 ? undefined : new Promise<void>((resolve) => this.#waiting.push(resolve));
+  async run<T>(signal: AbortSignal, weight: number, isNext: boolean, work: (hasWaited: boolean) => Promise<T>) {
+    const mustWait = this.free <= 0;
+    const turn = new Promise((resolve) => {
+      const start = () => resolve((this.free -= weight));
+      if (mustWait) this.#waiting[isNext ? "unshift" : "push"](start);
+      else start();
+    });
     try {
-      if (turn) await abortable(turn, signal);
-      return await work(turn !== undefined);
+      if (mustWait) await abortable(turn, signal);
+      return await work(mustWait);
     } finally {
       // An aborted task passes its turn on when that comes.
-      void Promise.resolve(turn).then(() => {
-        this.free++;
-        this.#waiting.shift()?.();
+      void turn.then(() => {
+        this.free += weight;
+        while (this.free > 0 && this.#waiting.length) this.#waiting.shift()?.();
       });
     }
   }

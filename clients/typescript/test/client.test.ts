@@ -349,3 +349,134 @@ test("a new client borrows the program's temporary key while there is no token",
   await assert.rejects(use({ key, urls: other.urls }), /JSON Web Token/);
   await assert.rejects(use({ key: { id: "other", tokenFile } }), /ENOENT/);
 });
+
+const range = (count: number) => [...Array(count).keys()];
+
+test("a group's burst shares requests, leaves out an aborted send, and is awaited by close", async (context) => {
+  const sent = (): { body: string }[][] =>
+    requests.map(({ body }) => JSON.parse(body)).map((each) => each.messages ?? [each]);
+  const { urls, requests } = await imitate(context, () => [
+    201,
+    {
+      messages: sent()
+        .at(-1)
+        ?.map(({ body }) => ({ message_id: Number(body) })),
+    },
+  ]);
+  const [client, aborter] = [new Client({ urls }), new AbortController()];
+  const publish = (body: number) =>
+    client.topic("t").publish(body, { group: "g", signal: body === 7 ? aborter.signal : undefined });
+  const results = Promise.all(range(1000).map((body) => publish(body).catch(() => [])));
+  aborter.abort();
+  await client.close();
+  const expected = range(1000).filter((body) => body !== 7);
+  assert.deepEqual(
+    sent()
+      .flat()
+      .map(({ body }) => Number(body)),
+    expected,
+  );
+  assert.deepEqual((await results).flat(), expected);
+  assert.equal(requests.length, 5);
+});
+
+test("a group's waiting sends fail together in an outage, and end with close", async (context) => {
+  const { urls, requests } = await imitate(context, () => undefined);
+  const burst = (client: Client) =>
+    Promise.all(
+      range(600).map((body) =>
+        client
+          .queue("q")
+          .send(body, { group: "g" })
+          .catch((error) => error),
+      ),
+    );
+  const failures = await burst(new Client({ urls, attemptTimeoutMs: 200, retryTimeoutMs: 0 }));
+  assert.ok(failures.slice(1).every(({ outcome }) => outcome === "not_done"));
+  assert.ok(requests.length <= 1);
+  const responses: [number, unknown][] = [[201, { messages: [] }]];
+  const other = await imitate(context, () => responses.pop());
+  const client = new Client({ urls: other.urls, retryTimeoutMs: 180_000 });
+  const closed = burst(client);
+  await until(() => other.requests.length === 2);
+  await client.close({ timeoutMs: 0 });
+  assert.ok((await closed).slice(1).every((error) => /closed during the call/.test(error)));
+});
+
+test("a group's burst is deduplicated, and fills its queue, as single sends would", async (context) => {
+  const { queue, bodies } = await open(context, { fifo: true, messages_max: 4, dedup_window_ms: 60_000 });
+  const send = (body: string) => queue.send(body, { group: "g", dedupId: body }).catch(({ type }) => type);
+  assert.deepEqual(await Promise.all([..."abbcdef"].map(send)), [1, 2, 2, 3, 4, "queue-full", "queue-full"]);
+  assert.deepEqual(await bodies(), [..."abcd"]);
+});
+
+test("blocking handlers keep their leases, and one that ignores its lost lease is acked", async (context) => {
+  const now = performance.now.bind(performance);
+  let blockedMs = 0;
+  context.mock.method(performance, "now", () => now() + blockedMs);
+  const { queue, get } = await open<number>(context, { lease_ms: 600_000 });
+  const reported: unknown[] = [];
+  const acked = (count: number) =>
+    until(async () => reported.length > 0 || (await get<{ counts: { acked: number } }>("")).counts.acked === count);
+  await Promise.all(range(10).map(() => queue.send(150_000)));
+  const handle = async (message: Message<number>) => {
+    blockedMs += await Promise.resolve(message.body);
+    await sleep(200, undefined, message.body < 600_000 ? { signal: message.signal } : {});
+  };
+  queue.consume(handle, { concurrency: 10, onError: (error) => reported.push(error) });
+  await acked(10);
+  await queue.send(700_000);
+  await acked(11);
+  assert.deepEqual(reported, []);
+});
+
+test("requests share a signal and a limited number of long polls, and none waits for another", async (context) => {
+  const warn = context.mock.method(process, "emitWarning", () => undefined);
+  const { urls, requests } = await imitate(context, (path) => {
+    if (path === "messages") return [201, { messages: [{ message_id: 1 }] }];
+    return path.endsWith("wait_ms=0") ? [200, { state: "gone", fate: { event: "acked" }, note: "1" }] : undefined;
+  });
+  const [client, { signal }] = [new Client({ urls }), new AbortController()];
+  let replies = 0;
+  for (const body of range(150))
+    client
+      .queue("q")
+      .request(body, { signal, timeoutMs: 600_000 })
+      .then(() => replies++, String);
+  await until(() => requests.length >= 300 && replies === requests.filter(({ path }) => path.endsWith("=0")).length);
+  await client.close({ timeoutMs: 0 });
+  assert.deepEqual([replies, warn.mock.callCount()], [150 - 128, 0]);
+});
+
+test("a value that JSON changes is still sent, with one warning", async (context) => {
+  const warn = context.mock.method(process, "emitWarning", () => undefined);
+  const { queue, bodies } = await open(context);
+  const values = [Promise.resolve(), Buffer.of(1), new Error(), new Set([1n]), new Map([[{}, 1]])];
+  const sent = [...values, ...values, {}, new Date()].map((value) => ({ value }));
+  for (const body of sent) await queue.send(body, { ttlMs: 600_000.5, delayMs: 600_000.5 });
+  assert.deepEqual(
+    await bodies(),
+    sent.map((body) => JSON.stringify(body)),
+  );
+  const seen = new Set();
+  queue.consume(({ id }) => seen.add(id));
+  assert.deepEqual(await queue.request("x"), {});
+  assert.equal(warn.mock.callCount(), values.length + 1);
+});
+
+test("errors keep their meaning across threads, and their causes in a reason", async (context) => {
+  const { queue } = await open(context, { attempts_max: 1 });
+  const errors = [new RetryLater(0), new DeadLetter("final"), new TypeError("failed", { cause: new Error("refused") })];
+  queue.consume(() => Promise.reject(structuredClone(errors.shift())), { onError: String });
+  await assert.rejects(queue.request("x"), { reason: "final" });
+  await assert.rejects(queue.request("x"), { reason: "TypeError: failed; caused by Error: refused" });
+});
+
+test("a single-active queue asks for the option name", async (context) => {
+  const { queue } = await open(context, { single_active: true });
+  await queue.send("x");
+  await assert.rejects(queue.consume(String, { onError: String }).done, {
+    type: "consumer-required",
+    message: /{ name }/,
+  });
+});

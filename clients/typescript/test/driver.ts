@@ -6,6 +6,11 @@ import { APIError, Client, type Consumer, type Message, Unavailable } from "trim
 type Command =
   | { do: "send"; queue: string; body: string; group?: string }
   | { do: "consume"; queue: string; concurrency: number; lease_ms: number }
+  | { do: "send_value"; queue: string; value: unknown; attributes: Message["attributes"] }
+  | { do: "publish"; topic: string; body: string }
+  | { do: "call"; method: string; path: string; body?: unknown }
+  | { do: "request"; queue: string; body: string }
+  | { do: "respond"; queue: string }
   | { do: "finish"; body: string }
   | { do: "stop"; timeout_ms: number };
 
@@ -17,8 +22,28 @@ function emit(event: string, fields: object = {}): void {
   console.log(JSON.stringify({ event, ...fields }));
 }
 
-async function handle({ body, attempt, signal }: Message<string>): Promise<void> {
+function untagged(_: string, value: { $bytes?: string; $set?: []; $map?: [] } | null): unknown {
+  if (value?.$bytes) return Buffer.from(value.$bytes, "base64");
+  return value?.$set ? new Set(value.$set) : value?.$map ? new Map(value.$map) : value;
+}
+
+function tagged(value: unknown, text: string | undefined): unknown {
+  if (Buffer.isBuffer(value)) return { $bytes: value.toString("base64") };
+  return typeof value === "number" && value > 2 ** 53 ? { $integer: text } : value;
+}
+
+function respond({ body, text, attributes, attributeTexts, raw }: Message): unknown {
+  const entries = Object.entries(attributes).map(([name, value]) => [
+    name,
+    raw.attribute_types?.[name] === "Binary" ? { $bytes: value } : tagged(value, attributeTexts?.[name]),
+  ]);
+  emit("received", { value: tagged(body, text), attributes: Object.fromEntries(entries) });
+  return JSON.parse(String(attributes.reply ?? null), untagged);
+}
+
+async function handle(queue: string, { body, attempt, signal, sendWithAck }: Message<string>): Promise<void> {
   emit("started", { body, attempt });
+  if (body === "forward") sendWithAck(client.queue(queue), "forwarded");
   if (body.startsWith("fail")) throw new Error("\ud800" + "é".repeat(2000));
   if (!body.startsWith("hold")) return;
   // Returning after an abort must not ack the message.
@@ -43,8 +68,20 @@ async function perform(command: Command): Promise<void> {
   } else if (command.do === "consume") {
     const onError = (error: unknown) => emit("reported", { text: String(error).slice(0, 500) });
     const options = { concurrency: command.concurrency, leaseMs: command.lease_ms, onError };
-    consumer = client.queue<string>(command.queue).consume(handle, options);
+    consumer = client.queue<string>(command.queue).consume((message) => handle(command.queue, message), options);
     await consumer.done.catch((error: APIError) => emit("ended", { status: error.status }));
+  } else if (command.do === "send_value") {
+    const { queue, value, attributes } = command;
+    emit("returned", { value: await client.queue(queue).send(value, { attributes }) });
+  } else if (command.do === "publish") {
+    emit("returned", { value: await client.topic(command.topic).publish(command.body) });
+  } else if (command.do === "call") {
+    emit("returned", { value: await client.request(command.method, command.path, command.body) });
+  } else if (command.do === "request") {
+    const queue = client.queue(command.queue, { parseReply: (text) => tagged(JSON.parse(text), text) });
+    emit("returned", { value: await queue.request(command.body, { timeoutMs: 60_000 }) });
+  } else if (command.do === "respond") {
+    client.queue(command.queue).consume(respond);
   } else if (command.do === "finish") {
     holding.get(command.body)?.();
   } else {
@@ -55,5 +92,5 @@ async function perform(command: Command): Promise<void> {
   }
 }
 
-emit("ready");
-for await (const line of createInterface(process.stdin)) void perform(JSON.parse(line) as Command);
+emit("ready", { features: "progress order temporary_keys forward publish call request values loose_json".split(" ") });
+for await (const line of createInterface(process.stdin)) void perform(JSON.parse(line, untagged) as Command);

@@ -4,7 +4,7 @@ import { subscribe } from "node:diagnostics_channel";
 import type { ClientRequest } from "node:http";
 import { trace } from "@opentelemetry/api";
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
-import { Client } from "trimaran";
+import { Client, RetryLater } from "trimaran";
 
 const exporter = new InMemorySpanExporter();
 new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();
@@ -16,10 +16,12 @@ subscribe("http.client.request.start", (event) => {
   active[route] ??= trace.getActiveSpan()?.spanContext().spanId ?? null;
 });
 
+let deliveries = 0;
 const client = new Client();
 const out = client.queue<{ oars: number }>("relay-out");
 await trace.getTracer("relay").startActiveSpan("startup", () => {
   const consumer = client.queue<{ oars: number }>("relay-in").consume(async (message) => {
+    if (!deliveries++) throw new RetryLater(0);
     void consumer.stop();
     await out.send({ oars: message.body.oars + 1 });
     message.sendWithAck(out, { oars: message.body.oars + 2 });
@@ -29,5 +31,5 @@ await trace.getTracer("relay").startActiveSpan("startup", () => {
 });
 const spans = exporter
   .getFinishedSpans()
-  .map((span) => [span.name, span.parentSpanContext?.spanId, span.spanContext().spanId]);
+  .map((span) => [span.name, span.parentSpanContext?.spanId, span.spanContext().spanId, span.status.code]);
 console.log(JSON.stringify({ spans, active }));

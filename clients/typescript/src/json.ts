@@ -1,0 +1,47 @@
+/** The JSON of bodies and replies. */
+
+import { types } from "node:util";
+
+/** The traces that `JSON.stringify` leaves of a Set, a Map, a Promise, bytes and half a surrogate pair. */
+const SUSPECT = /\{\}|\{"type":"Buffer"|\{"0":|\\ud[89a-f]/;
+const warned = new Set<string>();
+
+/** Return the class of an object that has no JSON form, such as a Promise, a Map or a Blob. */
+export function opaqueKind(value: unknown): string | undefined {
+  if (typeof value !== "object" || !value || "toJSON" in value || !Object.getPrototypeOf(value)) return undefined;
+  return (value as { [Symbol.toStringTag]?: string })[Symbol.toStringTag];
+}
+
+/** Encode a nested Set as an array and a nested Map as an object, as Python does. Other losses cause a warning. */
+export function toJson(root: unknown): string | undefined {
+  const plain = JSON.stringify(root) as string | undefined;
+  function replace(this: Record<string, unknown>, key: string, value: unknown): unknown {
+    // The root is left alone, because a handler such as `({ id }) => seen.add(id)` returns its Set by accident.
+    if (value !== root && types.isSet(value)) return [...value];
+    if (value !== root && types.isMap(value) && [...value.keys()].every((each) => typeof each !== "object"))
+      return Object.fromEntries(value as Map<string, unknown>);
+    const kind = types.isNativeError(value) ? "Error" : types.isRegExp(value) ? "RegExp" : opaqueKind(value);
+    if (types.isUint8Array(this[key])) warn("bytes, which arrive as an object. Convert them to base64");
+    else if (kind) warn(`a value of type ${kind}, whose content JSON drops. Convert it to a JSON value`);
+    else if (typeof value === "string" && /\p{Surrogate}/u.test(value))
+      warn("half a surrogate pair, which other languages may refuse. Call toWellFormed() on text that you cut");
+    return value;
+  }
+  try {
+    return plain && SUSPECT.test(plain) ? JSON.stringify(root, replace) : plain;
+  } catch {
+    warn("a Set or Map that arrives empty, because it holds a cycle or a bigint. Convert it to a JSON value");
+    return plain;
+  }
+}
+
+/** Parse valid JSON, with each number and boolean as its text. A reviver gets that text only from Node.js 21 on. */
+export function parseAsTexts(json: string): unknown {
+  const quoted = (token: string) => (token.startsWith('"') ? token : `"${token}"`);
+  return JSON.parse(json.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[\w.+-]+/g, quoted));
+}
+
+function warn(loss: string): void {
+  if (!warned.has(loss)) process.emitWarning(`A body or a handler's result has ${loss}.`, "TrimaranWarning");
+  warned.add(loss);
+}

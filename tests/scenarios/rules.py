@@ -1,0 +1,11 @@
+"""Links scenarios to the numbered rules of docs/use/writing-a-client.md."""
+
+from collections.abc import Callable
+
+
+def rules(*numbers: int) -> Callable:
+    def mark(test: Callable) -> Callable:
+        test.rules = numbers
+        return test
+
+    return mark

@@ -1,0 +1,68 @@
+"""The values that clients exchange, and their form in the HTTP API. `driver.py` describes the tags such as `$bytes`.
+
+Clients that each agree with that form, as senders and as receivers, also agree with each other.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+JSON = "application/json"
+ID = 1541815603606036481
+SAME = object()
+
+
+@dataclass
+class Row:
+    places: str
+    """The value is tested as each of these: `body`, `attribute`, `reply`."""
+    value: Any
+    stored: str | bytes
+    """The body or SQS attribute. As a reply, text is also quoted."""
+    content_type: str | None = JSON
+    received: Any = SAME
+    is_sent: bool = True
+    """Whether every client can produce this form. Otherwise it is only received."""
+    bodies: dict[str, Any] = field(default_factory=dict)
+    """The body that a client with this feature receives instead."""
+
+    def __post_init__(self) -> None:
+        if self.received is SAME:
+            self.received = self.value
+
+
+def loose_json(text: str, content_type: str | None, value: Any) -> Row:
+    return Row("body", text, text, content_type, is_sent=False, bodies={"loose_json": value})
+
+
+ALL = "body attribute reply"
+VALUES = {
+    "text": Row(ALL, 'é "😀" \\ 7\n', 'é "😀" \\ 7\n', None),
+    "text of digits": Row(ALL, "007", "007", None),
+    "text with a bracket": Row("body", "[INFO] up", "[INFO] up", None, is_sent=False),
+    "empty text": Row(ALL, "", "", None),
+    "zero": Row(ALL, 0, "0"),
+    "fraction": Row(ALL, -1.5, "-1.5"),
+    "largest safe integer": Row(ALL, 2**53 - 1, "9007199254740991"),
+    "large id": Row(ALL, {"$integer": str(ID)}, str(ID), is_sent=False),
+    "boolean": Row(ALL, False, "false"),
+    "null": Row("body reply", None, "null"),
+    "object": Row("body reply", {"a": [1, None, {}, "é"]}, '{"a":[1,null,{},"é"]}'),
+    "empty array": Row("body reply", [], "[]"),
+    "nested set": Row("body reply", {"a": {"$set": [1]}}, '{"a":[1]}', received={"a": [1]}),
+    "nested map": Row("body reply", [{"$map": [[1, {"$set": []}]]}], '[{"1":[]}]', received=[{"1": []}]),
+    "half an emoji": Row("body reply", ["\ud83d"], '["\\ud83d"]', is_sent=False),
+    "bytes": Row("body", {"$bytes": "/wA="}, b"\xff\0", None),
+    "binary attribute": Row("attribute", {"$bytes": "/wA="}, b"\xff\0", is_sent=False),
+    "bytes of JSON": Row("body", [1], b"[1]", is_sent=False),
+    "text that looks like JSON": Row("body", "[1]", "[1]", "text/plain", is_sent=False),
+    "other content type": Row("body", "<a/>", "<a/>", "application/xml", is_sent=False),
+    "JSON without a type": loose_json('{"a":1}', None, {"a": 1}),
+    "JSON with a charset": loose_json("[1]", "application/json; charset=utf-8", [1]),
+    "JSON by its suffix": loose_json("[1]", "application/cloudevents+json", [1]),
+}
+
+
+def values_of(place: str, *, only_sent: bool = False) -> dict[str, Row]:
+    return {name: row for name, row in VALUES.items() if place in row.places and (row.is_sent or not only_sent)}
