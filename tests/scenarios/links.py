@@ -68,6 +68,8 @@ class Link:
             writer.close()
             return
         responses, requests = await asyncio.open_connection("127.0.0.1", self._port)
+        # A buffer that grows would hide a slow link from the node.
+        requests.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         self._writers.append(requests)
         await asyncio.gather(self._pump(reader, requests), self._pump(responses, writer, is_response=True))
 
