@@ -25,7 +25,7 @@ from kombu.utils.json import loads
 import trimaran
 from trimaran import APIError, AsyncMessage, Client, NotFound, TrimaranError, Unavailable
 from trimaran.adapters.amqp_arguments import warn_ignored
-from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, encode, send_options
+from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, COMPRESSED, encode, send_options
 from trimaran.adapters.kombu_options import url_parts, warn_about_options
 from trimaran.adapters.kombu_publisher import Publisher
 from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
@@ -43,6 +43,11 @@ RETRY_TIMEOUT_S = 10.0
 PROBE_TIMEOUT_S = 2.0
 """How long a new connection waits for one node before it tries the next."""
 CONTROL_REPLIES = re.compile(r"reply\..+\.pidbox")
+WORKER_EVENTS = re.compile(
+    r"worker\.(online|heartbeat|offline)"
+    r"|task\.(multi|received|started|succeeded|failed|retried|revoked|rejected|cancelled)"
+)
+"""The routing keys of a worker's own events. Others come from processes that may exit without flushing a buffer."""
 PART_OF = "kombu-part-of"
 """The attribute of each part of a control reply that exceeds one message: an id, and the length of the whole."""
 TRANSIENT = 1
@@ -103,11 +108,13 @@ class Channel(Topology):
                 raise
 
     def _publish(self, body: str, exchange: str, routing_key: str, options: Options, *, is_transient: bool) -> None:
-        """Publish to an exchange. Celery's events and control replies are only buffered."""
+        """Publish to an exchange. A worker's own events and control replies are only buffered."""
         attributes = {LITERAL_KEY: routing_key} if has_wildcards(routing_key) else {}
         routing_key = routing_key or NO_KEY
         is_reply = is_transient and CONTROL_REPLIES.fullmatch(exchange)
-        is_buffered = is_reply or (is_transient and self._is_event_exchange(exchange))
+        is_buffered = is_reply or (
+            is_transient and WORKER_EVENTS.fullmatch(routing_key) and self._is_event_exchange(exchange)
+        )
         parts = [body]
         if is_reply and len(body) > BODY_BYTES_MAX:  # Its queue has only one consumer, which joins the parts.
             attributes[PART_OF] = f"{uuid4()} {len(body)}"
@@ -226,6 +233,8 @@ class Channel(Topology):
             payload["properties"]["delivery_tag"] = message.receipt
             payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
             converted = self.Message(payload, channel=self)
+            if payload.get(COMPRESSED):  # The application may publish these headers again, with the plain body.
+                del converted.headers["compression"]
         except (ValueError, TypeError, KeyError) as error:
             log.error("dead-lettering %r from %s: not a kombu message: %r", message, message.queue.name, error)
             self._settle(message.receipt, lambda message: message.dead_letter("not a kombu message")).result()

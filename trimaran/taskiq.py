@@ -64,7 +64,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         **options: Any,
     ) -> None:
         super().__init__()
-        self._prefetch = options.pop("qos", None) or options.pop("xread_count", None) or prefetch
+        self._prefetch = options.pop("qos", options.pop("xread_count", None)) or prefetch
         self._queue_label = options.pop("label_for_routing", "queue_name")
         self._priority_label = options.pop("label_for_priority", "priority")
         self.id_generator = options.pop("task_id_generator", None) or self.id_generator
@@ -73,7 +73,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
         urls, prefix = translate_arguments(urls, options)
         self._intakes: set[Intake] = set()
         self.client = AsyncClient(urls, key=key, ca=ca)
-        self._queues = {name: self.client.queue(sanitize_name(prefix + name)) for name in (queue, *other_queues)}
+        names = (queue, other_queues) if isinstance(other_queues, str) else (queue, *other_queues)
+        self._queues = {name: self.client.queue(sanitize_name(prefix + name)) for name in names}
         self.queue: AsyncQueue[Any] = self._queues[queue]
         self.in_flight: WeakValueDictionary[str, AsyncMessage[Any]] = WeakValueDictionary()
         """The messages that this process is working on, by task id."""

@@ -167,11 +167,12 @@ async def test_taskiq_arguments_with_an_equivalent_take_effect(caplog):
         results = InmemoryResultBackend()
         labels = {"label_for_routing": "to", "label_for_priority": "rank"}
         broker = TaskiqBroker(
-            client.url, other_queues=["gpu"], result_backend=results, task_id_generator=lambda: "id", **labels
+            client.url, other_queues="gpu", result_backend=results, task_id_generator=lambda: "id", **labels
         )
         await broker.register_task(lambda: None, "task", to="gpu", rank=3).kiq()
         assert [(each["key"], each["priority"]) for each in await client.queue("gpu").peek()] == [("id", 3)]
         assert broker.result_backend is results
         await broker.shutdown()
     assert [TaskiqBroker(URL, **{name: 3})._prefetch for name in ("qos", "xread_count")] == [3, 3]
+    assert TaskiqBroker(URL, qos=3, xread_count=4)._prefetch == 3
     assert not warnings(caplog)

@@ -72,6 +72,40 @@ def test_mingle_passes_revoked_ids_to_a_new_worker(app, scenario, monkeypatch, c
         assert len(mingle(app, set(ids[1:]))) == count
 
 
+@contextmanager
+def old_worker(app, connection, hellos):
+    """Answer that many hellos, each with one more revoked id."""
+    ids = iter(map(str, range(hellos)))
+    handlers = {"hello": lambda state, **_: {"revoked": [next(ids)]}}
+    app.control.mailbox.Node("old", channel=connection.channel(), handlers=handlers).listen()
+    with ThreadPoolExecutor(1) as threads:
+        for _ in range(hellos):
+            threads.submit(connection.drain_events, timeout=TIMEOUT_S)
+        yield
+
+
+def test_mingle_asks_again_after_it_has_waited_for_a_dead_worker(app, scenario):
+    app.control.mailbox.get_queue("dead")(scenario.connection).declare()
+    with old_worker(app, scenario.connection, 2):
+        assert "1" in mingle(app, set())
+
+
+def test_worker_starts_beside_an_application_that_uses_pickle(app, scenario, cluster, caplog, monkeypatch):
+    monkeypatch.setattr("trimaran.adapters.kombu_worker.REPLY_TIMEOUT_S", 60)
+    with application(cluster.url) as other:
+        other.conf.task_serializer = "pickle"
+        with old_worker(other, scenario.connection, 1):
+            mingle(app, set())
+    assert "may run revoked tasks" in caplog.text
+
+
+def test_mingle_sends_nothing_without_remote_control(app, scenario):
+    mailbox = app.control.mailbox.get_queue("old")(scenario.connection)
+    mailbox.declare()
+    app.conf.worker_enable_remote_control = False
+    assert (mingle(app, set()), mailbox.get()) == (set(), None)
+
+
 @pytest.mark.parametrize("grants", [["manager:celery"], ["manager:celery*,reply*,old*"]], ids=["topic", "queue"])
 async def test_worker_starts_if_its_key_does_not_permit_mingle(caplog, grants):
     def check(port):
@@ -170,13 +204,14 @@ app.control.ping(timeout=0.01)
 celery.Celery(broker=sys.argv[1]).control.ping(timeout=0.01, connection=app.connection())
 gc.collect()
 dispatcher = app.events.Dispatcher(app.connection())
-dispatcher.send("task-before")
+dispatcher.send("worker-online")
 if not (child := os.fork()):
-    dispatcher.send("task-child")
+    dispatcher.send("worker-heartbeat")
     dispatcher.connection.close()
+    app.events.Dispatcher(app.connection()).send("task-sent")
     os._exit(0)
 os.waitpid(child, 0)
-dispatcher.send("task-last")
+dispatcher.send("worker-offline")
 """
 
 
@@ -188,9 +223,10 @@ def test_script_without_the_import_sends_each_event_once_and_exits_silently(scen
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
     assert sorted(each.payload["type"] for each in iter(monitor.get, None)) == [
-        "task-before",
-        "task-child",
-        "task-last",
+        "task-sent",
+        "worker-heartbeat",
+        "worker-offline",
+        "worker-online",
     ]
 
 
@@ -274,6 +310,16 @@ def test_only_an_oversized_task_is_compressed_and_plain_kombu_reads_it(app, clus
         message = plain.channel().message_to_python(loads(stored.body))
     message.accept = {message.content_type}
     assert (message.payload[0][0] == rows, "compression" in message.headers) == (True, count > 100)
+
+
+def test_compressed_message_can_be_published_again_with_its_headers(scenario):
+    queue = Queue("large")(scenario.connection)
+    headers = {}
+    for _ in range(2):
+        Producer(scenario.connection).publish(["x" * 2**20], routing_key="large", declare=[queue], headers=headers)
+        message = queue.get()
+        headers = message.headers
+        assert (len(message.payload[0]), headers) == (2**20, {})
 
 
 def test_connection_uses_the_virtual_host_or_warns(cluster, caplog):

@@ -11,6 +11,7 @@ from trimaran.cli.main import NAMES, _app
 
 GLOBAL_FLAGS = {"--help", "--version", "--ca"}
 FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads", "--default-non-nullable"}
+FOREIGN_FLAGS |= {"--accept-content", "--without-mingle"}
 """The flags of other programs, such as curl, systemctl and uWSGI, that the manual mentions without their command."""
 TEST_TOOLS_PAGE = ROOT / "docs/internals/fault-injection.md"
 _FENCED = re.compile(r"^( *)```.*?^\1```", re.MULTILINE | re.DOTALL)

@@ -13,6 +13,7 @@ from trimaran.client.options import Options
 
 BODY_BYTES_MAX = 1024 * 1024
 PRIORITY_MAX = 9
+COMPRESSED = "compressed-by-transport"
 
 
 def encode(message: dict[str, Any]) -> str:
@@ -23,6 +24,7 @@ def encode(message: dict[str, Any]) -> str:
     properties = message["properties"]
     body, method = compress(b64decode(message["body"]) if properties["body_encoding"] else message["body"], "zlib")
     changes = {
+        COMPRESSED: True,
         "body": b64encode(body).decode(),
         "headers": {**message["headers"], "compression": method},
         "properties": properties | {"body_encoding": "base64"},

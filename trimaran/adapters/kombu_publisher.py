@@ -85,7 +85,6 @@ _PUBLISHERS: WeakSet[Publisher] = WeakSet()
 
 
 @atexit.register
-def flush_all(**_: Any) -> None:
-    """Flush the publishers of all connections. Celery's signals pass keyword arguments."""
+def _flush_all() -> None:
     for publisher in list(_PUBLISHERS):
         publisher.flush()

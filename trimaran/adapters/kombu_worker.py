@@ -1,13 +1,8 @@
-"""Hooks in a Celery worker, mainly for mingle: the step in which a new worker learns which tasks are revoked."""
+"""Celery's mingle: the step in which a new worker learns which tasks are revoked."""
 
 import logging
 from functools import cache
 from typing import Any
-
-from kombu.exceptions import OperationalError
-
-from trimaran.adapters.kombu_publisher import flush_all
-from trimaran.client.errors import APIError
 
 REPLY_TIMEOUT_S = 3.0
 HELLO_IDS_MAX = 20_000
@@ -18,7 +13,6 @@ log = logging.getLogger("trimaran")
 @cache
 def adapt_worker() -> None:
     """Enable mingle, which Celery limits to the transports that it knows."""
-    from celery.signals import worker_process_shutdown
     from celery.worker.consumer.mingle import Mingle
 
     usual = Mingle.send_hello
@@ -26,17 +20,36 @@ def adapt_worker() -> None:
     Mingle.send_hello = lambda step, consumer: (
         _send_hello(consumer) if consumer.connection.transport.driver_type == "trimaran" else usual(step, consumer)
     )
-    worker_process_shutdown.connect(flush_all)  # A pool process runs no `atexit` functions.
 
 
 def _send_hello(consumer: Any) -> dict[str, Any]:
-    """Return the other workers' replies. Unlike Celery's version, this counts them, and survives a refusal."""
+    """Return the other workers' replies. Unlike Celery's version, this counts them, and never stops the worker."""
     app = consumer.app
+    replies: dict[str, Any] = {}
+    if not app.conf.worker_enable_remote_control:
+        return replies
     try:
         with app.connection_for_read() as connection:
-            if workers := connection.channel().count_bound_queues(app.control.mailbox.exchange.name):
-                inspect = app.control.inspect(timeout=REPLY_TIMEOUT_S, limit=workers, connection=connection)
-                return inspect.hello(consumer.hostname, list(consumer.controller.state.revoked)[-HELLO_IDS_MAX:]) or {}
-    except (APIError, OperationalError) as error:
+            expected = connection.channel().count_bound_queues(app.control.mailbox.exchange.name)
+            if expected and 0 < (count := _ask(consumer, connection, expected, replies)) < expected:
+                # This worker hears no commands yet, so it has missed the revocations during the wait for a dead one.
+                _ask(consumer, connection, count, replies)
+    except Exception as error:  # For example, access is denied, or another application replies with pickle.
         log.warning("mingle failed, so this worker may run revoked tasks (--without-mingle skips it): %s", error)
-    return {}
+    return replies
+
+
+def _ask(consumer: Any, connection: Any, expected: int, replies: dict[str, Any]) -> int:
+    """Send one hello, add the replies to `replies`, and return their number."""
+    count = 0
+
+    def on_reply(reply: dict[str, Any]) -> None:
+        nonlocal count
+        replies.update(reply)
+        count += 1
+        if count == expected:
+            raise TimeoutError  # This ends kombu's wait. Its `limit` counts batches of replies instead.
+
+    inspect = consumer.app.control.inspect(timeout=REPLY_TIMEOUT_S, callback=on_reply, connection=connection)
+    inspect.hello(consumer.hostname, list(consumer.controller.state.revoked)[-HELLO_IDS_MAX:])
+    return count

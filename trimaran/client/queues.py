@@ -90,8 +90,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.
 
-        Concurrent sends without an `idempotency_key` are batched into shared requests, and those of one `group` are
-        stored in the order of the calls.
+        Concurrent sends without an `idempotency_key` are batched into shared requests. With asyncio, those of one
+        `group` are stored in the order of the calls.
 
         Args:
             body: The body, of the queue's body type.

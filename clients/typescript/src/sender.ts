@@ -52,7 +52,7 @@ export class Sender {
         if (batch.length > 1 && mayPassInParts(error)) {
           waiting.unshift(...batch);
           most = Math.ceil(batch.length / 2);
-        } else for (const send of batch) send.reject(error);
+        } else for (const send of [...batch, ...takeTooLarge(waiting, batch, error)]) send.reject(error);
       }
     }
     this.#groups.delete(name);
@@ -84,6 +84,16 @@ export class Sender {
 }
 
 const isWanted = ({ call }: Send) => !call.signal.aborted;
+
+/** If a queue has no space for one message, remove and return the waiting sends that are no smaller. */
+function takeTooLarge(waiting: Send[], [refused]: Send[], error: unknown): Send[] {
+  const isFull = error instanceof APIError && error.status === 507 && error.outcome === "not_done";
+  // A topic's messages may go to different queues.
+  if (!isFull || !refused?.call.path.startsWith("/v1/queues/")) return [];
+  const taken: Send[] = [];
+  for (const send of waiting.splice(0)) (send.size < refused.size ? waiting : taken).push(send);
+  return taken;
+}
 
 /** Whether a batch was not stored, perhaps because of its size or of one message. No attempt stores an invalid one. */
 function mayPassInParts(error: unknown): boolean {

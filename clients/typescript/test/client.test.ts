@@ -410,6 +410,14 @@ test("a group's burst is deduplicated, and fills its queue, as single sends woul
   assert.deepEqual(await bodies(), [..."abcd"]);
 });
 
+test("a group's burst to a full queue fails together, except for smaller messages", async (context) => {
+  const { urls, requests } = await imitate(context, () => [507, { type: "urn:trimaran:queue-full" }]);
+  const queue = new Client({ urls }).queue("q");
+  const send = (body: string) => queue.send(body, { group: "g" }).catch(({ status }) => status);
+  assert.deepEqual(new Set(await Promise.all([...range(300).map(() => "large"), "s"].map(send))), new Set([507]));
+  assert.equal(requests.map(({ body }) => JSON.parse(body).body).join(), "large,s");
+});
+
 test("blocking handlers keep their leases, and one that ignores its lost lease is acked", async (context) => {
   const now = performance.now.bind(performance);
   let blockedMs = 0;
