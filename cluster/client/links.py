@@ -42,6 +42,7 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.presence import Announcer
 from trimaran.cluster.raft.names import node_of, shard_of
+from trimaran.cluster.raft.sync_times import Allowance
 from trimaran.cluster.runtime.process import forever
 from trimaran.storage.levels import LEVEL_MAX
 
@@ -74,6 +75,8 @@ class Link:
         self.heard_s = 0.0
         self.commit_s = 0
         """From the latest report. It outlasts the connection, which a very slow commit ends."""
+        self.allowance = Allowance(0.0)
+        """Further silence that slow commits excuse. A new connection resends all requests, which slows them more."""
         self.cause = ""
         """Why the last connection attempt failed, or why the connection was lost."""
 
@@ -274,6 +277,7 @@ class Links:
                 link.report = report_decoder.decode(payload)
                 link.commit_s = link.report.commit_s
                 link.heard_s = time.monotonic()
+                link.allowance.observe(max(link.commit_s, link.report.slow_sync_ms / 1000), link.heard_s)
                 self._on_report(name, link.report)
                 if self.leader is not None and self.leader.name == name:
                     self.clock.adopt(link.report, link.heard_s)
@@ -290,7 +294,7 @@ class Links:
         has_cluster = self._has_cluster
         connection.send(HELLO, msgspec.json.encode(self._hello()))
         try:
-            await self._wait_until_lost(name, connection, lost)
+            await self._wait_until_lost(name, link, connection, lost)
         finally:
             connection.close()
             self.announcer.lost(connection)
@@ -310,7 +314,7 @@ class Links:
         state = self.own.report and self.own.report.store_state
         return self.shard > 0 or state in ("intact", "behind", "damaged", "partial")
 
-    async def _wait_until_lost(self, name: str, connection: Connection, lost: asyncio.Event) -> None:
+    async def _wait_until_lost(self, name: str, link: Link, connection: Connection, lost: asyncio.Event) -> None:
         """Wait until the connection is lost. Close it if it goes silent, because replicas report continually.
 
         A machine that loses power does not close its connections, and does not know them after a reboot. The gateway
@@ -318,10 +322,11 @@ class Links:
         """
         while not lost.is_set():
             silent_s = time.monotonic() - connection.heard_s
-            if silent_s > DISCONNECT_AFTER_S:
+            timeout_s = DISCONNECT_AFTER_S + link.allowance.seconds
+            if silent_s > timeout_s:
                 _log.warning("shard is not responding", peer=name, silent_s=round(silent_s, 1))
                 connection.close()
             with suppress(TimeoutError):
-                async with asyncio.timeout(max(DISCONNECT_AFTER_S - silent_s, 0.0)):
+                async with asyncio.timeout(max(timeout_s - silent_s, 0.0)):
                     await lost.wait()
             await asyncio.sleep(0)  # if this process was paused, first read what has arrived in the meantime

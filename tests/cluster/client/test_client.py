@@ -116,6 +116,23 @@ async def test_silent_connection_is_redialled(
     assert len(shard.seen) == 2
 
 
+@pytest.mark.parametrize("slowness", [{"commit_s": 2}, {"slow_sync_ms": 2000}])
+async def test_connection_outlasts_a_commit_of_a_replica_whose_disk_is_slow(
+    shard: FakeShard, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slowness: dict
+) -> None:
+    """A new connection would resend all requests, and make the next commit longer still."""
+    monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 0.1)
+    slow = msgspec.msgpack.encode(Report("n1", "n1", 1, 1, 1, True, True, None, **slowness))
+    monkeypatch.setattr(shard, "report", lambda connection: connection.send(REPORT, slow))
+    shard.on_operation = lambda *request: asyncio.get_running_loop().call_later(0.2, shard.done, *request)
+    client = await connected(tmp_path / "s")
+    try:
+        assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
+    finally:
+        await client.close()
+    assert len(shard.seen) == 1
+
+
 async def test_timeout_after_sending_has_an_unknown_outcome(shard: FakeShard, client: ShardClient) -> None:
     shard.on_operation = lambda connection, item: None
     with pytest.raises(ClusterError) as raised:
