@@ -144,14 +144,18 @@ class Site:
             computer.set_wall_clock(offset_s := self.clocks.offset_s + errors_s.get(computer, 0))
             self.clocks.shown_offsets_s.add(offset_s)
 
+    @property
+    def clocks_may_be_behind(self) -> bool:
+        """Whether the nodes may have a reason to doubt their clocks, which then do not show a downtime's length."""
+        return self.clocks.were_wrong or any(machine.has_time_service for machine in self.machines)
+
     def pass_days(self, days: int, *, is_confirmed: bool, may_be_uncounted: bool = False) -> None:
         """Advance all wall clocks, and boot the machines. No process may run, because monotonic clocks stay.
 
         `is_confirmed`: whether the clocks are synchronized, or the machines have been up for long, when nodes start.
         """
         assert not any(machine.node or machine.backup for machine in self.machines)
-        # A clock that may have been behind before the downtime does not show its length.
-        may_be_uncounted |= self.clocks.were_wrong or any(machine.has_time_service for machine in self.machines)
+        may_be_uncounted |= self.clocks_may_be_behind
         is_counted = (is_confirmed or days <= UNCONFIRMED_DAYS_MAX) and not may_be_uncounted
         days = self.clocks.pass_days(days, is_counted=is_counted)
         self.set_wall_clocks()

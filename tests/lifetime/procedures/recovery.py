@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import combinations
 
+from tests.chaos.fault import wait_for
 from tests.lifetime.checks import doctor_reports, replicas_agree
 from tests.lifetime.clocks import DAY_S
 from tests.lifetime.journal import Journal
@@ -38,12 +39,19 @@ follows(PAGE, "Shard 0", steps=5)
 follows(PAGE, "Copy a stopped node", steps=3)
 
 UNAVAILABLE = r"critical: .*(cannot be sent or received|trimaran recover)"
+CLOCK_NOTICED_S = 3
+"""A replica reads the state of its clock about once a second, and a follower does not report it."""
 
 
 @procedure(weight=3)
 async def days_of_downtime(life: Life) -> None:
     """All machines are shut down or lose power, and return days later. The downtime counts."""
     site, client, timer = life.site, life.traffic.client, "/v1/queues/tomorrow"
+    if site.clocks_may_be_behind:  # the remedy that `doctor` gives
+        for machine in site.members:
+            machine.set_synchronized(True)
+        await wait_for(CLOCK_NOTICED_S)
+        await life.traffic.progress()
     async with life.traffic.paused():  # a request that stays unanswered for days has no idempotency record left
         await client.request("PUT", timer, {"retention_ms": 366 * DAY_S * 1000})
         await client.request("POST", f"{timer}/messages", {"body": "x", "delay_ms": (DAY_S - 60) * 1000})
