@@ -1,7 +1,7 @@
 /** Acks and nacks the messages of one consumer. */
 
 import { setImmediate } from "node:timers/promises";
-import { inspect, types } from "node:util";
+import { inspect } from "node:util";
 import { APIError, DeadLetter, LeaseLost, RetryLater } from "./errors.js";
 import { RECEIPTS_MAX } from "./leases.js";
 import type { Call, Result } from "./nodes.js";
@@ -9,7 +9,6 @@ import { traceHeaders } from "./tracing.js";
 import type { NackIn, ResultsOut, SendsIn } from "./wire.js";
 
 const REASON_BYTES_MAX = 1000;
-const CAUSES_MAX = 3;
 /** Without a pause, a handler that always fails would get its message hundreds of times a second. */
 const RETRY_DELAY_MS = 1000;
 
@@ -88,12 +87,6 @@ function lostBeforeAck(): LeaseLost {
 
 /** Older nodes refuse a nack whose reason is too long or is not valid Unicode. The buffer repairs the latter. */
 function reasonOf(error: unknown): string {
-  const text = error instanceof DeadLetter ? error.message : describe(error, CAUSES_MAX);
+  const text = error instanceof DeadLetter ? error.message : error instanceof Error ? String(error) : inspect(error);
   return Buffer.from(text).toString("utf8", 0, REASON_BYTES_MAX);
-}
-
-function describe(error: unknown, causes: number): string {
-  if (!(error instanceof Error || types.isNativeError(error))) return inspect(error);
-  const cause: unknown = error.cause ?? (error as Partial<AggregateError>).errors?.[0];
-  return String(error) + (cause && causes ? `; caused by ${describe(cause, causes - 1)}` : "");
 }

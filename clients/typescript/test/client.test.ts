@@ -472,12 +472,12 @@ test("a value that JSON changes is still sent, with one warning", async (context
   assert.equal(warn.mock.callCount(), values.length + 1);
 });
 
-test("errors keep their meaning across threads, and their causes in a reason", async (context) => {
+test("errors keep their meaning across threads, and a cause does not change a reason", async (context) => {
   const { queue } = await open(context, { attempts_max: 1 });
   const errors = [new RetryLater(0), new DeadLetter("final"), new TypeError("failed", { cause: new Error("refused") })];
   queue.consume(() => Promise.reject(structuredClone(errors.shift())), { onError: String });
   await assert.rejects(queue.request("x"), { reason: "final" });
-  await assert.rejects(queue.request("x"), { reason: "TypeError: failed; caused by Error: refused" });
+  await assert.rejects(queue.request("x"), { reason: "TypeError: failed" });
 });
 
 test("a single-active queue asks for the option name", async (context) => {
