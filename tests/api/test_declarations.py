@@ -5,6 +5,7 @@ import asyncio
 import dramatiq
 import pytest
 from celery import Celery
+from kombu import pools
 
 import trimaran.kombu  # noqa: F401 - it makes the transport known
 from tests.api.keys import basic, keyed_gateway, make_granted_key, make_key
@@ -90,7 +91,7 @@ async def test_declaration_by_the_client_compares_only_the_given_settings(node):
 def send_with_celery(address, key):
     with Celery(broker=f"trimaran://{key.replace('/', '%2F')}@{address}", set_as_current=False) as app:
         app.send_task("add", queue="tasks", retry=False)
-        app.pool.force_close_all()
+        pools.reset()  # kombu caches pools by address, and a later test may get the same port
 
 
 def send_with_dramatiq(address, key):

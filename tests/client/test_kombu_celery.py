@@ -14,7 +14,7 @@ from uuid import uuid4
 import pytest
 from celery import Celery
 from celery.worker.consumer.mingle import Mingle
-from kombu import Connection, Exchange, Producer, Queue
+from kombu import Connection, Exchange, Producer, Queue, pools
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 from kombu.utils.json import loads
@@ -38,7 +38,7 @@ def application(url):
     warn_once.cache_clear()
     with Celery(broker=url.replace("http", "trimaran"), set_as_current=False) as app:
         yield app
-        app.pool.force_close_all()
+        pools.reset()  # kombu caches pools by address, and a later test may get the same port
 
 
 @pytest.fixture

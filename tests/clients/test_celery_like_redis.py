@@ -12,6 +12,7 @@ from uuid import uuid4
 
 import pytest
 from celery import Celery, states
+from kombu import pools
 from redis import Redis
 
 import trimaran.kombu  # noqa: F401
@@ -55,7 +56,7 @@ class Site:
         self.folder = self.folders.mktemp(self.kind)
         self.url = self.broker.enter_context(BROKERS[self.kind](self.folder))
         self.app = Celery(broker=self.url, set_as_current=False)
-        self.broker.callback(self.app.pool.force_close_all)
+        self.broker.callback(pools.reset)
         self.start_worker()
 
     def close(self):
