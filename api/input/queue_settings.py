@@ -7,14 +7,22 @@ from typing import Any, Literal, get_origin
 
 import msgspec
 
-from trimaran.api.input.values import parse_bool, parse_by_name, parse_count
-from trimaran.storage.settings import LIMITS, QueueSettings
+from trimaran.api.input.values import parse_bool, parse_by_name, parse_count, require_unit
+from trimaran.storage.settings import LIMITS, Backoff, QueueSettings, Rate
 
 _TYPES = {field.name: field.type for field in msgspec.structs.fields(QueueSettings)}
 
 
 class NotAnIntegerError(ValueError):
     """A setting needs a whole number, and has another value."""
+
+
+def field_name(key: str, value: object) -> str:
+    """Return the API's name for a setting, which may lack `_ms` as in a definitions file. Raises `ValueError`."""
+    if f"{key}_ms" not in (*_TYPES, *Backoff.__struct_fields__, *Rate.__struct_fields__):
+        return key
+    require_unit(str(value))
+    return f"{key}_ms"
 
 
 def parse_queue_setting(name: str, text: str) -> Any:
@@ -37,7 +45,7 @@ def parse_queue_setting(name: str, text: str) -> Any:
     if get_origin(kind) is Literal:
         return str(value).lower()
     if isinstance(value, dict) and get_origin(kind) is not dict:  # a backoff or a rate
-        return {field: _with_unit(field, each) for field, each in value.items()}
+        return {field_name(key, each): _with_unit(field_name(key, each), each) for key, each in value.items()}
     value = _with_unit(name, value)
     if kind is int and type(value) is not int:
         try:

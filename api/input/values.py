@@ -63,6 +63,18 @@ def parse_duration_ms(text: str, *, bare_unit_ms: int = SECOND_MS) -> int:
     return round(sum(number * length_ms for (number, _), length_ms in zip(parts, lengths_ms, strict=True)))
 
 
+def require_unit(text: str) -> None:
+    """Refuse a duration that is only a number, unless it is 0. This is for settings whose name has no unit either."""
+    if re.fullmatch(r"[+\d._]*[1-9][\d._]*", text.strip()):
+        raise ValueError(f'a duration needs a unit: write "{text}s", or use ms, m, h or d')
+
+
+def format_duration(duration_ms: int) -> str:
+    """Return a duration in the largest unit that gives a whole number, such as 14d."""
+    unit = next(each for each in ("d", "h", "m", "s", "ms") if duration_ms % _DURATION_UNITS[each] == 0)
+    return f"{duration_ms // _DURATION_UNITS[unit]}{unit}"
+
+
 def parse_size(text: str) -> int:
     """Parse a number of bytes. GB is a power of 1000; GiB, Gi and G are powers of 1024."""
     parts = _quantities(text)

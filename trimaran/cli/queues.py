@@ -7,7 +7,7 @@ from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
 
-from trimaran.api.input.queue_settings import NotAnIntegerError, parse_queue_setting
+from trimaran.api.input.queue_settings import NotAnIntegerError, field_name, parse_queue_setting
 from trimaran.api.responses import PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import (
@@ -27,6 +27,7 @@ from trimaran.cli.terminal.output import (
 )
 
 Queue = Annotated[str, Parameter(help="The queue.")]
+Confirmed = Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")]
 
 queues = App(
     name="queues",
@@ -54,12 +55,11 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     found = Client(url).pages("/v1/queues", "queue", returns=QueueOut)
     if json:
         print_json({"queues": found})
-    elif not found:
-        print_line("There are no queues yet. Create one: trimaran queues create NAME")
     else:
         columns = ("queue", "ready", "leased", "delayed", "dead", "bytes", "oldest")
         rows = ([queue.get(column) for column in columns] for queue in found)
-        print_table(columns, rows, numbers=columns[1:-1])
+        empty = "There are no queues yet. Create one: trimaran queues create NAME"
+        print_table(columns, rows, numbers=columns[1:-1], empty=empty)
         if paused := [queue["queue"] for queue in found if queue["settings"].get("paused")]:
             print_stderr(f"paused: {printable(', '.join(paused))}")
     return Exit.DONE
@@ -88,7 +88,7 @@ def create(
     trimaran queues create thumbnails --lease 10m
     trimaran queues create replies --delete-unused-after 1h
     trimaran queues create mails --set attempts_max=5 --set dead_letter_queue=dead --set fair=true
-    trimaran queues create calls --set 'rate={"messages": 10, "per_ms": 60000}'
+    trimaran queues create calls --set 'rate={"messages": 10, "per": "1m"}'
     ```
     """
     given = {"lease_ms": lease, "retention_ms": retention, "delete_unused_after_ms": delete_unused_after}
@@ -137,7 +137,7 @@ def set_settings(
 
     ```
     trimaran queues set orders attempts_max=5
-    trimaran queues set orders lease_ms=1m dead_letter_queue=dead
+    trimaran queues set orders lease=1m dead_letter_queue=dead
     ```
     """
     response = Client(url).request(
@@ -160,10 +160,7 @@ def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     ```
     """
     response = Client(url).request("GET", path_of("queue", queue), returns=QueueOut)
-    if json:
-        print_json(response)
-    else:
-        print_fields(response)
+    print_json(response) if json else print_fields(response)
     return Exit.DONE
 
 
@@ -208,14 +205,7 @@ def retry_now(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) ->
 
 
 @queues.command
-def purge(
-    queue: Queue,
-    /,
-    *,
-    yes: Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+def purge(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """Delete all messages in a queue, including leased ones.
 
     ```
@@ -229,14 +219,7 @@ def purge(
 
 
 @queues.command
-def delete(
-    queue: Queue,
-    /,
-    *,
-    yes: Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+def delete(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """Delete a queue and every message in it.
 
     ```
@@ -254,6 +237,7 @@ def _setting(text: str) -> tuple[str, Any]:
     if not equals or not name:
         raise UsageError(f"--set {text!r} is not SETTING=VALUE")
     try:
+        name = field_name(name, value)
         return name, parse_queue_setting(name, value)
     except NotAnIntegerError as error:  # exit code 1 instead of 2, for compatibility with 0.2.0
         raise CommandError(f"{printable(name)}: {error}") from None

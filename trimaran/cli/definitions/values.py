@@ -11,7 +11,7 @@ from decimal import Decimal
 from difflib import get_close_matches
 from typing import Any
 
-from trimaran.api.input.values import parse_bool, parse_count, parse_duration_ms, parse_size
+from trimaran.api.input.values import parse_bool, parse_count, parse_duration_ms, parse_size, require_unit
 from trimaran.cli.definitions.resources import Fields, Variable
 from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
@@ -35,8 +35,8 @@ def convert(key: str, name: str, value: Any, default: object) -> Any:
         value = _parse_json(value)
     _check_json(value)
     if name.endswith("_ms"):
-        if key != name and re.fullmatch(r"[+\d._]*[1-9][\d._]*", str(value).strip()):
-            raise ValueError(f'a duration needs a unit: write "{value}s", or use ms, m, h or d')
+        if key != name:
+            require_unit(str(value))
         return parse_duration_ms(str(value), bare_unit_ms=1)
     if "bytes" in name:
         return parse_size(str(value))

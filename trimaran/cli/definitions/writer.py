@@ -8,13 +8,12 @@ from typing import Any
 
 import msgspec
 
-from trimaran.api.input.values import format_size
+from trimaran.api.input.values import format_duration, format_size
 from trimaran.cli.definitions.resources import NESTED_DEFAULTS, Fields, KeyPath, Resource, Variable
 
 _encode = msgspec.json.Encoder(decimal_format="number").encode
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 _ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
-_UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 
 
 def file_lines(definitions: Mapping[Resource, Fields], scope: Sequence[str]) -> Iterator[str]:
@@ -40,7 +39,7 @@ def assignment(name: str, value: Any) -> str:
     if name == "filter":
         value = msgspec.json.format(_encode(value), indent=0).decode()
     elif name.endswith("_ms") and value:
-        value = next(f"{value // length}{unit}" for unit, length in _UNITS_MS.items() if value % length == 0)
+        value = format_duration(value)
     elif "bytes" in name and value and value % 1024 == 0:
         value = format_size(value)
     return f"{name.removesuffix('_ms')} = {_value(value)}"

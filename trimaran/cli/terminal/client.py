@@ -40,18 +40,22 @@ REMEDIES = {
     "managed-by-sns": "Change it through SNS, or delete it with its queue: trimaran topics unsubscribe TOPIC NAME",
 }
 """Remedies that name a command, to replace those that name an HTTP request. `name` is the queue, topic or schedule."""
+LISTED_BY = {"queue-not-found": "queues", "topic-not-found": "topics", "push-target-not-found": "push"}
+"""The commands to suggest after a failed deletion, for which creating the resource is no remedy."""
 
 
 class Refused(CommandError):
     """A node rejected the request. `problem` is its RFC 9457 response."""
 
-    def __init__(self, status: int, problem: dict[str, Any], path: str = "") -> None:
+    def __init__(self, status: int, problem: dict[str, Any], path: str = "", method: str = "") -> None:
         slug = str(problem.get("type", "")).rpartition(":")[2]
         if slug in REMEDIES:
             name = printable(unquote("".join(path.partition("?")[0].split("/")[3:4])))
             if is_step := slug == "queue-not-found" and {"queue", "field"} <= problem.keys():
                 name = printable(problem["queue"])
             problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
+            if method == "DELETE" and slug in LISTED_BY:
+                problem["remedy"] = f"Check the name: trimaran {LISTED_BY[slug]} list"
             if slug.endswith("-not-found"):
                 problem["detail"] = f"{name}, in {problem['field']}" if is_step else name
         elif slug == "unauthorized" and (subtype_of(problem) == "key-required" or "remedy" not in problem):
@@ -111,7 +115,7 @@ class Client:
         `returns` is the response's type in `trimaran.api.responses`, without which mypy lets no field be read. With
         `only_new`, the request fails instead of replacing an existing resource.
         """
-        with _command_errors(path):
+        with _command_errors(path, method):
             return in_background(
                 self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=RESPONSE_TIMEOUT_S)
             ).document
@@ -120,7 +124,7 @@ class Client:
         """Like `request`, but faster for a command's only request, which must not be a long poll."""
         from trimaran.cli.terminal.quick_connection import QuickConnection
 
-        with _command_errors(path), closing(QuickConnection(self._nodes.settings)) as connection:
+        with _command_errors(path, "POST"), closing(QuickConnection(self._nodes.settings)) as connection:
             request = self._nodes.prepare("POST", path, content, response_timeout_s=RESPONSE_TIMEOUT_S)
             if "/." not in self.urls[0] + path and connection.open(self.urls[0]):  # only aiohttp resolves dot segments
                 return cast(_R, self._nodes.perform_blocking(request, connection))
@@ -148,11 +152,11 @@ class Client:
 
 
 @contextmanager
-def _command_errors(path: str) -> Iterator[None]:
+def _command_errors(path: str, method: str) -> Iterator[None]:
     try:
         yield
     except errors.APIError as refused:
-        raise Refused(refused.status, refused.problem, path) from refused
+        raise Refused(refused.status, refused.problem, path, method) from refused
     except errors.Unavailable as error:
         reasons = "\n".join(f"{url}: {reason}" for url, reason in error.failures.items())
         raise Unavailable(reasons, is_unknown=error.outcome == "unknown") from error

@@ -5,14 +5,16 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from enum import IntEnum
+from itertools import starmap
 from typing import Annotated, Any, Literal
 
 from cyclopts import Parameter, Token
 
 from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import BYTE_ORDER_MARK
-from trimaran.api.input.values import parse_duration_ms
+from trimaran.api.input.values import format_duration, parse_duration_ms
 from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
 from trimaran.cluster.runtime.journal import is_journal, with_priority
 from trimaran.storage.limits import FILTER_NESTING_MAX
@@ -22,6 +24,8 @@ FOLDED_COLUMN_WIDTH = 9
 """A longer name is not folded either if it leaves this width, with padding, to each other column."""
 CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
+TSV = ContextVar("TSV", default=False)
+"""Whether `--tsv` was given."""
 
 Url = Annotated[
     str,
@@ -95,14 +99,20 @@ def print_json(value: Any) -> None:
         print_line(json.dumps(value))
 
 
-def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, numbers: Sequence[str] = ()) -> None:
-    """Print a table. The columns in `numbers` are right-aligned, and integers get thousands separators."""
+def print_table(
+    columns: Sequence[str], rows: Iterable[Sequence[object]], *, numbers: Sequence[str] = (), empty: str = ""
+) -> None:
+    """Print a table, or the text `empty` if it has no rows. The columns in `numbers` are right-aligned."""
+    cells = [[_cell(value) for value in row] for row in rows]
+    if TSV.get() or (empty and not cells):
+        for line in map("\t".join, cells) if TSV.get() else [empty]:
+            print_line(line)
+        return
     from rich import box
     from rich.console import Console
     from rich.table import Table
 
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
-    cells = [[_cell(value) for value in row] for row in rows]
     console = Console(markup=False, highlight=False, emoji=False)
     # A file or a pipe has no width, and `grep` needs each row on one line.
     if not sys.stdout.isatty():
@@ -126,7 +136,16 @@ def print_fields(response: Mapping[str, object]) -> None:
         for name, value in response.items()
         for inner, item in (value.items() if isinstance(value, dict) else (("", value),))
     ]
-    print_table(("field", "value"), rows)
+    print_table(("field", "value"), starmap(_with_units, rows) if sys.stdout.isatty() and not TSV.get() else rows)
+
+
+def _with_units(name: str, value: object) -> tuple[str, object]:
+    """Return a field with its durations as they are written in a definitions file."""
+    if isinstance(value, dict):
+        return name, json.dumps(dict(starmap(_with_units, value.items())), ensure_ascii=False)
+    if name.endswith("_ms") and isinstance(value, int):
+        return name.removesuffix("_ms"), value and format_duration(value)
+    return name, value
 
 
 def _cell(value: object) -> str:
@@ -134,7 +153,7 @@ def _cell(value: object) -> str:
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return f"{value:,}" if isinstance(value, int) else printable(str(value)).expandtabs()
+    return f"{value:,}" if isinstance(value, int) and not TSV.get() else printable(str(value)).expandtabs()
 
 
 def printable(text: str) -> str:
