@@ -184,7 +184,7 @@ def forbidden(grant: Grant, need: Need) -> Problem:
         "forbidden",
         "The access key does not allow this",
         f"{grant.key.id}, {grant.key.summary}, lacks the right to {right}{where}.",
-        remedy="Use a key with this right. An admin can give it with `trimaran keys edit` or `trimaran keys create`.",
+        remedy="Use a key with this right. An admin can give it with `trimaran keys set` or `trimaran keys create`.",
     )
 
 

@@ -65,10 +65,12 @@ def run(url, program, *arguments):
     [
         ((WITHOUT_HURRY + COMMAND, "send", "q", "x", "--json"), '"message_id": 7', "http.client"),
         ((COMMAND, "ready"), " is ready\n", "cyclopts"),
+        ((COMMAND, "ready"), " is ready\n", "http.client"),
         ((COMMAND, "--version"), ".", "asyncio"),
+        ((COMMAND, "version"), ".", "cyclopts"),
         (("import trimaran\nwith trimaran.Client() as c: print(c.queue('q').send('x'))",), "7", "email"),
     ],
-    ids=["send", "ready", "version", "script"],
+    ids=["send", "ready", "local ready", "version", "version command", "script"],
 )
 def test_start_avoids_slow_imports(program, output, avoided):
     with server("plain") as (url, _):

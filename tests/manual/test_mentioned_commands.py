@@ -9,7 +9,7 @@ from tests.manual.pages import ROOT
 from tests.manual.test_command_lines import PAGES
 from trimaran.cli.main import NAMES, _app
 
-GLOBAL_FLAGS = {"--help", "--version", "--ca"}
+GLOBAL_FLAGS = {"--help", "--version", "--ca", "--tsv"}
 FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads", "--default-non-nullable"}
 FOREIGN_FLAGS |= {"--accept-content", "--without-mingle"}
 """The flags of other programs, such as curl, systemctl and uWSGI, that the manual mentions without their command."""

@@ -8,7 +8,7 @@ from cyclopts import Parameter, validators
 
 from trimaran.api.responses import AuditedChangeOut, AuditOut, DetailOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_stderr, print_table
 
 
 def audit(
@@ -31,10 +31,11 @@ def audit(
     response = Client(url).request("GET", f"/v1/audit?limit={max_}", returns=AuditOut)
     if json:
         print_json(response)
-    elif not response["changes"]:
-        print_line("The audit log is empty.")
     else:
-        print_table(("time", "access key", "source", "action", "result", "details"), map(_row, response["changes"]))
+        empty = "The audit log is empty."
+        print_table(
+            ("time", "access key", "source", "action", "result", "details"), map(_row, response["changes"]), empty=empty
+        )
     for name in response["silent"]:
         print_stderr(f"trimaran: {name} did not respond, so its entries are missing")
     return Exit.DONE

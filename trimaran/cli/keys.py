@@ -21,6 +21,7 @@ from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
+    TSV,
     CommandError,
     Exit,
     Json,
@@ -79,7 +80,7 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     response = Client(url).request("GET", "/v1/keys", returns=KeysOut)
     if json:
         print_json(response)
-    elif not response["keys"]:
+    elif not (response["keys"] or TSV.get()):
         print_line("There are no keys yet: programs on a node's own machine have full access, and all others none.")
         print_line(f"Create the first: trimaran keys create --role admin{'' if in_container() else ' --save'}")
     else:
@@ -163,7 +164,8 @@ def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     return Exit.DONE
 
 
-@keys.command
+@keys.command(name="edit", show=False)  # its former name
+@keys.command(name="set")
 def edit(
     key: Key,
     /,
@@ -179,7 +181,7 @@ def edit(
     """Change a key's grants, trusts or note in one step, on all nodes. Its id and its secret stay.
 
     ```
-    trimaran keys edit TRIABCDEFGHIJKLMNOPQ --add-grant consumer:refunds --remove-grant consumer:orders
+    trimaran keys set TRIABCDEFGHIJKLMNOPQ --add-grant consumer:refunds --remove-grant consumer:orders
     ```
     """
     if not (add_grant or remove_grant or add_trust or remove_trust) and note is None:

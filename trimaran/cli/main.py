@@ -10,16 +10,18 @@ import re
 import sys
 import traceback
 from collections.abc import Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Annotated
 
-from cyclopts import App, CycloptsError, Group, Parameter, UnusedCliTokensError
+from cyclopts import App, CycloptsError, Group, Parameter, UnknownCommandError, UnusedCliTokensError
 
+from trimaran import __version__
 from trimaran.api.input.container import with_container_advice
 from trimaran.api.input.secret_values import MASK, given_variables, hide_secrets
 from trimaran.cli.terminal.legacy_flags import translate
-from trimaran.cli.terminal.output import CA_VARIABLE, CommandError, Exit, UsageError, print_stderr, printable
+from trimaran.cli.terminal.output import CA_VARIABLE, TSV, CommandError, Exit, UsageError, print_stderr, printable
 from trimaran.cli.terminal.platforms import check_platform
+from trimaran.cli.terminal.streams import run_guarded
 from trimaran.node.errors import CertificateError
 
 HELP = """A durable, highly available message queue over plain HTTP, replicated on three small machines.
@@ -39,16 +41,6 @@ EPILOGUE = """Exit codes: 0 success; 1 rejected or failed; 2 invalid usage or co
 
 Credentials: TRIMARAN_KEY=ID:SECRET; or TRIMARAN_KEY_ID and TRIMARAN_TOKEN_FILE, to get temporary keys for an OIDC
 token; or else the saved key."""
-
-
-def _version() -> str:
-    from importlib.metadata import PackageNotFoundError, version
-
-    try:
-        return version("trimaran")
-    except PackageNotFoundError:
-        return "unknown: not installed"
-
 
 COMMANDS = {
     "Nodes": {
@@ -75,7 +67,7 @@ COMMANDS = {
         "nack": ("messages:nack", "Nack messages, so that they are delivered again."),
         "extend": ("messages:extend", "Extend the leases of messages."),
         "find": ("find:find", "Search for a message, a queue or a consumer."),
-        "message": ("message:message", "Show, change or cancel a message; explain why it is waiting."),
+        "message": ("message:message", "Show, change or delete a message; explain why it is waiting."),
         "work": ("work:work", "Run the tasks of an application."),
         "workflows": ("workflows:workflows", "List, show and cancel workflows."),
         "outbox": ("outbox:outbox", "Relay the messages that an application commits to its database."),
@@ -100,9 +92,29 @@ COMMANDS = {
         "producers": ("registrations:producers", "List and register producers."),
         "consumers": ("registrations:consumers", "List and register consumers."),
     },
+    "This program": {
+        "help": ("about:help_", "Show the help of a command."),
+        "version": ("about:version", "Print the version."),
+        "completion": ("about:completion", "Print a completion script for bash, zsh or fish."),
+    },
 }
 """Each command's module and function, and its one-line help, grouped by the headings of `--help`."""
 
+SYNONYMS = {"ls": "list", "help": "--help"}
+VERBS = {
+    **{group: {"create": "set"} for group in ("schedules", "quotas", "push")},
+    **{group: {"list": "status", "show": "status"} for group in ("cluster", "shards", "encryption", "outbox")},
+    **{
+        group: {"create": "register", "set": "register", "delete": "unregister"} for group in ("producers", "consumers")
+    },
+    "keys": {"delete": "revoke"},
+}
+"""The subcommands that the common verbs stand for, in groups that have another word for them."""
+
+LEADING_OPTIONS = {"--url": 1, "--ca": 1, "--tsv": 0}
+"""The options that may precede a command, and the number of their values."""
+KEEP_THEIR_STREAMS = frozenset({"serve", "work"})
+"""Commands whose write errors are left to a node's logging, or to an application's code."""
 TAKE_LEADING_HYPHENS = frozenset({"send", "publish", "ack", "nack", "extend"})
 """Commands with an argument that may begin with a hyphen."""
 _FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
@@ -123,7 +135,7 @@ def _app(is_listed: bool) -> App:
         name="trimaran",
         help=HELP,
         help_epilogue=EPILOGUE,
-        version=_version,
+        version=__version__,
         help_format="markdown",
         default_parameter=Parameter(negative="", show_default=_shown_default),
         result_action="return_value",
@@ -146,9 +158,10 @@ def _app(is_listed: bool) -> App:
                 help="File with the CA certificates to trust for HTTPS. Default: the system's.",
             ),
         ] = None,
+        tsv: Annotated[bool, Parameter(help="Print tables as tab-separated values, without headings.")] = False,
     ) -> int:
         """Handle the options that all commands share."""
-        check_platform(tokens)
+        TSV.set(tsv)
         if ca is not None:
             os.environ[CA_VARIABLE] = ca
         try:
@@ -160,6 +173,47 @@ def _app(is_listed: bool) -> App:
             raise UsageError(f"unexpected argument {printable(unknown)}; see trimaran {tokens[0]} --help") from None
 
     return app
+
+
+def installed_app() -> App:
+    """Build the app without the commands that need a missing extra or another operating system."""
+    app = _app.__wrapped__(is_listed=False)
+    for name in NAMES:
+        try:
+            check_platform([name])
+            app[name]  # imports the command
+        except (ImportError, UsageError):
+            del app[name]
+    return app
+
+
+def command_first(tokens: Sequence[str]) -> list[str]:
+    """Move a command's words before its options, and resolve `VERBS`. Raises `CycloptsError` and `UsageError`.
+
+    No group takes a positional argument, so a word after a group's name is a subcommand or a mistake.
+    """
+    app = _app(False)
+    path: list[str] = []
+    options: list[str] = []
+    rest = list(tokens)
+    while rest and any(not name.startswith("-") for name in app):
+        flag, equals, _ = rest[0].partition("=")
+        word = SYNONYMS.get(rest[0], rest[0]) if path else rest[0]
+        word = VERBS.get(app.name[0], {}).get(word, word)
+        if flag in LEADING_OPTIONS:
+            end = 1 if equals else 1 + LEADING_OPTIONS[flag]
+            options += rest[:end]
+            del rest[:end]
+        elif word in app:
+            path.append(word)
+            check_platform(path)  # before the command is imported
+            app = app[word]
+            del rest[0]
+        elif flag.startswith("-") or {*app.help_flags, *app.version_flags}.intersection(rest):
+            break
+        else:
+            raise UnknownCommandError(app=app if path else _app(True), unused_tokens=[printable(word)], verbose=False)
+    return [*path, *options, *rest]
 
 
 def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
@@ -192,12 +246,8 @@ def _print_traceback(_: object, error: BaseException, __: object) -> None:
 
 def run(tokens: Sequence[str]) -> int:
     """Run one command line and return its exit code. Only a bug raises an exception."""
-    if list(tokens) == ["--version"]:  # cyclopts would import a Markdown renderer to print it
-        sys.stdout.write(f"{_version()}\n")
-        return Exit.DONE
     try:
-        # The platform is checked here too, because --help imports a command without launching it.
-        check_platform(tokens)
+        tokens = command_first(tokens)
         return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
     except CycloptsError as error:
         _print_error(str(error), tokens)
@@ -224,15 +274,9 @@ def main() -> None:
     sys.excepthook = _print_traceback
     if sys.platform == "win32":  # redirected output would use a code page, which cannot encode every message
         sys.stdout.reconfigure(encoding="utf-8")
-    try:
-        code = run(sys.argv[1:])
-        sys.stdout.flush()
-    except BrokenPipeError:
-        # The reader closed the pipe, as `head` does. Discard the buffered output, or Python would flush it again at
-        # exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        code = Exit.DONE
-    sys.exit(code)
+    command = partial(run, sys.argv[1:])
+    name = next((word for word in sys.argv[1:] if word in NAMES), "")
+    sys.exit(command() if name in KEEP_THEIR_STREAMS else run_guarded(command))
 
 
 if __name__ == "__main__":

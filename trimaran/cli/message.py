@@ -1,14 +1,26 @@
-"""`trimaran message`: inspects, changes and cancels individual messages."""
+"""`trimaran message`: inspects, changes and deletes individual messages."""
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from collections.abc import Iterator
+from itertools import islice
+from typing import Annotated, Any, Literal
 from urllib.parse import urlencode
 
 from cyclopts import App, Parameter, validators
 
 from trimaran.api.http.legacy import current_reasons
-from trimaran.api.responses import CompletionOut, FinalStateOut, HistoryOut, ListedOut, PageOut, ReasonsOut, RetriedOut
+from trimaran.api.responses import (
+    BrowseOut,
+    CompletionOut,
+    FinalStateOut,
+    HistoryOut,
+    ListedOut,
+    PageOut,
+    ReasonsOut,
+    RetriedOut,
+)
+from trimaran.cli.redrive import require_task_filter
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import read_attribute, show_message
 from trimaran.cli.terminal.output import (
@@ -22,6 +34,7 @@ from trimaran.cli.terminal.output import (
     print_line,
     printable,
 )
+from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -29,12 +42,12 @@ Id = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The mess
 
 message = App(
     name="message",
-    help="""Inspect messages without leasing them, change or cancel one, and show its history.
+    help="""Inspect messages without leasing them, change or delete one, and show its history.
 
     ```
     trimaran message list orders --key order-7
     trimaran message why orders 7
-    trimaran message change orders 7 --delay 0 --priority 9
+    trimaran message set orders 7 --delay 0 --priority 9
     ```
     """,
 )
@@ -46,6 +59,8 @@ def list_(
     /,
     *,
     key: Annotated[str | None, Parameter(help="Only messages that were sent with this key.")] = None,
+    state: Annotated[Literal["ready", "leased", "delayed", "dead"] | None, Parameter(help="Only this state.")] = None,
+    task: Annotated[str | None, Parameter(help="Only dead letters of the task with this name.")] = None,
     after: Annotated[int, Parameter(validator=validators.Number(gte=0), help="Only ids above this one.")] = 0,
     max_: Annotated[
         int,
@@ -54,7 +69,7 @@ def list_(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """List messages in any state, ordered by id.
+    """List messages, ordered by id. With --state, leased and delayed ones are ordered by their due time.
 
     ```
     trimaran message list orders
@@ -63,33 +78,55 @@ def list_(
 
     With --json, one line for each message.
     """
+    filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
+    if filters and (after or key is not None):
+        raise UsageError("--task and --state cannot be combined with --key or --after")
     client = Client(url)
+    if task is not None:
+        require_task_filter(client)
+    listed = _browse(client, queue, filters) if filters else _by_id(client, queue, key, after, max_)
     found = 0
-    while found < max_:
-        params: dict[str, Any] = {"after": after, "limit": min(max_ - found, BATCH_MESSAGES_MAX)}
-        if key is not None:
-            params["key"] = key
-        path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
-        page = client.request("GET", path, returns=PageOut)["messages"]
-        if not page:
+    for each in islice(listed, max_):
+        print_json(each) if json else _show(each)
+        found += 1
+        if not has_reader():
             break
-        for each in page:
-            print_json(each) if json else _show(each)
-        found = found + len(page)
-        after = page[-1]["message_id"]
     if not found and not json:
         print_line(f"queue {printable(queue)} has no such message")
     elif found >= max_ and not json:
-        print_line(f"There may be more: trimaran message list {printable(queue)} --after {after}, or --max")
+        more = "raise" if filters else f"trimaran message list {printable(queue)} --after {each['message_id']}, or"
+        print_line(f"There may be more: {more} --max")
     return Exit.DONE
 
 
+def _by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
+    params = {"limit": min(count, BATCH_MESSAGES_MAX), **({} if key is None else {"key": key})}
+    path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
+    while page := client.request("GET", f"{path}&after={after}", returns=PageOut)["messages"]:
+        yield from page
+        after = page[-1]["message_id"]
+
+
+def _browse(client: Client, queue: str, filters: dict[str, str]) -> Iterator[ListedOut]:
+    """Let the cluster select messages, and fetch each in full, unless it has left or changed its state meanwhile."""
+    path = f"{path_of('queue', queue, 'browse')}?order=oldest&{urlencode(filters)}"
+    cursor: str | None = "0-0"
+    while cursor:
+        page = client.request("GET", f"{path}&cursor={cursor}", returns=BrowseOut)
+        cursor = page["cursor"]
+        for summary in page["messages"]:
+            each = next(_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
+            if each and (each["message_id"], each["state"]) == (summary["message_id"], summary["state"]):
+                yield each
+
+
+@message.command(name="get", show=False)  # its former name
 @message.command
-def get(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """Show one message, in any state.
 
     ```
-    trimaran message get orders 7
+    trimaran message show orders 7
     ```
     """
     response = Client(url).request("GET", _path(queue, message_id), returns=ListedOut)
@@ -97,8 +134,9 @@ def get(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
     return Exit.DONE
 
 
-@message.command
-def change(
+@message.command(name="change", show=False)  # its former name
+@message.command(name="set")
+def set_(
     queue: Queue,
     message_id: Id,
     /,
@@ -118,8 +156,8 @@ def change(
     """Change a message that is not leased. Options that you omit are kept.
 
     ```
-    trimaran message change orders 7 --at 2030-01-31T08:00:00Z
-    trimaran message change orders 7 --priority 9 -a colour=red
+    trimaran message set orders 7 --at 2030-01-31T08:00:00Z
+    trimaran message set orders 7 --priority 9 -a colour=red
     ```
     """
     given: dict[str, Any] = {"delay_ms": delay, "at": at, "ttl_ms": ttl, "priority": priority}
@@ -134,12 +172,13 @@ def change(
     return Exit.DONE
 
 
+@message.command(name="cancel", show=False)  # its former name
 @message.command
-def cancel(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def delete(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """Delete one message, in any state. If it is leased, its receipt becomes stale.
 
     ```
-    trimaran message cancel orders 7
+    trimaran message delete orders 7
     ```
     """
     Client(url).request("DELETE", _path(queue, message_id))
@@ -162,6 +201,24 @@ def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json
     where = f"message {response['message_id']} of {printable(response['queue'])}"
     print_json(response) if json else print_line(
         f"retried message {message_id} of {printable(queue)}: it is now {where}"
+    )
+    return Exit.DONE
+
+
+@message.command
+def release(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Take a leased message from its consumer, and deliver it again. The consumer may still be working on it.
+
+    ```
+    trimaran message release orders 7
+    ```
+    """
+    client = Client(url)
+    found = client.request("GET", _path(queue, message_id), returns=ListedOut)
+    lease = {"last_delivered": found.get("last_delivered", found["timestamp"])}
+    client.request("POST", _path(queue, message_id, "release"), lease)
+    print_json({"queue": queue, "message_id": message_id, "released": True}) if json else print_line(
+        f"message {message_id} of {printable(queue)} is released. Restart its former holder, which may receive it again"
     )
     return Exit.DONE
 
@@ -236,6 +293,7 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
         print_line(
             f"last failed response, HTTP {failed['status']} at {failed['timestamp']}: {printable(failed['body'])}"
         )
+    _show_traceback(response)
     if not response["here"]:
         print_line("it is no longer in the queue")
     final = response.get("fate")
@@ -278,3 +336,9 @@ def _show(result: ListedOut) -> None:
     state = f"{result['state']}{consumer}{due}"
     print_line(f"message {result['message_id']}, {state}, {result['attempts']} attempts, sent {result['timestamp']}")
     show_message(result)
+    _show_traceback(result)
+
+
+def _show_traceback(result: ListedOut | HistoryOut) -> None:
+    if "traceback" in result:
+        print_line("\n    ".join(["  traceback:", *map(printable, result["traceback"].splitlines())]))

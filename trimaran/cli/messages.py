@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import sys
 from collections.abc import Iterable
 from typing import Annotated, Any, Literal
@@ -12,11 +13,12 @@ from trimaran.api.input.text import nonblank_lines
 from trimaran.api.responses import DeliveredOut, ReceivedOut, ResultsOut, SentOut
 from trimaran.cli.terminal.body_file import BodyFile
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.file_sender import FileSender
+from trimaran.cli.terminal.file_sender import RETRY_TIMEOUT_S, FileSender
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_text
 from trimaran.cli.terminal.messages import as_message, describe_sent, read_attribute, read_body, show_message
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
+    CommandError,
     Duration,
     Exit,
     Json,
@@ -28,10 +30,11 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     printable,
 )
-from trimaran.storage.limits import BATCH_MESSAGES_MAX
+from trimaran.cli.terminal.streams import flush_output, has_reader
+from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
-WAIT_MS_MAX = 20_000
-"""The longest long poll that a node allows. A longer --wait polls again."""
+FOLLOW_POLL_MS = 1000
+"""The length of a follower's long polls. Between them, it notices that the reader of its output has left."""
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Receipts = Annotated[
@@ -129,6 +132,8 @@ def receive(
     filter_: Annotated[str | None, Parameter(name="--filter", help="Receive only matches of this JSON filter.")] = None,
     filter_on: Annotated[Literal["attributes", "body"], Parameter(help="The part to filter on.")] = "attributes",
     ack: Annotated[bool, Parameter(help="Ack the messages after printing them.")] = False,
+    follow: Annotated[bool, Parameter(alias="-f", help="Keep receiving, --max at a time, until interrupted.")] = False,
+    body: Annotated[bool, Parameter(help="Print only bodies; with --max or --follow, a newline after each.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
@@ -137,49 +142,57 @@ def receive(
     ```
     trimaran receive orders
     trimaran receive orders --max 100 --wait 20s --ack
+    trimaran receive orders --follow --ack --body
     trimaran receive orders --lease 5m --json | jq -r .receipt
     trimaran receive orders --filter '{"colour": ["red"]}' --wait 20s
     ```
 
     With --json, one line for each message. Exit code 3: nothing was received.
     """
-    params: dict[str, Any] = {"max": min(max_, BATCH_MESSAGES_MAX)}
-    client = Client(url)
-    left_ms = wait
+    if (body and json) or (follow and wait):
+        raise UsageError("give either --body or --json" if body and json else "give either --follow or --wait")
+    params: dict[str, Any] = {}
+    client = Client(url, retry_timeout_s=RETRY_TIMEOUT_S if follow else 0)
     if lease is not None:
         params["lease_ms"] = lease
     if consumer:
         params["consumer"] = consumer
     if filter_ is not None:
         params |= {"filter": json_option("--filter", filter_), "filter_on": filter_on}
-    messages: list[DeliveredOut] = []
-    while not messages:
-        wait_ms = min(left_ms, WAIT_MS_MAX)
-        response = client.request(
-            "POST", path_of("queue", queue, "receive"), {**params, "wait_ms": wait_ms}, returns=ReceivedOut
-        )
-        messages = response["messages"]
-        left_ms = left_ms - wait_ms
-        if not messages and left_ms <= 0:
-            if response.get("indexing"):
+    while not follow or has_reader():
+        messages, last = _lease(client, queue, params, max_, FOLLOW_POLL_MS if follow else wait)
+        if not (messages or follow):
+            if last.get("indexing"):
                 print_stderr("the filter has not been applied to all messages yet: retry, or add --wait")
-            if given_up := response.get("given_up"):
+            if given_up := last.get("given_up"):
                 print_stderr(f"the filter timed out on message {given_up['message_id']}: {given_up['detail']}")
             print_stderr(f"no message is available in {printable(queue)}")
             return Exit.NOTHING_RECEIVED
-    # A response is also limited in bytes, so keep receiving until there are enough messages or none is left.
-    while len(messages) < max_:
-        more = {**params, "max": min(max_ - len(messages), BATCH_MESSAGES_MAX), "wait_ms": 0}
-        response = client.request("POST", path_of("queue", queue, "receive"), more, returns=ReceivedOut)
-        if not response["messages"]:
-            break
+        for message in messages:
+            if body:
+                _print_body(message, b"\n" if follow or max_ > 1 else b"")
+            else:
+                print_json(message) if json else _show(message, with_receipt=not ack)
+        receipts = [message["receipt"] for message in messages if ack]
+        if receipts and not flush_output():  # an ack deletes the message, so make sure that it was printed first
+            raise CommandError(f"messages not printed, and so not acked: {len(receipts):,}. Their leases will expire")
+        if (code := _settle(client, queue, "ack", receipts, json=False, quiet=True)) or not follow:
+            return code
+    return Exit.DONE
+
+
+def _lease(
+    client: Client, queue: str, params: dict[str, Any], count: int, left_ms: int
+) -> tuple[list[DeliveredOut], ReceivedOut]:
+    """Wait for a message, and return up to `count` with the last response. A request is limited in time and bytes."""
+    messages: list[DeliveredOut] = []
+    while True:
+        limits = {"max": min(count - len(messages), BATCH_MESSAGES_MAX), "wait_ms": min(left_ms, WAIT_MS_MAX)}
+        response = client.request("POST", path_of("queue", queue, "receive"), params | limits, returns=ReceivedOut)
         messages += response["messages"]
-    for message in messages:
-        print_json(message) if json else _show(message, with_receipt=not ack)
-    if not ack:
-        return Exit.DONE
-    sys.stdout.flush()  # an ack deletes the message, so make sure that it was printed first
-    return _settle(client, queue, "ack", [message["receipt"] for message in messages], json=False, quiet=True)
+        left_ms = 0 if messages else left_ms - limits["wait_ms"]
+        if len(messages) >= count or not (response["messages"] or left_ms):
+            return messages, response
 
 
 def ack(queue: Queue, receipts: Receipts, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
@@ -277,6 +290,15 @@ def _settle(
     if receipts and not json and not quiet:
         print_line(f"{done} {settled:,} of {settled + failed:,}")
     return Exit.FAILED if failed else Exit.DONE
+
+
+def _print_body(message: DeliveredOut, end: bytes) -> None:
+    """Print a body unchanged, except in a terminal, which it must not control."""
+    body = message["body"].encode() if "body" in message else base64.b64decode(message["body_base64"])
+    if sys.stdout.isatty():
+        print_line("\n".join(map(printable, body.decode(errors="backslashreplace").split("\n"))))
+    else:
+        sys.stdout.buffer.write(body + end)
 
 
 def _show(message: DeliveredOut, *, with_receipt: bool) -> None:

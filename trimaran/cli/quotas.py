@@ -39,11 +39,12 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     response = Client(url).request("GET", "/v1/quotas", returns=QuotasOut)
     if json:
         print_json(response)
-    elif not response["quotas"]:
-        print_line("There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100")
     else:
         rows = [[each["pattern"], *(_cell(each, column) for column in _COLUMNS)] for each in response["quotas"]]
-        print_table(["pattern", *("registrations" if each == "parties" else each for each in _COLUMNS)], rows)
+        empty = "There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100"
+        print_table(
+            ["pattern", *("registrations" if each == "parties" else each for each in _COLUMNS)], rows, empty=empty
+        )
     return Exit.DONE
 
 

@@ -18,6 +18,7 @@ from trimaran.cli.terminal.output import (
     print_fields,
     print_json,
     print_line,
+    print_stderr,
     print_table,
     printable,
 )
@@ -29,7 +30,7 @@ schedules = App(
     help="""List, create, show, pause, resume and delete schedules. Without a subcommand, it lists them.
 
     ```
-    trimaran schedules put digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
+    trimaran schedules set digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
     trimaran schedules show digest
     trimaran schedules pause digest
     ```
@@ -49,16 +50,18 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     found = Client(url).pages("/v1/schedules", "schedule", returns=ScheduleOut)
     if json:
         print_json({"schedules": found})
-    elif not found:
-        print_line("There are no schedules yet. Create one: trimaran schedules put NAME QUEUE BODY --cron '0 9 * * *'")
     else:
         columns = ("schedule", "when", "to", "next", "sent", "last error")
-        print_table(columns, (_row(schedule) for schedule in found), numbers=("sent",))
+        empty = "There are no schedules yet. Create one: trimaran schedules set NAME QUEUE BODY --cron '0 9 * * *'"
+        print_table(columns, (_row(schedule) for schedule in found), numbers=("sent",), empty=empty)
+        if skips := [f"{each['schedule']} ({each['skipped']:,})" for each in found if each["skipped"]]:
+            print_stderr(f"runs skipped: {printable(', '.join(skips))}")
     return Exit.DONE
 
 
-@schedules.command
-def put(
+@schedules.command(name="put", show=False)  # its former name
+@schedules.command(name="set")
+def set_(
     name: Name,
     queue: Annotated[str, Parameter(help="The queue to send to; omit it with --topic.")],
     body: Annotated[str | None, Parameter(help="The message.")] = None,
@@ -83,9 +86,9 @@ def put(
     """Create or replace a schedule.
 
     ```
-    trimaran schedules put digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
-    trimaran schedules put beat jobs tick --every 1m --overlap skip
-    trimaran schedules put news "what is new" --topic news --cron @daily
+    trimaran schedules set digest mails "what is new" --cron "0 9 * * MON-FRI" --time-zone Europe/Berlin
+    trimaran schedules set beat jobs tick --every 1m --overlap skip
+    trimaran schedules set news "what is new" --topic news --cron @daily
     ```
     """
     target: dict[str, str | None] = {"queue": queue}

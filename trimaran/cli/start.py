@@ -7,10 +7,12 @@ import gc
 import os
 import signal
 import sys
+from contextlib import suppress
 
+from trimaran import __version__
 from trimaran.cluster.runtime.launcher import START_THRESHOLD
 
-SHORT_COMMANDS = frozenset({"send", "receive", "ack", "nack", "extend", "ready", "--version"})
+SHORT_COMMANDS = frozenset({"send", "receive", "ack", "nack", "extend", "ready"})
 """Commands that scripts run often, and whose time is mostly imports. None runs an application's code."""
 
 
@@ -19,6 +21,10 @@ def main() -> None:
     if os.getpid() == 1:
         # The kernel discards a signal for a container's first process unless that process has a handler for it.
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+    if sys.argv[1:] in (["--version"], ["version"]):
+        with suppress(OSError):  # the full command reports it
+            os.write(sys.stdout.fileno(), f"{__version__}{os.linesep}".encode())
+            return
     if SHORT_COMMANDS.intersection(sys.argv[1:2]):
         gc.set_threshold(START_THRESHOLD)
         atexit.register(gc.freeze)  # skips the full collections at exit

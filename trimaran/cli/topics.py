@@ -18,7 +18,7 @@ from trimaran.api.responses import (
     TopicOut,
     TopicPutOut,
 )
-from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -65,12 +65,11 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     found = Client(url).pages("/v1/topics", "topic", returns=TopicOut)
     if json:
         print_json({"topics": found})
-    elif not found:
-        print_line("There are no topics yet. Create one: trimaran topics create NAME")
     else:
         columns: Final = ("topic", "fifo", "subscriptions", "published")
         rows = ([topic[column] for column in columns] for topic in found)
-        print_table(columns, rows, numbers=("subscriptions", "published"))
+        empty = "There are no topics yet. Create one: trimaran topics create NAME"
+        print_table(columns, rows, numbers=("subscriptions", "published"), empty=empty)
     return Exit.DONE
 
 
@@ -108,10 +107,9 @@ def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     found = client.pages(path_of("topic", topic, "subscriptions"), "subscription", returns=SubscriptionOut)
     if json:
         print_json({**shown, "subscriptions": found})
-    elif not found:
-        print_line(f"topic {printable(topic)} has no subscriptions: published messages are discarded")
     else:
-        print_table(("subscription", "queue", "pattern", "filter", "on"), map(_row, found))
+        empty = f"topic {printable(topic)} has no subscriptions: published messages are discarded"
+        print_table(("subscription", "queue", "pattern", "filter", "on"), map(_row, found), empty=empty)
     return Exit.DONE
 
 
@@ -135,7 +133,10 @@ def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: J
     ```
     """
     client = Client(url)
-    count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
+    try:
+        count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
+    except Refused as refused:  # with the remedy for a deletion
+        raise Refused(refused.status, refused.problem, path_of("topic", topic), "DELETE") from None
     if count and is_interactive():
         confirm(f"This also deletes the topic's subscriptions ({count:,}), including those of other teams.", yes=yes)
     client.request("DELETE", path_of("topic", topic))

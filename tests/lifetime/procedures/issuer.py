@@ -47,10 +47,10 @@ async def _edit(life: Life, key_id: str, as_workload: str) -> None:
     site, wide, narrow = life.site, "corp:sub=billing", "'corp[sub=billing][ref=main]'"
     await site.run(EDIT.replace(_key_id(EDIT), key_id))
     for old, new, codes in ((wide, narrow, range(1, 256)), (narrow, wide, range(1))):
-        await site.run(f"trimaran keys edit {key_id} --remove-trust {old} --add-trust {new}")
+        await site.run(f"trimaran keys set {key_id} --remove-trust {old} --add-trust {new}")
         await site.run(f"{as_workload}trimaran queues list", codes=codes)
     running = life.traffic.application(Federated).worker.key_id
-    await site.run(f"trimaran keys edit {running} --add-grant monitor:queues/refunds --add-trust corp:sub=refunds")
+    await site.run(f"trimaran keys set {running} --add-grant monitor:queues/refunds --add-trust corp:sub=refunds")
     await life.traffic.progress()
 
 

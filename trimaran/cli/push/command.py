@@ -67,14 +67,13 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     found = Client(url).pages("/v1/push-targets", "queue", returns=PushTargetOut)
     if json:
         print_json({"push_targets": found})
-    elif not found:
-        print_line("There are no push targets yet. Set one: trimaran push set QUEUE URL")
     else:
         rows = (
             (each["queue"], each["url"], "unconfirmed" if "unconfirmed" in each else each["state"], each.get("reason"))
             for each in found
         )
-        print_table(("queue", "url", "state", "last error"), rows)
+        empty = "There are no push targets yet. Set one: trimaran push set QUEUE URL"
+        print_table(("queue", "url", "state", "last error"), rows, empty=empty)
     return Exit.DONE
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import closing
@@ -66,8 +65,6 @@ class FileSender:
         except KeyboardInterrupt:
             print_stderr(self._report(is_unknown=True))
             raise
-        except OSError as error:
-            raise CommandError(f"the output cannot be written: {error.strerror}\n{self._report()}") from error
         if not self._json and self._count > 1:
             print_line(self._summary())
 
@@ -128,7 +125,9 @@ class FileSender:
         stored = before.stored + len(batch) - duplicates
         self._progress = _Progress(stored, before.duplicates + duplicates, batch[-1].number)
         if self._json:
-            _print_results(response)
+            for message in response["messages"]:
+                print_json(message)
+            sys.stdout.flush()
         elif self._count == 1:
             print_line(describe_sent(response["messages"][0], self._queue))
         if sys.stderr.isatty() and batch[-1].number // PROGRESS_LINES > before.last_line // PROGRESS_LINES:
@@ -155,12 +154,3 @@ class FileSender:
         if not last:
             return "Nothing was sent."
         return f"{done}No later line was stored. To continue, repeat the command with --from-line {last + 1}."
-
-
-def _print_results(response: SentOut) -> None:
-    try:
-        for message in response["messages"]:
-            print_json(message)
-        sys.stdout.flush()
-    except BrokenPipeError:  # A reader such as `head` has seen enough, but the rest of the file must still be sent.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

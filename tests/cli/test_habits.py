@@ -1,0 +1,125 @@
+"""Habits from other command lines: help, completion, suggestions, common verbs, and output for scripts."""
+
+import json
+import subprocess
+import sys
+from inspect import Parameter, signature
+
+import pytest
+
+from tests.api.validated_requests import ask
+from tests.cli.test_message import node, trimaran
+from trimaran import __version__
+from trimaran.cli.main import _app, command_first, installed_app, run
+
+__all__ = ["node", "trimaran"]
+
+RESOURCE_VERBS = {
+    **dict.fromkeys(("queues", "schedules", "push", "keys"), "list ls show create set delete"),
+    **dict.fromkeys(("quotas", "producers", "consumers"), "list ls create set delete"),
+    "topics": "list ls show create delete",
+    "message": "list ls show set delete",
+    **dict.fromkeys(("workflows", "redrive", "cluster", "shards"), "list ls show"),
+}
+
+
+def groups(app, path=()):
+    if names := [name for name in app if not name.startswith("-") and app[name].show]:
+        yield path, app, names
+        for name in names:
+            yield from groups(app[name], (*path, name))
+
+
+def test_every_group_suggests_a_subcommand_for_a_typo(capsys):
+    for path, _, names in groups(_app(False)):
+        assert run([*path, names[0] + "x", "--every", "1m"]) == 2
+        assert f'Did you mean "{names[0]}"' in capsys.readouterr().err
+
+
+def test_no_group_takes_a_name_in_the_place_of_a_verb_or_documents_a_synonym():
+    for path, app, names in groups(_app(False)):
+        parameters = signature(app.default_command).parameters.values() if app.default_command else ()
+        assert all(each.kind is Parameter.KEYWORD_ONLY for each in parameters), path
+        assert not {"get", "put", "change", "edit", "update", "rm"}.intersection(names), path
+
+
+def test_common_verbs_work_in_every_group_of_resources():
+    for group, verbs in RESOURCE_VERBS.items():
+        for verb in verbs.split():
+            assert _app(False)[group][command_first([group, verb])[1]].show
+    assert run(["message", "create", "q", "1", "--priority", "1", "--url", "127.0.0.1:1"]) == 2
+
+
+@pytest.mark.parametrize("line", ["send help version", "queues create ls", "find help", "send q -- --url x"])
+def test_verbs_stay_names_after_a_command(line):
+    assert command_first(line.split()) == line.split()
+
+
+async def test_help_and_version_are_commands(node, trimaran):
+    for words in ((), ("cluster", "upgrade", "finish"), ("queues", "ls")):
+        assert await trimaran("help", *words) == await trimaran(*words, "--help")
+    assert (await trimaran("help", "queues", "craete"))[0] == 2
+    assert "Usage" in (await trimaran("help", "--", "send", "jobs", "--"))[1]
+    assert await trimaran("version") == await trimaran("--version") == (0, f"{__version__}\n", "")
+
+
+async def test_url_may_precede_the_command(node, trimaran, monkeypatch):
+    monkeypatch.setenv("TRIMARAN_URL", "127.0.0.1:1")
+    for line in ("--url {} queues", "queues --url={} ls", "--url {} send jobs --delay-ms 5 -- --tsv"):
+        assert "jobs" in (await trimaran(*line.format(f"127.0.0.1:{node.port}").split()))[1]
+
+
+def test_completion_works_in_bash(capsys):
+    assert run(["completion", "bash"]) == 0
+    script = capsys.readouterr().out
+    expected = {"que": "queues", "message sh": "show", "receive q --fo": "--follow", "message list --state l": "leased"}
+    for line in expected:
+        script += f"COMP_WORDS=(trimaran {line}); COMP_CWORD={len(line.split())}; _trimaran; echo ${{COMPREPLY[*]}}\n"
+    done = subprocess.run(["bash"], input=script, capture_output=True, text=True, timeout=60)
+    assert done.stdout.split() == list(expected.values())
+
+
+def test_completion_omits_commands_that_lack_their_extra(monkeypatch):
+    monkeypatch.setitem(sys.modules, "trimaran.cli.serve", None)
+    assert {"serve", "send"}.intersection(installed_app()) == {"send"}
+
+
+async def test_settings_have_the_names_of_definitions_files(node, trimaran, monkeypatch):
+    assert (await trimaran("queues", "set", "jobs", "lease=1m", 'rate={"messages": 5, "per": "2m"}'))[0] == 0
+    code, _, error = await trimaran("queues", "set", "jobs", "retention=86400")
+    assert (code, "needs a unit" in error) == (2, True)
+    assert "settings.lease_ms 60,000" in " ".join((await trimaran("queues", "show", "jobs"))[1].split())
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    shown = " ".join((await trimaran("queues", "show", "jobs"))[1].split())
+    assert all(text in shown for text in ("settings.lease 1m", "settings.retention 14d", '"per": "2m"'))
+
+
+async def test_tsv_has_only_rows(trimaran):
+    assert "\nsettings.lease_ms\t30000\n" in (await trimaran("--tsv", "queues", "show", "jobs"))[1]
+    for group in ("topics", "schedules", "push", "quotas"):
+        assert await trimaran(group, "--tsv") == (0, "", "")
+        assert f"trimaran {group}" in (await trimaran(group))[1]
+
+
+@pytest.mark.parametrize("line", ["queues delete nope --yes", "topics delete nope", "push delete jobs"])
+async def test_deletion_of_a_missing_resource_does_not_advise_creating_it(trimaran, line):
+    code, _, error = await trimaran(*line.split())
+    assert (code, error.splitlines()[-1]) == (1, f"Check the name: trimaran {line.split()[0]} list.")
+
+
+async def test_message_list_selects_a_state(node, trimaran):
+    await ask(node, "POST", "/v1/queues/jobs/messages", {"messages": [{"body": "x"}] * 60})
+    await trimaran("receive", "jobs", "--max", "2")
+    listing = ("message", "list", "jobs", "--json", "--max", "99")
+    lines = (await trimaran(*listing))[1].splitlines()
+    for state in ("ready", "leased", "dead"):
+        expected = [line for line in lines if json.loads(line)["state"] == state]
+        assert (await trimaran(*listing, "--state", state))[1].splitlines() == expected
+
+
+async def test_receive_prints_bare_bodies_and_escapes_them_in_a_terminal(trimaran, monkeypatch):
+    await trimaran("send", "jobs", "--file", "-", stdin=b"a\nb\nc\x1b\nd\x1b")
+    assert (await trimaran("receive", "jobs", "--body"))[1] == "a"
+    assert (await trimaran("receive", "jobs", "--body", "--max", "2"))[1] == "b\nc\x1b\n"
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    assert (await trimaran("receive", "jobs", "--body"))[1] == "d\\x1b\n"
