@@ -12,6 +12,7 @@ from trimaran.client.options import Duration, milliseconds
 from trimaran.tasks.app import App
 from trimaran.tasks.schedules import sync_schedules
 from trimaran.tasks.worker import Worker
+from trimaran.testing.clocks import keep_loop_running
 from trimaran.testing.enqueued import JobLog
 from trimaran.testing.node import Node
 
@@ -40,6 +41,7 @@ class _RunningWorker:
         await self.done
 
     async def _run(self) -> None:
+        keep_loop_running()
         self._loop.set_result(asyncio.get_running_loop())
         await self.worker.run()
 

@@ -50,6 +50,7 @@ from trimaran.storage.records import Chunk, Segment
 from trimaran.storage.records.workflows import blocked_prefix
 from trimaran.storage.work.workflows import find_content, read_node, read_workflow
 from trimaran.tasks.workflows.fallback.messages import is_control_group
+from trimaran.testing.clocks import Clock, keep_loop_running
 
 NAME = "test"
 RENEWED_LEASE_MS = 30_000
@@ -61,6 +62,7 @@ class _Shard(ShardClient):
 
     def __init__(self) -> None:
         super().__init__(NAME, "")
+        self._clock = Clock()
         self._clock_offset_s = 0.0
         # Read the date only once. If a test fakes the date later, the replica's calendar must not follow.
         epoch_s = time.time() - self._now_s()
@@ -190,7 +192,7 @@ class _Shard(ShardClient):
                 return DigestResponse(question.number, 0, b"", 0, "the in-memory cluster has no digests")
 
     def _now_s(self) -> float:
-        return time.monotonic() + self._clock_offset_s
+        return self._clock.now_s() + self._clock_offset_s
 
     def _tick(self) -> None:
         self._replica.tick()
@@ -234,6 +236,7 @@ class Node:
 
     async def start(self) -> str:
         """Start serving, and return the URL."""
+        keep_loop_running()
         self.shard.start()
         return f"http://127.0.0.1:{await self._server.start('127.0.0.1', 0)}"
 
