@@ -8,7 +8,7 @@ from cyclopts import Parameter, validators
 
 from trimaran.api.responses import AuditedChangeOut, AuditOut, DetailOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_stderr, print_table
+from trimaran.cli.terminal.output import DEFAULT_URL, Json, Url, print_json, print_stderr, print_table
 
 
 def audit(
@@ -18,7 +18,7 @@ def audit(
     ] = 50,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Show the audit log: administrative changes and rejected attempts, newest first.
 
     Each node logs the requests that it served, and all reachable nodes are queried. Message traffic is not logged.
@@ -38,7 +38,6 @@ def audit(
         )
     for name in response["silent"]:
         print_stderr(f"trimaran: {name} did not respond, so its entries are missing")
-    return Exit.DONE
 
 
 def _row(change: AuditedChangeOut) -> list[str]:

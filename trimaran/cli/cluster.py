@@ -101,7 +101,7 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 @cluster.command
 def add(
     name: Name, address: Address, /, *, timeout_s: Timeout = 3600, url: Url = DEFAULT_URL, json: Json = False
-) -> int:
+) -> None:
     """Add a node, and wait until it has caught up and votes.
 
     Start the node before or after this command, with --peers listing itself and the current members. It joins as a
@@ -121,11 +121,10 @@ def add(
         _done(client, json, f"{name} is a member. It stays a learner of shard 0, which has {VOTERS_MAX} voters already")
     if len(response["nodes"]) > REPLICAS and not json:
         print_line("Once all new nodes are added, spread the queues over them with: trimaran shards balance")
-    return Exit.DONE
 
 
 @cluster.command
-def move(name: Name, address: Address, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def move(name: Name, address: Address, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Change a member's address.
 
     ```
@@ -135,11 +134,10 @@ def move(name: Name, address: Address, /, *, url: Url = DEFAULT_URL, json: Json 
     client = Client(url)
     client.request("PATCH", _path(name), {"address": address})
     _done(client, json, f"{name} is at {address}")
-    return Exit.DONE
 
 
 @cluster.command
-def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Remove a member permanently, even the leader. Its name cannot be used again.
 
     This fails if the remaining nodes would have no quorum. For example, a healthy node of three cannot be removed while
@@ -159,7 +157,6 @@ def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
         remedy = f"Move them away first: trimaran cluster drain {name}"
         raise Refused(refused.status, refused.problem | {"remedy": remedy}) from None
     _done(client, json, _removed(name))
-    return Exit.DONE
 
 
 @cluster.command
@@ -172,7 +169,7 @@ def replace(
     timeout_s: Timeout = 3600,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Add a node, wait until it votes, and remove another. If interrupted, run it again to resume.
 
     The new node takes over the old one's replicas of data shards.
@@ -191,7 +188,6 @@ def replace(
     print_stderr(f"{new} has caught up: removing {old}")
     client.request("DELETE", _path(old))
     _done(client, json, f"{new} has replaced {old}. {_removed(old)}")
-    return Exit.DONE
 
 
 def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:

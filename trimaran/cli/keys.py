@@ -23,7 +23,6 @@ from trimaran.cli.terminal.output import (
     DEFAULT_URL,
     TSV,
     CommandError,
-    Exit,
     Json,
     Url,
     UsageError,
@@ -70,7 +69,7 @@ keys = App(
 
 @keys.default
 @keys.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List all keys with their last use, in UTC and to the minute. Secrets are not shown.
 
     ```
@@ -87,7 +86,6 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         _print_keys(response["keys"])
         for name in response.get("silent", ()):
             print_stderr(f"trimaran: {name} is unreachable or not upgraded, so uses there may be missing")
-    return Exit.DONE
 
 
 @keys.command
@@ -115,7 +113,7 @@ def create(
     force: Force = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Create a key. Its secret is shown only once, and never if the key has a trust.
 
     ```
@@ -147,11 +145,10 @@ def create(
     created = Client(url).request("POST", "/v1/keys", params, returns=CreatedKeyOut)
     _deliver(created, _in_words(created), save_, force, json)
     _explain(created, json)
-    return Exit.DONE
 
 
 @keys.command
-def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show one key, without its secret.
 
     ```
@@ -161,7 +158,6 @@ def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     response = Client(url).request("GET", path_of("key", key), returns=KeyOut)
     print_json(response) if json else _print_keys([response])
     _explain(response, json)
-    return Exit.DONE
 
 
 @keys.command(name="edit", show=False)  # its former name
@@ -177,7 +173,7 @@ def edit(
     note: Annotated[str | None, Parameter(help="A new description of the key's purpose.")] = None,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Change a key's grants, trusts or note in one step, on all nodes. Its id and its secret stay.
 
     ```
@@ -209,11 +205,10 @@ def edit(
     edited = client.request("PATCH", path_of("key", key), params, returns=KeyOut)
     print_json(edited) if json else _print_keys([edited])
     _explain(edited, json)
-    return Exit.DONE
 
 
 @keys.command
-def revoke(key: Key, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def revoke(key: Key, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Revoke a key on all nodes. Requests that were already accepted still complete.
 
     Revoking the last key turns authentication off. At a terminal, the command asks first.
@@ -233,7 +228,6 @@ def revoke(key: Key, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json 
     print_json({"id": key, "revoked": True}) if json else print_line(f"key {printable(key)} is revoked")
     if is_last:
         print_stderr(f"warning: that was the last key, so authentication is now off: {WITHOUT_KEYS}")
-    return Exit.DONE
 
 
 @keys.command
@@ -249,7 +243,7 @@ def reset(
     save_: Save = False,
     force: Force = False,
     json: Json = False,
-) -> int:
+) -> None:
     """Regain access after losing the admin key or the seal key. Run it on one node, as the owner of its data directory.
 
     It prints a new admin key, which works as soon as that node runs and the cluster has a leader. Messages, members and
@@ -291,11 +285,10 @@ def reset(
         print_stderr(f"{node} writes the other keys' new secrets to {replaced}. Hand them out, then delete that file.")
     else:
         print_stderr("Revoke the lost key afterwards: trimaran keys list, trimaran keys revoke ID")
-    return Exit.DONE
 
 
 @keys.command(name="seal-key")
-def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /) -> int:
+def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /) -> None:
     """Create a seal key: the file that encrypts the secrets of access keys. All nodes need the same one.
 
     A single node creates its own, and `trimaran certs issue` puts one next to each node's certificate.
@@ -314,7 +307,6 @@ def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /
     if not created:
         raise CommandError(f"{file} exists: to rotate it, run trimaran encryption new-key {file}")
     print_line(f"created {file}: pass it to every node with --seal-key, and keep it secret")
-    return Exit.DONE
 
 
 @keys.command(name="rotate-signing-key")
@@ -325,7 +317,7 @@ def rotate_signing_key(
     ] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Replace the key that signs SNS notifications. The old certificate is served for another 24 hours.
 
     ```
@@ -339,7 +331,6 @@ def rotate_signing_key(
     else:
         print_line(f"rotated the signing key: its certificate is at {printable(response['certificate_path'])}")
         print_line("Earlier certificates are no longer served." if drop_old else "The old one is served for 24 hours.")
-    return Exit.DONE
 
 
 def _node_of(data: Path) -> str:

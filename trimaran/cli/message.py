@@ -68,7 +68,7 @@ def list_(
     ] = 20,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """List messages, ordered by id. With --state, leased and delayed ones are ordered by their due time.
 
     ```
@@ -96,7 +96,6 @@ def list_(
     elif found >= max_ and not json:
         more = "raise" if filters else f"trimaran message list {printable(queue)} --after {each['message_id']}, or"
         print_line(f"There may be more: {more} --max")
-    return Exit.DONE
 
 
 def _by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
@@ -122,7 +121,7 @@ def _browse(client: Client, queue: str, filters: dict[str, str]) -> Iterator[Lis
 
 @message.command(name="get", show=False)  # its former name
 @message.command
-def show(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show one message, in any state.
 
     ```
@@ -131,7 +130,6 @@ def show(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json 
     """
     response = Client(url).request("GET", _path(queue, message_id), returns=ListedOut)
     print_json(response) if json else _show(response)
-    return Exit.DONE
 
 
 @message.command(name="change", show=False)  # its former name
@@ -152,7 +150,7 @@ def set_(
     ] = (),
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Change a message that is not leased. Options that you omit are kept.
 
     ```
@@ -169,12 +167,11 @@ def set_(
     Client(url).request("PATCH", _path(queue, message_id), params)
     done = {"queue": queue, "message_id": message_id, "changed": True}
     print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is changed")
-    return Exit.DONE
 
 
 @message.command(name="cancel", show=False)  # its former name
 @message.command
-def delete(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def delete(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete one message, in any state. If it is leased, its receipt becomes stale.
 
     ```
@@ -184,11 +181,10 @@ def delete(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Jso
     Client(url).request("DELETE", _path(queue, message_id))
     done = {"queue": queue, "message_id": message_id, "cancelled": True}
     print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is cancelled")
-    return Exit.DONE
 
 
 @message.command
-def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Move one dead letter back to its source queue, with its attempts reset.
 
     Name the queue that holds the dead letter now, and its id in that queue.
@@ -202,11 +198,10 @@ def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json
     print_json(response) if json else print_line(
         f"retried message {message_id} of {printable(queue)}: it is now {where}"
     )
-    return Exit.DONE
 
 
 @message.command
-def release(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def release(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Take a leased message from its consumer, and deliver it again. The consumer may still be working on it.
 
     ```
@@ -220,7 +215,6 @@ def release(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
     print_json({"queue": queue, "message_id": message_id, "released": True}) if json else print_line(
         f"message {message_id} of {printable(queue)} is released. Restart its former holder, which may receive it again"
     )
-    return Exit.DONE
 
 
 @message.command(name="await")
@@ -270,7 +264,7 @@ def await_(
 
 
 @message.command
-def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show a message's history. The queue's history_ms decides how long it is kept.
 
     ```
@@ -280,7 +274,7 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
     response = Client(url).request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
     if json:
         print_json(response)
-        return Exit.DONE
+        return
     print_line(f"{response['timestamp']}  sent")
     if response["forgotten"]:
         print_line(f"{response['forgotten']} older events were discarded")
@@ -301,11 +295,10 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
         print_line(
             f"it moved to {printable(final['queue'])} as message {final['message_id']}: {final.get('state', '')}"
         )
-    return Exit.DONE
 
 
 @message.command
-def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Explain why a message is not being delivered now.
 
     ```
@@ -315,7 +308,7 @@ def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
     response = Client(url).request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
     if json:
         print_json(response)
-        return Exit.DONE
+        return
     print_line(f"message {message_id} is {response['state']}")
     for reason in current_reasons(response["reasons"]):
         until = f", until {reason['until']}" if "until" in reason else ""
@@ -323,7 +316,6 @@ def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json =
         print_line(f"  {reason['code'].replace('_', ' ')}{until}{detail}")
     if not response["reasons"]:
         print_line("  nothing blocks it: it is waiting for its turn")
-    return Exit.DONE
 
 
 def _path(queue: str, message_id: int, *rest: str) -> str:

@@ -72,7 +72,7 @@ def send(
     dedup_id: Annotated[str | None, Parameter(help="Skip it if this id was sent within the dedup window.")] = None,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Send a message, or a file of them. The options apply to every message.
 
     When it returns, the messages are on the disks of a majority of the replicas. A file is checked before any of it is
@@ -109,11 +109,10 @@ def send(
     options = {name: value for name, value in given.items() if value is not None}
     if file is not None:
         FileSender(url, queue, BodyFile(file, encoding, from_line or 1), options, json=json).run()
-        return Exit.DONE
+        return
     request = {"messages": [as_message(read_body(body or "")) | options]}
     (sent,) = Client(url).post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
     print_json(sent) if json else print_line(describe_sent(sent, queue))
-    return Exit.DONE
 
 
 def receive(

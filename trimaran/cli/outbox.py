@@ -67,7 +67,7 @@ def relay(
         str | None, Parameter(help="URLs of the nodes, comma-separated. Default: the task backend's, or TRIMARAN_URL.")
     ] = None,
     http: Http = None,
-) -> int:
+) -> None:
     """Send committed rows to the cluster until SIGTERM or Ctrl-C. Run two relays for availability.
 
     ```
@@ -88,7 +88,6 @@ def relay(
         asyncio.run(_run_relay(running, Watcher(others), address))
     except TrimaranError as error:
         raise CommandError(str(error)) from error
-    return Exit.DONE
 
 
 async def _run_relay(running: Relay, watcher: Watcher, address: tuple[str, int] | None) -> None:

@@ -9,7 +9,7 @@ from cyclopts import App, Parameter
 from trimaran.api.input.values import parse_size
 from trimaran.api.responses import QuotaOut, QuotaPutOut, QuotasOut
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_json, print_line, print_table
+from trimaran.cli.terminal.output import DEFAULT_URL, Json, Url, UsageError, print_json, print_line, print_table
 
 Pattern = Annotated[str, Parameter(help="A name pattern with * wildcards, or an access key's id.")]
 _COLUMNS = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
@@ -29,7 +29,7 @@ quotas = App(
 
 @quotas.default
 @quotas.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List all quotas and their usage.
 
     ```
@@ -45,7 +45,6 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_table(
             ["pattern", *("registrations" if each == "parties" else each for each in _COLUMNS)], rows, empty=empty
         )
-    return Exit.DONE
 
 
 def _cell(result: QuotaOut, column: str) -> str:
@@ -69,7 +68,7 @@ def set_(
     requests_per_s: Annotated[int, Parameter(help="Maximum requests per second, over all nodes.")] = 0,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Create or replace a quota. Limits that you omit do not apply.
 
     ```
@@ -86,11 +85,10 @@ def set_(
         "PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)), returns=QuotaPutOut
     )
     print_json(response) if json else print_line(f"{pattern} has a quota")
-    return Exit.DONE
 
 
 @quotas.command
-def delete(pattern: Pattern, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def delete(pattern: Pattern, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete a quota.
 
     ```
@@ -99,4 +97,3 @@ def delete(pattern: Pattern, /, *, url: Url = DEFAULT_URL, json: Json = False) -
     """
     Client(url).request("DELETE", path_of("quota", pattern))
     print_json({"pattern": pattern, "deleted": True}) if json else print_line(f"{pattern} has no quota")
-    return Exit.DONE

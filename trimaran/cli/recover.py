@@ -10,7 +10,7 @@ from cyclopts import Parameter
 
 from trimaran.api.http.times import timestamp
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_stderr, print_table
+from trimaran.cli.terminal.output import CommandError, Json, UsageError, print_json, print_stderr, print_table
 from trimaran.cluster.raft.names import node_of
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def recover(
         UserPath | None, Parameter(help="The file of storage keys. Default: the one that the node last used.")
     ] = None,
     json: Json = False,
-) -> int:
+) -> None:
     """Turn one stopped node into a new cluster, after a majority of the nodes is permanently lost.
 
     If a majority can be restarted, do that instead: nothing is lost. Otherwise inspect every remaining node, and
@@ -74,7 +74,7 @@ def recover(
             found = node.summarize()
             _show(node, found, json=json)
             if not force:
-                return Exit.DONE
+                return
             _check_choice(node, bool(shard or lost))
             own = address or node.address or node.layout.nodes.get(name)
             if not own:
@@ -87,7 +87,7 @@ def recover(
                 _confirm(found[0].membership.cluster, confirm)
                 plan.apply(node)
                 _print_next_steps(name, plan)
-                return Exit.DONE
+                return
             _warn(node, found[0])
             _confirm(found[0].membership.cluster, confirm)
             alone = node.recover(own, secrets.token_hex(8))
@@ -101,7 +101,6 @@ def recover(
         f"{name} is now the only node of cluster {alone.cluster}. Start it, and add empty nodes with "
         f"trimaran cluster add, under names other than {', '.join(alone.removed) or 'its own'}"
     )
-    return Exit.DONE
 
 
 def _check_choice(node: Survivor, has_chosen: bool) -> None:

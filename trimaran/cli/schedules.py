@@ -40,7 +40,7 @@ schedules = App(
 
 @schedules.default
 @schedules.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List all schedules, with their next occurrences.
 
     ```
@@ -56,7 +56,6 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_table(columns, (_row(schedule) for schedule in found), numbers=("sent",), empty=empty)
         if skips := [f"{each['schedule']} ({each['skipped']:,})" for each in found if each["skipped"]]:
             print_stderr(f"runs skipped: {printable(', '.join(skips))}")
-    return Exit.DONE
 
 
 @schedules.command(name="put", show=False)  # its former name
@@ -106,7 +105,7 @@ def set_(
 
 
 @schedules.command
-def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show a schedule's settings, next occurrences and status.
 
     ```
@@ -115,7 +114,6 @@ def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     response = Client(url).request("GET", path_of("schedule", name), returns=ScheduleOut)
     print_json(response) if json else print_fields(response)
-    return Exit.DONE
 
 
 @schedules.command
@@ -141,7 +139,7 @@ def resume(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
 
 @schedules.command
-def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete a schedule. Messages that it has sent stay.
 
     ```
@@ -150,7 +148,6 @@ def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     Client(url).request("DELETE", path_of("schedule", name))
     print_json({"schedule": name, "deleted": True}) if json else print_line(f"schedule {printable(name)} is deleted")
-    return Exit.DONE
 
 
 def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> int:

@@ -22,7 +22,6 @@ from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
-    Exit,
     Json,
     Url,
     UsageError,
@@ -55,7 +54,7 @@ topics = App(
 
 @topics.default
 @topics.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List all topics.
 
     ```
@@ -70,7 +69,6 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         rows = ([topic[column] for column in columns] for topic in found)
         empty = "There are no topics yet. Create one: trimaran topics create NAME"
         print_table(columns, rows, numbers=("subscriptions", "published"), empty=empty)
-    return Exit.DONE
 
 
 @topics.command
@@ -81,7 +79,7 @@ def create(
     fifo: Annotated[bool, Parameter(help="Create a FIFO topic, whose messages have groups.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Create a topic, unless it exists.
 
     ```
@@ -91,11 +89,10 @@ def create(
     response = Client(url).request("PUT", path_of("topic", topic), {"fifo": fifo}, returns=TopicPutOut)
     done = "is created" if response["changed"] else "already exists"
     print_json(response) if json else print_line(f"topic {printable(topic)} {done}")
-    return Exit.DONE
 
 
 @topics.command
-def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show a topic's subscriptions.
 
     ```
@@ -110,7 +107,6 @@ def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     else:
         empty = f"topic {printable(topic)} has no subscriptions: published messages are discarded"
         print_table(("subscription", "queue", "pattern", "filter", "on"), map(_row, found), empty=empty)
-    return Exit.DONE
 
 
 def _row(subscription: SubscriptionOut) -> list[object]:
@@ -125,7 +121,7 @@ def _row(subscription: SubscriptionOut) -> list[object]:
 
 
 @topics.command
-def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete a topic and its subscriptions. Messages in queues stay. In a terminal, asks if it has subscribers.
 
     ```
@@ -143,7 +139,6 @@ def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: J
     if count:
         print_stderr(f"warning: its subscriptions ({count:,}) are deleted too, so their queues get no more from it")
     print_json({"topic": topic, "deleted": True}) if json else print_line(f"topic {printable(topic)} is deleted")
-    return Exit.DONE
 
 
 @topics.command
@@ -158,7 +153,7 @@ def subscribe(
     filter_on: Annotated[Literal["attributes", "body"], Parameter(help="The part to filter on.")] = "attributes",
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Subscribe a queue to a topic. An existing subscription of this name is replaced.
 
     ```
@@ -175,11 +170,10 @@ def subscribe(
         print_json(response)
     else:
         print_line(f"queue {printable(queue)} is subscribed to {printable(topic)} as {printable(subscription)}")
-    return Exit.DONE
 
 
 @topics.command
-def unsubscribe(topic: Topic, subscription: Subscription, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def unsubscribe(topic: Topic, subscription: Subscription, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete a subscription. Messages in its queue stay.
 
     ```
@@ -191,7 +185,6 @@ def unsubscribe(topic: Topic, subscription: Subscription, /, *, url: Url = DEFAU
         print_json({"topic": topic, "subscription": subscription, "deleted": True})
     else:
         print_line(f"subscription {printable(subscription)} of topic {printable(topic)} is deleted")
-    return Exit.DONE
 
 
 @topics.command
@@ -206,7 +199,7 @@ def publish(
     dry_run: Annotated[bool, Parameter(help="Show which subscriptions match, and publish nothing.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Publish a message atomically to the queues of all matching subscriptions.
 
     ```
@@ -225,7 +218,6 @@ def publish(
     else:
         published = Client(url).request("POST", path, batch, returns=PublishedOut)
         print_json(published) if json else _print_routes(published["messages"][0])
-    return Exit.DONE
 
 
 @topics.command
@@ -236,7 +228,7 @@ def where(
     *,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Show which queues a message was sent to. This is kept for a day.
 
     ```
@@ -245,7 +237,6 @@ def where(
     """
     response = Client(url).request("GET", path_of("topic", topic, "messages", str(message)), returns=RoutedOut)
     print_json(response) if json else _print_routes(response)
-    return Exit.DONE
 
 
 def _print_routes(result: RoutedOut) -> None:

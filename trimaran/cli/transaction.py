@@ -11,7 +11,7 @@ from trimaran.api.input.json_errors import syntax_error
 from trimaran.api.responses import CommittedOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath, file_name, read_text
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_json, print_line, printable
+from trimaran.cli.terminal.output import DEFAULT_URL, Json, Url, UsageError, print_json, print_line, printable
 
 
 def transaction(
@@ -22,7 +22,7 @@ def transaction(
     *,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Ack, nack, extend and send in one atomic transaction.
 
     ```
@@ -44,7 +44,7 @@ def transaction(
     response = Client(url).request("POST", "/v1/transactions", steps, returns=CommittedOut)
     if json:
         print_json(response)
-        return Exit.DONE
+        return
     for name in ("acked", "nacked", "extended"):
         if response[name]:
             print_line(f"{name} {response[name]:,}")
@@ -52,4 +52,3 @@ def transaction(
         duplicates = sum("duplicate" in message for message in sent["messages"])
         skipped = f", and skipped {duplicates:,} as duplicates" if duplicates else ""
         print_line(f"sent {len(sent['messages']) - duplicates:,} to {printable(sent['queue'])}{skipped}")
-    return Exit.DONE

@@ -206,7 +206,7 @@ def _not_ready_reason(node: NodeStatus, needed_index: int) -> str | None:
 
 
 @upgrade.default
-def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def status(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show each node's release, the cluster's level, and the next step of an upgrade.
 
     ```
@@ -220,7 +220,7 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     nodes = found["nodes"]
     if json:
         print_json(found)
-        return Exit.DONE
+        return
     print_line(f"level {level}" + (f"; all nodes support level {possible}" if possible > level else ""))
     print_table(("node", "release", "highest level"), ([n["name"], n["release"], n["level_max"]] for n in nodes))
     if not found["is_complete_view"]:
@@ -231,7 +231,6 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_line(printable(f"{_describe_rollback(client, level)}. To finish: trimaran cluster upgrade finish"))
     else:
         print_line("No upgrade is waiting to be finished.")
-    return Exit.DONE
 
 
 def _describe_rollback(client: Client, level: int) -> str:
@@ -247,7 +246,7 @@ def _describe_rollback(client: Client, level: int) -> str:
 
 
 @upgrade.command
-def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Finish an upgrade: raise the cluster to the highest level that all nodes support.
 
     This turns on the new release's rules and features. Afterwards no node can go back to an older release.
@@ -270,7 +269,6 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
         confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
         level = client.request("PUT", "/v1/cluster/level", {"level": possible}, returns=LevelOut)["level"]
     print_json({"level": level}) if json else print_line(f"level {level}")
-    return Exit.DONE
 
 
 _OLD_NODE_ANSWERED = (

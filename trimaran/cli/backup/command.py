@@ -13,7 +13,7 @@ from trimaran.cli.backup.options import ClusterId, KeyFile, Location, Plain, fin
 from trimaran.cli.backup.restore import restore, verify
 from trimaran.cli.backup.run import run
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import Exit, Json, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.output import Json, print_json, print_line, print_stderr, print_table
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import DamagedObjectError
 from trimaran.cluster.backup.objects import create_key
@@ -33,7 +33,7 @@ backup = App(
 
 
 @backup.command(name="key")
-def new_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /) -> int:
+def new_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /) -> None:
     """Create the key that encrypts backups. Keep a copy away from the cluster: nothing can be restored without it.
 
     ```
@@ -43,7 +43,6 @@ def new_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /)
     with reported():
         create_key(file)
     print_stderr(f"wrote {file}. Keep a copy away from the cluster and its backups: no restore is possible without it")
-    return Exit.DONE
 
 
 backup.command(run)
@@ -58,7 +57,7 @@ def list_points(
     plain: Plain = False,
     cluster: ClusterId = None,
     json: Json = False,
-) -> int:
+) -> None:
     """List the snapshots in a destination, and the time up to which the log after each one is stored.
 
     ```
@@ -79,7 +78,6 @@ def list_points(
             print_stderr(error.finding)
         if damage:
             raise damage[-1]
-    return Exit.DONE
 
 
 def _snapshots(catalog: Catalog, numbers: list[int], damage: list[DamagedObjectError]) -> Iterator[dict[str, Any]]:

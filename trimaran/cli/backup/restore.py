@@ -39,7 +39,7 @@ from trimaran.cli.backup.options import (
 )
 from trimaran.cli.backup.ports import ShardPorts, check_own_ports, offered_ports
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_line, print_stderr
+from trimaran.cli.terminal.output import CommandError, Json, UsageError, print_json, print_line, print_stderr
 from trimaran.cluster.backup import restore as restoring
 from trimaran.cluster.backup.catalog import Catalog, Point
 from trimaran.cluster.backup.file_errors import temporary_file_errors
@@ -81,7 +81,7 @@ def restore(
         bool, Parameter(help="Restore without a storage key, although the original cluster required encryption.")
     ] = False,
     json: Json = False,
-) -> int:
+) -> None:
     """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
 
     The new cluster consists of the peers in the node's settings. If those lack the node's name, give it with --node.
@@ -131,7 +131,7 @@ def restore(
         facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
         shards = [{"shard": shard, "ports": ports} for shard, ports in restoration.places.items()]
         print_json(facts | {"node": settings.node, "restore_id": restoration.restore_id, "data_shards": shards})
-        return Exit.DONE
+        return
     print_line(
         f"Restored point {point.number} of {timestamp(point.at_ms)} as node {settings.node} of the new cluster "
         f"{restoration.cluster}."
@@ -148,7 +148,6 @@ def restore(
         print_line("Access keys are as they were then, and need the same seal key.")
     nodes = "nodes" if others else f"node with --raft {settings.raft}" if restoration.places else "node"
     print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume")
-    return Exit.DONE
 
 
 def _read_storage_keys(path: Path | None) -> list[StorageKey]:
@@ -273,7 +272,7 @@ def verify(
     deep: Annotated[
         bool, Parameter(help="Also restore the point into a temporary directory, which needs its space in TMPDIR.")
     ] = False,
-) -> int:
+) -> None:
     """Check that every object of a restore point exists and has the right size. Exits with 1 if one does not.
 
     ```
@@ -305,4 +304,3 @@ def verify(
                 )
     result = "restores, and has the right digest" if deep else "is complete"
     print_line(f"point {point.number} of {timestamp(point.at_ms)} {result}")
-    return Exit.DONE

@@ -57,7 +57,7 @@ push = App(
 
 @push.default
 @push.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List all push targets, with their health.
 
     ```
@@ -74,7 +74,6 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         )
         empty = "There are no push targets yet. Set one: trimaran push set QUEUE URL"
         print_table(("queue", "url", "state", "last error"), rows, empty=empty)
-    return Exit.DONE
 
 
 @push.command(name="set")
@@ -130,7 +129,7 @@ def set_target(
 
 
 @push.command
-def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show a push target's settings and health, without its secret and the values of its headers.
 
     ```
@@ -141,7 +140,6 @@ def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     print_json(target) if json else print_fields(target)
     if target["state"] == "disabled" and not json:
         print_stderr(f"When the endpoint is back: trimaran push resume {printable(queue)}")
-    return Exit.DONE
 
 
 @push.command(name="test")
@@ -209,7 +207,7 @@ def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
 
 
 @push.command
-def delete(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def delete(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete a push target with its secret. The queue and its messages stay.
 
     ```
@@ -221,7 +219,6 @@ def delete(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
         print_json({"queue": queue, "deleted": True})
     else:
         print_line(f"the push target of {printable(queue)} is deleted")
-    return Exit.DONE
 
 
 def _given(**fields: object) -> dict[str, object]:

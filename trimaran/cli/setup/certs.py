@@ -43,7 +43,7 @@ def init(
         Parameter(name="--from", help="Directory of the CA to replace. Its other keys and host names are kept."),
     ] = None,
     seal_key: Annotated[UserPath | None, Parameter(help="An existing cluster's seal key, to distribute.")] = None,
-) -> int:
+) -> None:
     """Create a certificate authority (CA) for the cluster.
 
     ```
@@ -66,7 +66,6 @@ def init(
     elif seal_key is None:
         print_line("For an existing cluster, start over with --from or --seal-key: its nodes must keep their seal key.")
     print_line(f"Next, issue the nodes' certificates: trimaran certs issue n1 n2 n3{_directory_flag(directory)}")
-    return Exit.DONE
 
 
 @certs.command
@@ -82,7 +81,7 @@ def issue(
     directory: Directory = DIRECTORY,
     days: NodeDays = 365,
     replace: Annotated[bool, Parameter(help="Renew existing certificates.")] = False,
-) -> int:
+) -> None:
     """Issue a key and a certificate for each node, signed by the CA in the directory.
 
     A renewed certificate keeps its host names, and --host adds to them. A running node reloads new files within
@@ -137,7 +136,6 @@ Add this to each new node's configuration file:
   [https]
   cert = "/etc/trimaran/{NODE_CERT}"
   key = "/etc/trimaran/{NODE_KEY}\"""")
-    return Exit.DONE
 
 
 @certs.command

@@ -53,7 +53,7 @@ Wait = Annotated[Duration, Parameter(help="Wait this long until every node uses 
 
 
 @encryption.command
-def new_key(file: File, /, *, json: Json = False) -> int:
+def new_key(file: File, /, *, json: Json = False) -> None:
     """Create a file of storage keys, or add a new key to an existing file of storage keys or seal keys.
 
     No key is removed. In the directory of `trimaran init`, the nodes' copies and settings are updated too. Copy the
@@ -76,18 +76,17 @@ def new_key(file: File, /, *, json: Json = False) -> int:
             add_storage_key_setting(copy.with_name("trimaran.toml"))
     if json:
         print_json({"key_id": after.ids[0], "older_key_ids": before.ids})
-        return Exit.DONE
+        return
     print_line(f"{'changed' if before.keys else 'created'} {printable(str(file))}: its current key is {after.ids[0]}")
     _print_copies(copies)
     if after.kind == "seal":
         print_line("Copy it over the seal key of every node. The nodes switch to the new key when all of them have it.")
         print_line("First finish any upgrade: releases up to 0.3.0 cannot read a file with several seal keys.")
-        return Exit.DONE
+        return
     print_line("Keep a copy apart from the data. If you lose every copy, only a backup brings the messages back.")
     if not before.keys:
         print_line("Never copy it over a key file that is in use. For a rotation, run this command on that file.")
     print_line("Give it to every node as its storage_key, and restart the nodes one at a time.")
-    return Exit.DONE
 
 
 def _check_may_create(file: KeyFile) -> None:
@@ -188,7 +187,7 @@ def require(
     wait: Wait = 0,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Refuse nodes that have no storage key, or a retired one. A cluster that began encrypted does so already.
 
     ```
@@ -203,7 +202,6 @@ def require(
         raise CommandError("the node that answered cannot require encryption: upgrade every node first")
     client.request("PUT", PATH, {"required": not off})
     print_json({"required": not off}) if json else print_line(f"Encryption is {'not ' if off else ''}required.")
-    return Exit.DONE
 
 
 @encryption.command

@@ -96,7 +96,7 @@ def families(
     limit: Annotated[int, Parameter(help="Number of families in the table; 0 for all. JSON has all.")] = 50,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """List the families, the busiest first. A family's names are used together, so no split separates them.
 
     ```
@@ -107,7 +107,6 @@ def families(
         raise UsageError(f"--limit {limit}: give a number of families, or 0 for all")
     response = Client(url).request("GET", f"/v1/shards/families?sample_ms={SAMPLE_MS}", returns=FamiliesOut)
     print_json(response) if json else print_families(response["families"], limit)
-    return Exit.DONE
 
 
 @shards.command
@@ -255,7 +254,7 @@ def cancel(
     no_wait: NoWait = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Drop the rest of the plan, and undo the current step unless it has taken effect. Completed steps stay.
 
     ```
@@ -287,7 +286,6 @@ def cancel(
             say(f"{state}. Steps that have taken effect stay. See them with: trimaran shards")
     if json:
         print_json(change)
-    return Exit.DONE
 
 
 def _cancel(client: Client, version: int | None, *, no_wait: bool) -> ShardChangeOut:
@@ -305,7 +303,7 @@ def wait(
     timeout_s: Annotated[int, Parameter(help="Seconds to wait; 0 for no limit. The change continues after that.")] = 0,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Show the progress of the latest plan until it has ended.
 
     ```
@@ -325,7 +323,6 @@ def wait(
     raise_if_failed(change)
     if not json:
         print_line("No change is in progress, and none has failed. See the shards with: trimaran shards")
-    return Exit.DONE
 
 
 def _shard(flag: str, number: int) -> int:
