@@ -200,6 +200,9 @@ async def test_timeout_kills_a_function_and_frees_its_slot(work, how):
     with pytest.raises(TaskFailed, match="exceeded its timeout"):
         await result(hanging)
     await result(after)
+    if how == "socket":
+        async with unruly.app.create_client() as client:
+            assert "in hangs" in (await client.request("GET", f"/v1/queues/tasks/messages/{hanging.id}"))["traceback"]
     pids = [work.runs("hangs")[0][2]]
     pids += [int((work.directory / "subprocess").read_text())] if how == "subprocess" else []
     await eventually(lambda: not any(map(is_running, pids)), "the task and its subprocess are gone")

@@ -81,7 +81,7 @@ class LocalRunner:
         work = self.start_blocking(function)
         return await (work if call.task.timeout_s is None else self.limit(call, work))
 
-    def start_blocking(self, function: Callable[[], Any]) -> Awaitable[Any]:
+    def start_blocking(self, function: Callable[[], Any]) -> asyncio.Future[Any]:
         """Start a task's function in a thread."""
         return self.threads.submit(partial(self._call, function))
 
@@ -95,6 +95,8 @@ class LocalRunner:
             # The task raised this `TimeoutError` itself.
             if not timeout.expired():
                 raise
+            if stack := self.threads.stack_of(work):  # A coroutine's place is in the traceback of its cancellation.
+                error.add_note(stack)
             raise TimeoutError(f"the task exceeded its timeout of {call.task.timeout_s:g} s") from error
 
     def _call(self, function: Callable[[], Any]) -> Any:

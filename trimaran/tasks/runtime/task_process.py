@@ -4,6 +4,7 @@ The worker process sends `("run", queue, message, lease_ms)`. The task process r
 settles the message, calls the failure hooks, and responds with `("ended", name, outcome, duration_s, is_reusable)`.
 Around the function it sends `("calling", limit_s)` and `("returned",)`. If the process dies or exceeds `limit_s`, the
 worker process records the failure instead. It sends `("waiting",)` if a workflow's next step cannot be sent yet.
+Shortly before a regular function's timeout, it sends `("stuck", remaining_s, stack)` for the failure's traceback.
 """
 
 from __future__ import annotations
@@ -122,6 +123,7 @@ class TaskProcesses:
     async def _follow(self, child: Child, message: AsyncMessage[str]) -> Event | Exception:
         leases = message.queue.client.leases
         limit_s = None
+        stack = ""
         child.send("run", message.queue.name, message.raw, message.lease_ms)
         while True:
             try:
@@ -132,11 +134,15 @@ class TaskProcesses:
                 # yet.
                 await asyncio.sleep(0.1)
                 if child.events.empty():
-                    return TimeoutError(f"the task exceeded its timeout, and {PROCESS_ENDED}was killed")
+                    error = TimeoutError(f"the task exceeded its timeout, and {PROCESS_ENDED}was killed")
+                    error.add_note(stack)
+                    return error
                 continue
             match event:
                 case ("calling", limit_s):
                     leases.recheck(message)
+                case ("stuck", limit_s, stack):
+                    pass
                 case ("returned",):
                     # Stop extending the lease: an extension that arrives after the child's nack would lease the message
                     # again.
@@ -200,8 +206,15 @@ class _Runner(LocalRunner):
             return await super().run_async(call, coroutine)
 
     async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
-        with self._calling(call.task.timeout_s):
-            return await self.start_blocking(function)
+        with self._calling(limit_s := call.task.timeout_s):
+            work = self.start_blocking(function)
+            if limit_s:
+                lead_s = min(limit_s / 10, 1.0)
+                timer = work.get_loop().call_later(
+                    limit_s - lead_s, lambda: self._parent.send("stuck", lead_s, self.threads.stack_of(work))
+                )
+                work.add_done_callback(lambda _: timer.cancel())
+            return await work
 
     @contextmanager
     def _calling(self, limit_s: float | None) -> Iterator[None]:

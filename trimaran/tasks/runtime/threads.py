@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from threading import Thread
+from threading import Thread, get_ident
+from traceback import format_stack
 from typing import Any
 
 
@@ -24,6 +26,7 @@ class Threads:
         self._is_delivery_scheduled = False
         self._size = 0
         self.running: set[asyncio.Future[Any]] = set()
+        self._thread_ids: dict[object, int] = {}
 
     @property
     def abandoned(self) -> int:
@@ -40,6 +43,11 @@ class Threads:
         self._calls.put((future, function))
         return future
 
+    def stack_of(self, future: object) -> str:
+        """Describe where the function of a future is now; empty if no thread is running it."""
+        frame = sys._current_frames().get(self._thread_ids.get(future, 0))
+        return "" if frame is None else "".join(["The task was at (most recent call last):\n", *format_stack(frame)])
+
     def close(self) -> None:
         """Make each thread exit when it is idle."""
         for _ in range(self._size):
@@ -52,10 +60,12 @@ class Threads:
             del call  # An idle thread must not keep the last task's arguments and result in memory.
 
     def _call(self, future: asyncio.Future[Any], function: Callable[[], Any]) -> None:
+        self._thread_ids[future] = get_ident()
         try:
             self._results.append((future, None if future.cancelled() else function(), None))
         except Exception as error:
             self._results.append((future, None, error))
+        del self._thread_ids[future]
         if not self._is_delivery_scheduled:
             self._is_delivery_scheduled = True
             with suppress(RuntimeError):  # The loop is closed.
