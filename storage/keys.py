@@ -32,6 +32,7 @@ SHARD_MAP_KEY = b"Vm"
 QUOTAS_VERSION_KEY = b"Vq"
 PUSH_VERSION_KEY = b"Vg"
 PUSH_TARGETS = b"Vh"
+LOSSES = b"Vl"
 ORIGINS = b"Vo"
 OWNERS = b"Vw"
 SIGNING_KEY = b"S"
@@ -262,6 +263,11 @@ def note_prefix(number: int) -> bytes:
 def note_key(number: int, message_id: int) -> bytes:
     """Key of the consumer note on a message."""
     return b"N" + _NUMBER_CHUNK.pack(number, message_id)
+
+
+def traceback_prefix(number: int) -> bytes:
+    """Key of the total size of a queue's tracebacks, and prefix of their keys. It sorts after the queue's notes."""
+    return note_prefix(number) + b"\xff"
 
 
 def skipped_ids_prefix(number: int) -> bytes:

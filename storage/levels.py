@@ -135,6 +135,16 @@ PAST_RUNS_LEVEL = 11
 """A schedule records the periods whose runs are done, so that a step back of the calendar repeats none."""
 KEY_EDITS_LEVEL = 11
 """An access key can be edited, a temporary key can name its trust, and the revocation of the last key is recorded."""
+TRACEBACKS_LEVEL = 11
+"""A nack can store a traceback (`storage.work.tracebacks`)."""
+LIVE_CONSUMERS_LEVEL = 11
+"""The query `ListLeases`, and the gateways' reports of their consumers (`cluster.consumers`)."""
+TASK_VIEWS_LEVEL = 11
+"""Dead letters can be grouped and selected by task, and a workflow's steps can be listed."""
+CLUSTER_COOKIE_LEVEL = 11
+"""The console's session also has a cookie with the cluster's id, and a sign-in checks that cookies arrive."""
+WORK_WARNINGS_LEVEL = 11
+"""Old leases, skipping schedules and losses are found. The queue settings `lease_warning_ms` and `loss_warning`."""
 NARROW_KEYS_LEVEL = 11
 """A trust may have several conditions, and a grant's pattern may begin with a kind of resource."""
 

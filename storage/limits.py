@@ -283,6 +283,12 @@ NOTES_BYTES_MAX = 256 * 1024 * 1024
 are none, new notes are discarded, so that acks still succeed.
 """
 
+TRACEBACK_BYTES_MAX = 16 * 1024
+"""Maximum size of a nack's traceback: about 80 frames of Python."""
+
+TRACEBACKS_BYTES_MAX = 256 * 1024 * 1024
+"""Maximum total size of a queue's tracebacks. Beyond it, new ones are discarded, so that nacks still succeed."""
+
 NOTES_FORGET_MAX = 256
 """Maximum histories that one entry deletes to free space for notes. Each takes about 0.15 ms, and some free nothing."""
 

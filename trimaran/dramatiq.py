@@ -30,9 +30,10 @@ from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import DeadLetter, NotFound
-from trimaran.client.messages import AsyncMessage
+from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.client.names import sanitize_name
 from trimaran.client.threads import Event
+from trimaran.client.tracebacks import format_traceback
 
 POLL_S = 0.1
 """Polling interval for `join`, and for the result of a message that has not been sent yet."""
@@ -222,7 +223,8 @@ class _Consumer(Consumer):
         """Dead-letter a message that has permanently failed, with its last exception as the reason."""
         error = message.last_error
         if (received := self._take_back(message)) is not None:
-            reason = "rejected" if error is None else f"{type(error).__name__}: {error}"
+            reason = "rejected" if error is None else f"{type(error).__name__}: {describe_error(error, format)}"
+            received.traceback = "" if error is None else format_traceback(error)
             received.logs_failure = error is None  # dramatiq logs exceptions, and knows which ones are expected.
             in_background(self._dead_letter(received, reason))
 

@@ -258,6 +258,11 @@ class Channel(Topology):
         """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""
         self._settle(delivery_tag, (lambda message: message.nack("rejected")) if requeue else self._reject).result()
 
+    def set_traceback(self, delivery_tag: str, traceback: str) -> None:
+        """Internal: set the traceback to store if the message is rejected."""
+        if (message := self._prefetcher.unsettled.get(delivery_tag)) is not None:
+            message.traceback = traceback
+
     async def _reject(self, message: AsyncMessage[str]) -> None:
         """Dead-letter a message. If it would use up a `max_length` as a dead message, discard it, as RabbitMQ does."""
         discards = False

@@ -10,6 +10,7 @@ from urllib.parse import quote
 import msgspec
 from aiohttp import web
 
+from trimaran.api.console.consumers import release
 from trimaran.api.console.display.bodies import format_body
 from trimaran.api.console.display.folding import fold_events
 from trimaran.api.console.display.formatting import clock, error_block, error_line, milliseconds, sentence, span
@@ -109,11 +110,13 @@ async def show(visit: Visit) -> web.Response:
     histories = await _histories(visit, queue, history)
     responses = [each["failed_response"] for _, each in histories if "failed_response" in each]
     timeline = _timeline(histories, message)
-    last_error = error_block(_last_reason(timeline, message, fate))
+    last_error = history.get("traceback") or error_block(_last_reason(timeline, message, fate))
     _add_error_blocks(timeline, last_error)
     return await visit.render(
         "message.html",
         last_error=last_error,
+        error_title="Traceback" if "traceback" in history else "Last error",
+        note_title="Progress" if fate is None else "Note of the ack",
         failed_response=responses[-1] if responses else None,
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
@@ -124,7 +127,7 @@ async def show(visit: Visit) -> web.Response:
         id=message_id,
         message=message,
         why=why or [_describe_final_state(fate)],
-        note=await _ack_note(visit, queue, message_id) if fate is not None and fate["event"] == "acked" else "",
+        note=await _note(visit, queue, message_id) if fate is None or fate["event"] == "acked" else "",
         moved_to=fate if fate is not None and "message_id" in fate else None,
         timeline=fold_events(timeline),
         forgotten=history["forgotten"],
@@ -134,8 +137,8 @@ async def show(visit: Visit) -> web.Response:
     )
 
 
-async def _ack_note(visit: Visit, queue: str, message_id: str) -> str:
-    """Return the note of an acked message, such as the status of a push request, if the visitor may read it."""
+async def _note(visit: Visit, queue: str, message_id: str) -> str:
+    """Return a message's progress or its result, such as the status of a push request, if the visitor may read it."""
     try:
         found = await visit.get_from_leader(path_of(queue, "await"), returns=CompletionOut, message_id=message_id)
     except Problem:  # the message's history has expired since it was read
@@ -151,19 +154,11 @@ async def read_settings(visit: Visit, queue: str) -> QueueSettings:
 def _describe_reasons(found: ReasonsOut) -> list[str]:
     result = []
     for reason in current_reasons(found["reasons"]):
-        until = reason.get("until")
-        when = (
-            "later"
-            if until is None
-            else f"{clock(until)} UTC, in {span(_remaining_ms(until))}"
-            if _remaining_ms(until)
-            else "now"
-        )
         template = _REASONS.get(reason["code"], reason["code"].replace("_", " "))
         description = template.format(
             detail=error_line(reason.get("detail") or "")
             or ("an unnamed consumer" if reason["code"] == "leased" else "no details"),
-            until=when,
+            until=_describe_time(reason["until"]) if "until" in reason else "later",
         )
         result.append(sentence(description))
     return result or ["Nothing blocks this message. It is delivered when its turn comes and a consumer receives."]
@@ -175,8 +170,9 @@ def _describe_dead_letter(dead: DeadOut) -> str:
     return sentence(f"{result}: {error_line(dead['reason'])}" if dead["reason"] else result)
 
 
-def _remaining_ms(until: str) -> int:
-    return max(0, milliseconds(until) - int(time() * 1000))
+def _describe_time(until: str) -> str:
+    remaining_ms = milliseconds(until) - int(time() * 1000)
+    return f"{clock(until)} UTC, in {span(remaining_ms)}" if remaining_ms > 0 else "now"
 
 
 def _describe_final_state(fate: FinalStateOut | None) -> str:
@@ -295,6 +291,8 @@ async def post(visit: Visit) -> web.Response:
             return visit.redirect(
                 f"/console/queues/{quote(retried['queue'], safe='')}/messages/{retried['message_id']}", "retried"
             )
+        case "release":
+            return await release(visit)
         case "cancel":
             await visit.call("DELETE", path)
             return visit.redirect(f"/console/queues/{quote(queue, safe='')}", "cancelled")

@@ -145,6 +145,7 @@ class ListedOut(MessageOut):
     last_delivered: NotRequired[Time]
     consumer: NotRequired[Annotated[str, describe("The consumer of the latest delivery.")]]
     webhook_id: NotRequired[Annotated[str, describe("Its id in push requests, if push is on. Not in lists.")]]
+    traceback: NotRequired[Annotated[str, describe("Of its latest failure, or of `dead.reason`. Not in lists.")]]
 
 
 def encode_message(

@@ -97,6 +97,7 @@ class ListedOut(TypedDict):
     timestamp: str
     topic: NotRequired[str]
     topic_message_id: NotRequired[int]
+    traceback: NotRequired[str]
     webhook_id: NotRequired[str]
 
 
@@ -146,6 +147,7 @@ class HistoryOut(TypedDict):
     fate: NotRequired[FinalStateOut]
     webhook_id: NotRequired[str]
     failed_response: NotRequired[FailedResponseOut]
+    traceback: NotRequired[str]
 
 
 class ReasonOut(TypedDict):
@@ -209,6 +211,11 @@ class QueuePutOut(TypedDict):
     warnings: NotRequired[list[str]]
 
 
+class LossOut(TypedDict):
+    messages_dropped: int
+    description: str
+
+
 class PurgedOut(TypedDict):
     purged: int
 
@@ -234,6 +241,7 @@ class DeadGroupOut(TypedDict):
     first_given_up: str
     last_given_up: str
     example: NotRequired[str]
+    task: NotRequired[str]
 
 
 class DeadLettersOut(TypedDict):

@@ -15,7 +15,7 @@ import msgspec
 import structlog
 
 from trimaran.storage.operations.entry import Keyed, Operation
-from trimaran.storage.operations.settle import Ack, Extend
+from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CompleteStep
 
@@ -46,13 +46,15 @@ _log = structlog.get_logger()
 
 
 def without_notes(operation: Operation) -> Operation:
-    """Return the operation without the notes that consumers attach to messages.
+    """Return the operation without the notes and tracebacks that consumers attach to messages.
 
-    While the disks are full, the notes are dropped so that the rest of the operation can still be applied.
+    While the disks are full, they are dropped so that the rest of the operation can still be applied.
     """
     match operation:
         case Ack(notes=notes) | Extend(notes=notes) if notes:
             return msgspec.structs.replace(operation, notes={})
+        case Nack():
+            return operation.without_optional_values()
         case CompleteStep(note=str()):
             return msgspec.structs.replace(operation, note=None)
         case Keyed():

@@ -51,6 +51,7 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
         "Delay": duration(limits.HOLD_MS_MAX),
         "Name of a producer or consumer": size(limits.CONSUMER_BYTES_MAX),
         "Reason of a nack (a longer one is shortened)": size(limits.REASON_BYTES_MAX),
+        "Traceback of a failure": size(limits.TRACEBACK_BYTES_MAX),
         "Note on a message": size(limits.NOTE_BYTES_MAX),
     },
     "Requests": {
@@ -83,6 +84,7 @@ _SECTIONS: dict[str, dict[str, int | str]] = {
     "Queues": {
         "Tags": limits.TAGS_MAX,
         "Queues in `dead_letters_from`": limits.SOURCES_MAX,
+        "Total size of the tracebacks; further ones are discarded": size(limits.TRACEBACKS_BYTES_MAX),
         "Total size of the notes; the oldest notes of removed messages are deleted first": size(limits.NOTES_BYTES_MAX),
         "Redrive tasks that are remembered": limits.REDRIVES_MAX,
         "Destination queues of a redrive task": limits.REDRIVE_TARGETS_MAX,

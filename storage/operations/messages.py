@@ -197,6 +197,12 @@ class MessageList(msgspec.Struct, array_like=True, frozen=True, tag=34):
     messages: list[MessageInfo]
 
 
+class MessageWithTraceback(MessageList, frozen=True, tag=198):
+    """The outcome of `GetMessage` for a message that has a traceback."""
+
+    traceback: str
+
+
 class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
     """Events of one message, the oldest first."""
 
@@ -208,6 +214,12 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
     """The number of older events of its chunk that were dropped."""
     final_state: FinalState | None = None
     """The message's final state, if it has left the queue."""
+
+
+class HistoryWithTraceback(MessageHistory, frozen=True, tag=199):
+    """The history of a message that has a traceback. A gateway shows that only to keys that may read the body."""
+
+    traceback: str = ""
 
 
 class MessageStatus(msgspec.Struct, array_like=True, frozen=True, tag=56):
@@ -248,4 +260,4 @@ class Reasons(msgspec.Struct, array_like=True, frozen=True, tag=36):
 
 MessageOperation = ChangeMessage | CancelMessage
 MessageQuery = Browse | GetMessage | FindMessages | GetHistory | ExplainMessage | AwaitCompletion
-MessageOutcome = MessageList | MessageHistory | Reasons | MessageStatus
+MessageOutcome = MessageList | MessageWithTraceback | MessageHistory | HistoryWithTraceback | Reasons | MessageStatus

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Self
 
 import msgspec
 
-from trimaran.storage.levels import END_LEASES_LEVEL, LEVEL_MIN
+from trimaran.storage.levels import END_LEASES_LEVEL, LEVEL_MIN, TRACEBACKS_LEVEL
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     CHUNK_MESSAGES_MAX,
@@ -15,6 +16,7 @@ from trimaran.storage.limits import (
     ID_END,
     NOTE_BYTES_MAX,
     REASON_BYTES_MAX,
+    TRACEBACK_BYTES_MAX,
     fits,
 )
 from trimaran.storage.operations.command import Command
@@ -115,11 +117,22 @@ class Nack(Command["Settled"], frozen=True, tag=7):
     """The messages never reached a handler: do not count the delivery as an attempt, and invalidate its receipts."""
     give_up: bool = False
     """Dead-letter the messages now, regardless of their remaining attempts."""
+    traceback: str = ""
 
     @property
     def is_valid(self) -> bool:
         """See `Command`."""
-        return -1 <= self.delay_ms <= HOLD_MS_MAX and fits(self.reason, REASON_BYTES_MAX) and _are_valid(self.claims)
+        texts_fit = fits(self.reason, REASON_BYTES_MAX) and fits(self.traceback, TRACEBACK_BYTES_MAX)
+        return -1 <= self.delay_ms <= HOLD_MS_MAX and texts_fit and _are_valid(self.claims)
+
+    @property
+    def level_required_by_values(self) -> int:
+        """See `Returns`."""
+        return TRACEBACKS_LEVEL if self.traceback else LEVEL_MIN
+
+    def without_optional_values(self) -> Self:
+        """See `Returns`."""
+        return msgspec.structs.replace(self, traceback="") if self.traceback else self
 
 
 class Extend(Command["Settled"], frozen=True, tag=8):

@@ -65,6 +65,11 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
         """See `Returns`."""
         return max(map(level_of, self.steps), default=LEVEL_MIN)
 
+    def without_optional_values(self) -> Transaction:
+        """See `Returns`."""
+        steps = [step.without_optional_values() for step in self.steps]
+        return self if steps == self.steps else msgspec.structs.replace(self, steps=steps)
+
     @property
     def resource_names(self) -> tuple[str, ...]:
         """See `Returns`."""

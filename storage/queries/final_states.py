@@ -6,10 +6,16 @@ from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.limits import ID_END
 from trimaran.storage.lookup import find_message, find_queue, state_of
-from trimaran.storage.operations.messages import AwaitCompletion, FinalState, MessageHistory, MessageStatus
+from trimaran.storage.operations.messages import (
+    AwaitCompletion,
+    FinalState,
+    HistoryWithTraceback,
+    MessageHistory,
+    MessageStatus,
+)
 from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.records import DEAD, Chunk, Event, History, Note, Queue, Segment
-from trimaran.storage.work import history
+from trimaran.storage.work import history, tracebacks
 from trimaran.storage.work.backup import is_skipped
 
 MOVES_MAX = 16
@@ -34,6 +40,8 @@ def history_of(
     if kept is None:
         return not_found(state, queue, message_id) if found is None else MessageHistory(found[1].sent_ms, True, [], 0)
     final_state = _final_state(state, queue, message_id) if found is None else None
+    if found is not None and (traceback := tracebacks.read(state, queue.number, message_id)):
+        return HistoryWithTraceback(kept[0].sent_ms, True, kept[1], kept[0].forgotten, None, traceback)
     return MessageHistory(kept[0].sent_ms, found is not None, kept[1], kept[0].forgotten, final_state)
 
 

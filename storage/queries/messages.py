@@ -20,6 +20,7 @@ from trimaran.storage.operations.messages import (
     MessageInfo,
     MessageList,
     MessageQuery,
+    MessageWithTraceback,
     Reason,
     Reasons,
 )
@@ -28,7 +29,7 @@ from trimaran.storage.queries import final_states
 from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules import filter_indexes
-from trimaran.storage.work import rates
+from trimaran.storage.work import rates, tracebacks
 from trimaran.storage.work.deliveries import fitting, metadata_of
 from trimaran.storage.work.segments import message_sizes
 
@@ -119,9 +120,10 @@ def _inspect(state: State, query: GetMessage | GetHistory | ExplainMessage) -> t
     position = query.message_id - chunk_id
     if isinstance(query, ExplainMessage):
         return Reasons(state_of(segment), list(_reasons(state, queue, chunk_id, chunk, segment, position))), b""
-    return MessageList([message_info(chunk_id, chunk, segment, position)]), join(
-        read_messages(state, chunk, position, position + 1)
-    )
+    traceback = tracebacks.read(state, queue.number, query.message_id)
+    block = join(read_messages(state, chunk, position, position + 1))
+    listed = [message_info(chunk_id, chunk, segment, position)]
+    return MessageWithTraceback(listed, traceback) if traceback else MessageList(listed), block
 
 
 def _reasons(

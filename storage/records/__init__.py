@@ -10,6 +10,7 @@ types may not, because stores of older releases are decoded with them.
     X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
     c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
     B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, the start of their retention, their `at`
+    Vl NAME              Losses     the messages that a queue has lost since its last ack
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
     g NUMBER GROUP CHUNK -          the chunks of a group, in order (see below)
@@ -22,6 +23,7 @@ types may not, because stores of older releases are decoded with them.
     Y NUMBER GONE CHUNK  -          a history whose messages have all been removed, by the time of the last removal
     I NUMBER KEY ID      -          producer-assigned key → a removed message that has a history
     N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
+    N NUMBER 0xff ID     text       the traceback of a message's failure; without ID, the total size of these (u64)
     E NUMBER ID          u64        a restore skipped the ids from ID up to this one, which is excluded
     C …                             workflows (`storage.records.workflows`), which also have chunks under their numbers
     j NAME               Schedule   a schedule: its plan and the results of its runs; a TrackedSchedule from level 11
@@ -136,7 +138,7 @@ Invariants, checked by the model test after every step:
     `a DUE NAME` exists for exactly the `next_ms` of schedules that are neither paused nor finished
     `A` = the number of access keys, and the number of admin keys without a trust
     a queue's histories = its `Y` keys, each of which has its `y`;  a timer for them exists if there are any
-    every `N` has the `y` of its chunk;  a queue's notes_bytes = the total size of its `N` records
+    every `N` with an ID has the `y` of its chunk;  a queue's notes_bytes = the total size of its Note records
     every `B` has its chunk;  a timer `E` exists for exactly their `check_ms`
     `e` exists for exactly the chunks, under their `index`;  every chunk has at least one segment
 """

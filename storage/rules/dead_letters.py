@@ -11,7 +11,7 @@ from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DatedLifetime, DeadLetterInfo, Extras, Queue, Segment
 from trimaran.storage.rules.shards.links import link
 from trimaran.storage.settings import QueueSettings
-from trimaran.storage.work import activity, forwards, history, lifetimes, origins, workflow_steps
+from trimaran.storage.work import activity, forwards, history, lifetimes, origins, tracebacks, workflow_steps
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.ranks import rank_of
@@ -38,7 +38,9 @@ def backoff_ms(settings: QueueSettings, attempts: int, token: int, message_id: i
     return wait_ms - spread_ms + (jitter * (spread_ms + 1) >> 32)
 
 
-def release(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_last: bool = False) -> None:
+def release(
+    chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, traceback: str = "", *, is_last: bool = False
+) -> None:
     """Release messages from a lease. They become ready or delayed, are dead-lettered, or expire.
 
     With `is_last`, they are dead-lettered regardless of the queue's `attempts_max`.
@@ -49,8 +51,12 @@ def release(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_l
     segment.token = -abs(segment.token)
     segment.due_ms = 0
     if is_last or (attempts_max and segment.attempts >= attempts_max):
-        _dead_letter(chunk, segment, why, is_final=is_last)
-    elif delay_ms:
+        _dead_letter(chunk, segment, why, traceback, is_final=is_last)
+        return
+    # An unseen delivery, which has no token, is no failure. A dead letter keeps the traceback of its reason.
+    if segment.token and (segment.dead is None or segment.redriven):
+        _replace_tracebacks(chunk, segment, traceback)
+    if delay_ms:
         segment.due_ms = now_ms + delay_ms
         chunk.returned.append(segment)
     else:
@@ -60,20 +66,20 @@ def release(chunk: OpenChunk, segment: Segment, delay_ms: int, why: str, *, is_l
         chunk.returned += others
 
 
-def _dead_letter(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool) -> None:
+def _dead_letter(chunk: OpenChunk, segment: Segment, why: str, traceback: str, *, is_final: bool) -> None:
     """Move messages to the dead-letter queue, or else keep them here as dead. Level 7 drops them if they have
     expired.
     """
-    if move_to_dead_letters(chunk, segment, why, is_final=is_final):
+    if move_to_dead_letters(chunk, segment, why, traceback, is_final=is_final):
         return
     if chunk.work.level < KEEP_DEAD_LEVEL and lifetimes.may_be_over(chunk):
         expire(chunk, segment)
     else:
-        _keep_dead(chunk, segment, why)
+        _keep_dead(chunk, segment, why, traceback)
 
 
-def _keep_dead(chunk: OpenChunk, segment: Segment, why: str) -> None:
-    _count(chunk, segment)
+def _keep_dead(chunk: OpenChunk, segment: Segment, why: str, traceback: str = "") -> None:
+    _record(chunk, segment, traceback)
     history.note(chunk, segment.first, segment.count, history.DEAD, segment.consumer, why)
     segment.dead = _dead(chunk, segment, chunk.id, why)
     segment.due_ms = DEAD
@@ -99,7 +105,9 @@ def expire(chunk: OpenChunk, segment: Segment) -> None:
     chunk.drop(segment, history.EXPIRED)
 
 
-def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str, *, is_final: bool = False) -> bool:
+def move_to_dead_letters(
+    chunk: OpenChunk, segment: Segment, why: str, traceback: str = "", *, is_final: bool = False
+) -> bool:
     """Move messages to the queue's dead-letter queue. Returns False if there is none that can accept them.
 
     `is_final` means that their consumer requested the move, so its receipts cannot ack them there.
@@ -110,14 +118,23 @@ def move_to_dead_letters(chunk: OpenChunk, segment: Segment, why: str, *, is_fin
     if target is None or (target.settings.fifo and (extras is None or not extras.group)):
         return False
     dead = _dead(chunk, segment, chunk.id + segment.first, why)
-    _count(chunk, segment)
+    _record(chunk, segment, traceback)
     message_id = move(chunk, segment, target, dead, why=why)
     if not is_final:
         forwards.remember(chunk, segment, target, message_id)
     return True
 
 
-def _count(chunk: OpenChunk, segment: Segment) -> None:
+def _replace_tracebacks(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
+    """A failure without a traceback deletes the previous one too, which would otherwise appear as its cause."""
+    first_id = chunk.id + segment.first
+    tracebacks.take(chunk.work.state, chunk.queue.number, first_id, segment.count)
+    for message_id in range(first_id, first_id + segment.count) if traceback else ():
+        tracebacks.put(chunk.work.state, chunk.queue.number, message_id, traceback.encode())
+
+
+def _record(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
+    _replace_tracebacks(chunk, segment, traceback)
     chunk.queue.counts.given_up += segment.count
     chunk.work.shard.given_up += segment.count
 
@@ -188,6 +205,8 @@ def move(
     if work.level >= ORIGINS_LEVEL:
         origin = origins.of_segment(work.state, queue, chunk.id, record, segment)
         origins.write(work.state, target.number, message_id, origin)
+    for position, text in tracebacks.take(work.state, queue.number, chunk.id + first, count).items():
+        tracebacks.put(work.state, target.number, message_id + position, text)
     workflow_steps.moved(chunk, target, message_id)
     new_chunk = work.add_chunk(target, message_id, moved)
     if not target.retention_due_ms:

@@ -147,9 +147,9 @@ def _settle_segment(chunk: OpenChunk, operation: Ack | Nack | Extend, segment: S
             delay_ms = operation.delay_ms
             if delay_ms < 0:
                 delay_ms = backoff_ms(queue.settings, segment.attempts, segment.token, chunk.id + segment.first)
-            if operation.reason or queue.settings.history_ms or queue.settings.attempts_max:
+            if operation.reason or operation.traceback or queue.settings.history_ms or queue.settings.attempts_max:
                 history.note(chunk, segment.first, segment.count, history.NACKED, segment.consumer, operation.reason)
-            release(chunk, segment, delay_ms, why, is_last=operation.give_up)
+            release(chunk, segment, delay_ms, why, operation.traceback, is_last=operation.give_up)
         case Extend():
             segment.token = abs(segment.token)
             segment.due_ms = chunk.work.now_ms + operation.lease_ms

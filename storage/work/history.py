@@ -16,7 +16,7 @@ from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import EVENTS_MAX, HISTORIES_MAX, HISTORY_MS, NOTES_BYTES_MAX
 from trimaran.storage.records import Event, History, Note, Queue, Segment
-from trimaran.storage.work import notes
+from trimaran.storage.work import notes, tracebacks
 from trimaran.storage.work.interfaces import ChunkHandle, Work
 
 LEASED = "leased"
@@ -144,11 +144,12 @@ def cut(work: Work, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], 
 
 
 def chunk_gone(work: Work, queue: Queue, chunk_id: int) -> None:
-    """Retain or delete the history of a chunk whose last message was removed."""
+    """Retain or delete the history of a chunk whose last message was removed, and delete its tracebacks."""
     key = keys.history_key(queue.number, chunk_id)
     history = _read(work, key)
     if history is None:
         return
+    tracebacks.take(work.state, queue.number, chunk_id, history.count)
     keeps_all = queue.settings.history_ms > 0
     has_ended = any(event.what in FINAL_EVENTS for event in history.events)
     if not (keeps_all or has_ended or notes.exist(work, queue, chunk_id, history.count)):

@@ -152,3 +152,13 @@ async def test_await_waits_for_the_final_state_of_a_message(trimaran: Trimaran, 
     assert (code, output) == (0, "message 1 is acked\n  it floats\n")
     assert json.loads((await trimaran("message", "await", "jobs", "1", "--json"))[1])["note"] == "it floats"
     assert (await trimaran("message", "await", "jobs"))[0] == 2
+
+
+async def test_traceback_is_printed_as_text(node: Gateway, trimaran: Trimaran) -> None:
+    await trimaran("queues", "create", "failing")
+    await trimaran("send", "failing", "x")
+    receipt = json.loads((await trimaran("receive", "failing", "--json"))[1])["receipt"]
+    await ask(node, "POST", "/v1/queues/failing/nack", {"receipts": [receipt], "traceback": "line 7\nError: \x1b[2J\n"})
+    for verb in ("get", "history"):
+        _, output, _ = await trimaran("message", verb, "failing", "1")
+        assert output.endswith("  traceback:\n    line 7\n    Error: \\x1b[2J\n")

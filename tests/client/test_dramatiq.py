@@ -80,6 +80,9 @@ def test_dramatiq_failure_is_retried_and_then_dead_lettered(
         shop.broker.join("default", timeout=TIMEOUT_MS)
         assert stumble.send(0).get_result(block=True, timeout=TIMEOUT_MS) == 5
     assert [item["state"] for item in client.queue("default").peek()] == ["dead", "dead"]
+    path = "/v1/queues/default/messages/{message_id}"
+    failed, foreign = (client.request("GET", path.format(**item)) for item in client.queue("default").peek())
+    assert ("in stumble" in failed["traceback"], "traceback" in foreign) == (True, False)
     shop.broker.flush_all()
     shop.broker.close()
 

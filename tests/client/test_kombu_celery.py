@@ -12,8 +12,11 @@ from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
+from billiard.einfo import ExceptionInfo
 from celery import Celery
+from celery.exceptions import Reject
 from celery.worker.consumer.mingle import Mingle
+from celery.worker.request import Request
 from kombu import Connection, Exchange, Producer, Queue, pools
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
@@ -328,3 +331,21 @@ def test_connection_uses_the_virtual_host_or_warns(cluster, caplog):
             app.conf.broker_transport_options = options
             app.send_task("greet")
     assert (queue_names(cluster), len(caplog.messages)) == (["celery", "staging-celery"], 1)
+
+
+def test_rejected_task_is_dead_lettered_with_its_traceback(app, cluster):
+    @app.task(name="refuses", acks_late=True, shared=False)
+    def refuses():
+        raise Reject("no wind")
+
+    refuses.delay()
+    with app.connection() as connection:
+        message = eventually_blocking(lambda: connection.default_channel.basic_get("celery"))
+        request = Request(message, app=app, on_reject=message.reject_log_error)
+        try:
+            refuses()
+        except Reject:
+            failure = ExceptionInfo()
+        request.on_failure(failure)
+    dead = cluster.request("GET", "/v1/queues/celery/messages/1")
+    assert (dead["dead"]["reason"], "in refuses" in dead["traceback"]) == ("rejected", True)

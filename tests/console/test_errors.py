@@ -89,3 +89,16 @@ async def test_traceback_of_an_earlier_attempt_stays_in_the_history() -> None:
     async with visited() as visitor:
         await fail(visitor, earlier, earlier, TRACEBACK.replace("\n", "\r\n"))
         assert tracebacks(await visitor.get("/queues/pay/messages/1")) == [TRACEBACK, earlier]
+
+
+async def test_page_shows_progress_and_the_stored_traceback_as_text() -> None:
+    async with visited() as visitor:
+        await fail(visitor)
+        held = await receipts(visitor.node, "pay")
+        progress = {"receipts": held, "lease_ms": 60_000, "notes": {held[0]: "<img> 3 of 7"}}
+        await ask(visitor.node, "POST", "/v1/queues/pay/extend", progress)
+        assert "Progress: <img> 3 of 7" in (await visitor.get("/queues/pay/messages/1")).text
+        nack = {"receipts": held, "reason": "GatewayTimeout()", "traceback": TRACEBACK}
+        await ask(visitor.node, "POST", "/v1/queues/pay/nack", nack)
+        page = await visitor.get("/queues/pay/messages/1")
+        assert (tracebacks(page), "img" in page.tags) == ([TRACEBACK], False)

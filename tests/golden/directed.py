@@ -49,7 +49,13 @@ from trimaran.storage.operations.shards import operations as shards
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode, UploadWorkflow
-from trimaran.storage.operations.workflows.queries import GetWorkflow, ListWorkflows, ReadStepInput, ReadWorkflowResult
+from trimaran.storage.operations.workflows.queries import (
+    GetWorkflow,
+    ListSteps,
+    ListWorkflows,
+    ReadStepInput,
+    ReadWorkflowResult,
+)
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records import Quota
 from trimaran.storage.records.push import PushSettings, decode_push_target
@@ -116,8 +122,9 @@ def scripts() -> list[Script]:
     cases += (_push_targets, _http_subscriptions, _changed_delays, _calendar_steps, _ended_leases, _retries)
     cases += (_key_record,)
     cases += (_owners, _ready_limits, _combined_sends, _grants_and_trusts)
-    cases += (_key_edits,)
+    cases += (_key_edits, _tracebacks)
     cases += (_all_owners,)
+    cases += (_losses,)
     return [case().script for case in cases]
 
 
@@ -671,6 +678,17 @@ def _all_owners() -> Writer:
     return log
 
 
+def _losses() -> Writer:
+    log = Writer("losses, and the settings of warnings")
+    log.do(RaiseLevel(11))
+    log.queue("q", messages_max=2, overflow="drop_oldest", retention_ms=MINUTE_MS, lease_warning_ms=MINUTE_MS)
+    log.queue("r", loss_warning=False)
+    log.do(Send("q", 2), Receive("q", 1, MINUTE_MS, 1), Send("q", 1))
+    log.after(2 * MINUTE_MS)
+    log.do(queues.DeleteQueue("q"))
+    return log
+
+
 def _ready_limits() -> Writer:
     log = Writer("limits that count only ready messages")
     log.do(RaiseLevel(10))
@@ -719,6 +737,20 @@ def _grants_and_trusts() -> Writer:
     for patterns in (["other"], ["o*"]):
         log.do(topics.PutSubscription("t", "s", "own", "a.*", patterns=patterns))
         log.do(SetOwner("subscription:t:s", ["o*"], [], patterns), topics.DeleteSubscription("t", "s", patterns))
+    return log
+
+
+def _tracebacks() -> Writer:
+    log = Writer("tracebacks", TRACEBACKS_BYTES_MAX=20)
+    log.do(RaiseLevel(11))
+    log.queue("dead")
+    log.queue("q", dead_letter_queue="dead")
+    log.send("q", 4)
+    log.do(Receive("q", 4, 1000, 1), Nack("q", [Claim(1, 1, 4)], 0, traceback="line 1"))
+    log.do(Receive("q", 4, 1000, 2), Nack("q", [Claim(2, 1, 1)], give_up=True, traceback="line 2"))
+    log.do(Nack("q", [Claim(2, 2, 1)], 0, unseen=True), Receive("dead", 1, 1000, 3))
+    log.after(1000)
+    log.do(Ack("dead", [Claim(3, 1, 1)]))
     return log
 
 
@@ -779,7 +811,9 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
+        yield from (redrive.GroupByTask(queue), search.BrowseByState(queue, task=""))
         yield search.FindAbandonedLeases(queue, ["second"])
+        yield from (search.ListLeases(queue, 5), search.ListLeases(queue, 1, 1))
         yield from (FindRetries(queue, START_MS + MINUTE_MS), ListOrigins(queue))
     for topic in names(keys.TOPICS):
         yield from (topics.GetTopic(topic), topics.ListSubscriptions(topic), topics.GetRoutes(topic, 1))
@@ -788,4 +822,5 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     for workflow in [decode_workflow(value) for key, value in state.items() if key.startswith(b"Cw")][:3]:
         queue = workflow.queues[-1]
         yield from (GetWorkflow(queue, workflow.id), ReadWorkflowResult(queue, workflow.id), ListWorkflows(queue, 1))
+        yield ListSteps(queue, workflow.id)
         yield from (ReadStepInput(queue, message_id) for message_id in (1, 7))

@@ -38,7 +38,10 @@ async def plant(client: Client) -> None:
     received = await client.request("POST", f"{QUEUE}/receive", {"max": 2})
     acked, failed = (each["receipt"] for each in received["messages"])
     await client.request("POST", f"{QUEUE}/ack", {"receipts": [acked], "notes": {acked: _marker("result")}})
-    await client.request("POST", f"{QUEUE}/nack", {"receipts": [failed], "reason": _marker("reason")})
+    nack = {"receipts": [failed], "reason": _marker("reason")}
+    # Older releases refuse the traceback, so it is not among the `KINDS` that must be found.
+    await client.request("POST", f"{QUEUE}/nack", nack | {"traceback": _marker("traceback")}, allowed=(400,))
+    await client.request("POST", f"{QUEUE}/nack", nack)
     schedule = {"every_ms": 86_400_000, "queue": "markers", "message": {"body": _marker("schedule")}}
     await client.request("PUT", SCHEDULE, schedule)
 

@@ -189,7 +189,9 @@ class AllRules(ModelComparison):
             return Extend(queue, claims, 3000, late, notes)
         if kind % 2:
             return Ack(queue, claims, late, notes)
-        return Nack(queue, claims, delay_ms, "why" if kind else "", late, not late and delay_ms == 0, delay_ms == 2000)
+        traceback = f"line {self.tokens}" if self.model.level >= 11 and self.tokens % 3 else ""
+        unseen = not late and delay_ms == 0
+        return Nack(queue, claims, delay_ms, "why" if kind else "", late, unseen, delay_ms == 2000, traceback)
 
     @rule(queue=st.sampled_from("ab"), groups=st.lists(st.sampled_from("gh"), min_size=1, max_size=4), more=MORE)
     def fail_in_one_entry(self, queue: str, groups: list[str], more: bool) -> None:

@@ -1,6 +1,7 @@
-"""Celery's mingle: the step in which a new worker learns which tasks are revoked."""
+"""Adapts Celery's worker: its failures, and mingle, the step in which a new worker learns which tasks are revoked."""
 
 import logging
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -12,9 +13,16 @@ log = logging.getLogger("trimaran")
 
 @cache
 def adapt_worker() -> None:
-    """Enable mingle, which Celery limits to the transports that it knows."""
+    """Enable mingle, which Celery limits to the transports that it knows, and pass on the tracebacks of tasks."""
     from celery.worker.consumer.mingle import Mingle
+    from celery.worker.request import Request
 
+    def on_failure(request: Any, exc_info: Any, *args: Any, **kwargs: Any) -> Any:
+        with suppress(AttributeError):  # The message came by another transport.
+            request.message.channel.set_traceback(request.message.delivery_tag, exc_info.traceback)
+        return usual_on_failure(request, exc_info, *args, **kwargs)
+
+    usual_on_failure, Request.on_failure = Request.on_failure, on_failure
     usual = Mingle.send_hello
     Mingle.compatible_transports = {*Mingle.compatible_transports, "trimaran"}
     Mingle.send_hello = lambda step, consumer: (

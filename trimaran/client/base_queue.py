@@ -17,6 +17,7 @@ from trimaran.client.errors import APIError, NotFound, TrimaranError
 from trimaran.client.failure_delays import FailureDelays
 from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.nodes import Response
+from trimaran.client.tracebacks import shorten
 
 T = TypeVar("T")
 RECEIPT_BYTES = 40
@@ -25,7 +26,7 @@ ACKS_BYTES_MAX = 100_000
 NEW_FIELDS = ("bytes_max", "one_per_group")
 """The fields of a receive that nodes up to release 0.2.0 refuse."""
 OLD_NODE_S = 60.0
-"""How long those fields are omitted after a refusal."""
+"""How long those fields, or tracebacks, are omitted after a refusal."""
 _CREATED_BY = {"queue-not-found": "create()", "push-target-not-found": "set_push_target(url)"}
 
 
@@ -62,15 +63,25 @@ class BaseQueue(Generic[T]):
         """
         self.ack_carriers: dict[AckCarrier, None] = {}
         self.failure_delays = FailureDelays(client.nodes, self.path, client.failure_delay_s)
+        self._omits_tracebacks_until_s = 0.0
+
+    async def post_nack(self, params: dict[str, Any], traceback: str) -> Response:
+        """Internal: send a nack. If a node up to release 0.4.0, or a proxy, refuses its traceback, omit that."""
+        if not traceback or time.monotonic() < self._omits_tracebacks_until_s:
+            return await self.post("nack", params, deduplicate=False)
+        try:
+            return await self.post("nack", params | {"traceback": shorten(traceback)}, deduplicate=False)
+        except APIError as rejection:
+            response = await self.post_nack(params, "")
+            self._omits_tracebacks_until_s = time.monotonic() + OLD_NODE_S
+            return response._replace(is_repeat=True) if rejection.outcome == "unknown" else response
 
     async def release(self, receipts: Sequence[str]) -> None:
         """Internal: return unprocessed messages for immediate redelivery, without counting an attempt."""
         params = {"reason": "prefetched but not processed", "delay_ms": 0, "failed": False}
         with suppress(TrimaranError):
             for start in range(0, len(receipts), RECEIPTS_MAX):
-                await self.post(
-                    "nack", params | {"receipts": receipts[start : start + RECEIPTS_MAX]}, deduplicate=False
-                )
+                await self.post_nack(params | {"receipts": receipts[start : start + RECEIPTS_MAX]}, "")
 
     async def post(
         self,

@@ -16,6 +16,7 @@ from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, No
 from trimaran.client.leases import RENEWAL_DIVISOR, now_s
 from trimaran.client.nodes import Response
 from trimaran.client.options import Duration, Options, milliseconds
+from trimaran.client.tracebacks import format_traceback
 from trimaran.client.tracing import ProcessSpan, current_trace, is_configured
 
 T = TypeVar("T")
@@ -114,6 +115,8 @@ class AsyncMessage(BaseMessage[T]):
     """The note to store with the ack when the `async with` block succeeds."""
     _on_return: Callable[[AsyncMessage[T]], None] | None = None
     """Called when the message goes back to its queue, by a nack or because its lease was lost."""
+    traceback = ""
+    """Internal: the traceback that a nack stores."""
     logs_failure = True
     """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
     starts_span = True
@@ -221,10 +224,8 @@ class AsyncMessage(BaseMessage[T]):
         self._untrack()
         if self._on_return is not None:
             self._on_return(self)
-        reason = fit_reason(reason)
-        response = await self.queue.post(
-            "nack", {"receipts": [self.receipt], "reason": reason, **fields}, deduplicate=False
-        )
+        params = {"receipts": [self.receipt], "reason": fit_reason(reason), **fields}
+        response = await self.queue.post_nack(params, self.traceback)
         if response.document["results"][0]["status"] != "nacked" and not response.is_repeat:
             raise LeaseLost(f"cannot nack {self!r}: its lease was lost")
 
@@ -309,6 +310,8 @@ class AsyncMessage(BaseMessage[T]):
             log.error("processing %r from %s failed", self, self.queue.name, exc_info=error)
         if not self.is_held:
             return
+        if not (self.traceback or is_stopping or isinstance(error, RetryLater)):
+            self.traceback = format_traceback(error)
         match error:
             case RetryLater():
                 await self.release(str(error), delay=error.delay)
@@ -374,10 +377,10 @@ class AsyncMessage(BaseMessage[T]):
             self.queue.client.leases.untrack(self)
 
 
-def describe_error(error: BaseException) -> str:
-    """Return the `repr` of an exception, or the name of its class if its `__repr__` raises."""
+def describe_error(error: BaseException, describe: Callable[[object], str] = repr) -> str:
+    """Return the `repr` or the `str` of an exception, or the name of its class if that raises."""
     try:
-        return repr(error)
+        return describe(error)
     except Exception:
         return type(error).__name__
 

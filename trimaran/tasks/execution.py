@@ -14,6 +14,7 @@ from typing import Any, Literal, Protocol
 
 from trimaran.client.errors import DeadLetter, RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage, describe_error
+from trimaran.client.tracebacks import format_traceback
 from trimaran.tasks.app import App
 from trimaran.tasks.hooks import Failure
 from trimaran.tasks.middleware import Call
@@ -175,6 +176,7 @@ class Execution:
         if not message.is_held:  # The lease was lost, or middleware has settled the message.
             return
         reason = str(error) if isinstance(error, DeadLetter) else describe_error(error)
+        message.traceback = format_traceback(error)
         known = self._app.attempt_limits
         if not isinstance(error, DeadLetter):
             with suppress(TrimaranError):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, TypedDict
 
 import msgspec
 from aiohttp import web
@@ -48,6 +48,8 @@ from trimaran.storage.operations.messages import (
     FindMessages,
     GetHistory,
     GetMessage,
+    HistoryWithTraceback,
+    MessageWithTraceback,
 )
 from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.refusals import Refused
@@ -85,6 +87,7 @@ class HistoryOut(msgspec.Struct):
     fate: FinalStateOut | UnsetType = UNSET
     webhook_id: Annotated[str, describe("Its id in push requests, if push is on.")] | UnsetType = UNSET
     failed_response: FailedResponseOut | UnsetType = UNSET
+    traceback: Annotated[str, describe("The message's `traceback`, if the key may read its body.")] | UnsetType = UNSET
 
 
 class CompletionOut(msgspec.Struct):
@@ -135,11 +138,6 @@ async def list_messages(request: web.Request) -> web.Response:
     return respond(request, document, headers=headers)
 
 
-def _given(params: ChangeIn | PackedChangeIn) -> dict[str, Any]:
-    named = {name: getattr(params, name) for name in params.__struct_fields__}
-    return {name: value for name, value in named.items() if value is not UNSET}
-
-
 def _message_id(request: web.Request) -> int:
     return path_number(request, "message_id", "Use the message_id that the send returned.")
 
@@ -151,6 +149,8 @@ async def get_message(request: web.Request) -> web.Response:
     )
     (stored,) = messages_in(block, 1)
     message = listed_message(page.messages[0], stored, raw=wants_msgpack(request))
+    if isinstance(page, MessageWithTraceback):
+        message["traceback"] = page.traceback
     if webhook_id := await webhook_id_of(request, queue_name(request), _message_id(request)):
         message["webhook_id"] = webhook_id
     if len(block) > INLINE_BYTES and not wants_msgpack(request):
@@ -163,7 +163,7 @@ async def change_message(request: web.Request) -> web.Response:
     queue = queue_name(request)
     message_id = _message_id(request)
     params = await read_either(request, ChangeIn, PackedChangeIn)
-    given = _given(params)
+    given = {name: value for name, value in msgspec.structs.asdict(params).items() if value is not UNSET}
     if not given:
         remedy = f"Give at least one of {', '.join(params.__struct_fields__)}."
         raise invalid("$", "there is nothing to change", remedy)
@@ -208,6 +208,8 @@ async def get_message_history(request: web.Request) -> web.Response:
     out = HistoryOut(message_id, timestamp(history.sent_ms), history.here, events, history.forgotten)
     if history.final_state is not None:
         out.fate = final_state_out(redact(history.final_state, request[GRANT]))
+    if isinstance(history, HistoryWithTraceback) and request[GRANT].may(Right.READ, operation.queue):
+        out.traceback = history.traceback
     out.webhook_id = await webhook_id_of(request, operation.queue, message_id) or UNSET
     sources = [(event.who, event.message_id) for event in history.events if event.what == ARRIVED]
     out.failed_response = await failed_response_of(request, [(operation.queue, message_id), *sources]) or UNSET

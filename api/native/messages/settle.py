@@ -30,7 +30,7 @@ from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.settle_retries import PieceSubmitter
-from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX
+from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX, TRACEBACK_BYTES_MAX
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack, spans_of
 from trimaran.storage.rights import Right
 
@@ -69,10 +69,11 @@ class NackIn(RequestBody):
     reason: Reason = ""
     failed: Annotated[bool, describe("If false, the delivery does not count as an attempt.")] = True
     give_up: Annotated[bool, describe("Dead-letter the messages now, even if attempts remain.")] = False
+    traceback: Annotated[str, describe(f"Where it failed. Only its last {TRACEBACK_BYTES_MAX} bytes are kept.")] = ""
 
     def essence(self) -> NackIn:
-        """Omit the reason."""
-        return msgspec.structs.replace(self, reason="")
+        """Omit the reason and the traceback."""
+        return msgspec.structs.replace(self, reason="", traceback="")
 
 
 class ExtendIn(RequestBody):
@@ -155,7 +156,8 @@ def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
     """Build the nack operation for these claims."""
     delay_ms = -1 if params.delay_ms is UNSET else params.delay_ms  # -1: use the queue's backoff
     reason = params.reason[:REASON_BYTES_MAX].encode()[:REASON_BYTES_MAX].decode(errors="ignore")
-    return Nack(queue, claims, delay_ms, reason, unseen=not params.failed, give_up=params.give_up)
+    traceback = params.traceback[-TRACEBACK_BYTES_MAX:].encode()[-TRACEBACK_BYTES_MAX:].decode(errors="ignore")
+    return Nack(queue, claims, delay_ms, reason, unseen=not params.failed, give_up=params.give_up, traceback=traceback)
 
 
 async def extend_leases(request: web.Request) -> web.Response:

@@ -1,6 +1,7 @@
 /** Retries a request across the nodes with the same bytes and the same idempotency key, so it takes effect once. */
 
 import { createHash, randomUUID } from "node:crypto";
+import { hostname } from "node:os";
 import { setImmediate } from "node:timers/promises";
 import { type Credentials, type Key, credentialsOf } from "./credentials.js";
 import { APIError, type Outcome, TrimaranError, Unavailable } from "./errors.js";
@@ -207,8 +208,9 @@ export class Nodes {
   }
 }
 
-function encode({ method, body, headers: extra, idempotencyKey }: Call): Pick<Progress, "body" | "headers"> {
+function encode({ method, path, body, headers: extra, idempotencyKey }: Call): Pick<Progress, "body" | "headers"> {
   const headers: Record<string, string> = { "user-agent": "trimaran-typescript", ...extra };
+  if (/\/(receive|extend)$/.test(path)) headers["trimaran-process"] = `${process.pid}@${encodeURI(hostname())}`;
   if (method !== "GET" && idempotencyKey !== null) {
     const key = idempotencyKey ?? randomUUID();
     headers["idempotency-key"] = /^[!-~]{0,255}$/.test(key) ? key : createHash("sha256").update(key).digest("hex");

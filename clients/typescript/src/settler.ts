@@ -9,6 +9,8 @@ import { traceHeaders } from "./tracing.js";
 import type { NackIn, ResultsOut, SendsIn } from "./wire.js";
 
 const REASON_BYTES_MAX = 1000;
+/** A traceback has at most 8 errors of 2,000 bytes each, which fits the nodes' limit. */
+const TRACEBACK = { errorsMax: 8, bytesEach: 2000 };
 /** Without a pause, a handler that always fails would get its message hundreds of times a second. */
 const RETRY_DELAY_MS = 1000;
 
@@ -62,7 +64,11 @@ export class Settler {
     if (error instanceof RetryLater) Object.assign(body, { failed: false, delay_ms: error.delayMs });
     else if (error instanceof DeadLetter) body.give_up = true;
     else if (!this.hasBackoff) body.delay_ms = RETRY_DELAY_MS;
-    await this.post({ route: "/nack", body });
+    const traceback = error instanceof RetryLater ? "" : tracebackOf(error);
+    await this.post({ route: "/nack", body: traceback ? { ...body, traceback } : body }).catch((refusal: unknown) => {
+      if (!traceback || !(refusal instanceof APIError)) throw refusal;
+      return this.post({ route: "/nack", body }); // Nodes up to release 0.4.0 refuse the field.
+    });
   }
 
   /** Return messages to the queue without counting an attempt. */
@@ -83,6 +89,23 @@ export class Settler {
 
 function lostBeforeAck(): LeaseLost {
   return new LeaseLost("The message's lease was lost before its ack, so it may be processed again.");
+}
+
+/** The stacks of an error and its causes. `inspect` would add their properties, which often hold credentials. */
+function tracebackOf(error: unknown): string {
+  const errors = new Set(error instanceof Error ? [error] : []);
+  const stacks: string[] = [];
+  try {
+    for (const each of errors) {
+      const stack = (each.stack ?? String(each)).replace(each.message, (text) => text.slice(0, 400));
+      if (stacks.push(Buffer.from(stack).toString("utf8", 0, TRACEBACK.bytesEach)) === TRACEBACK.errorsMax) break;
+      const members: unknown[] = each instanceof AggregateError ? each.errors : [];
+      for (const cause of [each.cause, ...members]) if (cause instanceof Error) errors.add(cause);
+    }
+  } catch {
+    // A getter has thrown, which must not prevent the nack.
+  }
+  return stacks.join("\nCaused by: ");
 }
 
 /** Older nodes refuse a nack whose reason is too long or is not valid Unicode. The buffer repairs the latter. */

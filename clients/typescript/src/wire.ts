@@ -105,6 +105,7 @@ export interface components {
       reason?: string;
       failed?: boolean;
       give_up?: boolean;
+      traceback?: string;
     };
     Placed: {
       queue: string;

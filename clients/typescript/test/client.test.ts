@@ -480,6 +480,35 @@ test("errors keep their meaning across threads, and a cause does not change a re
   await assert.rejects(queue.request("x"), { reason: "TypeError: failed" });
 });
 
+test("a traceback has the causes of an error, but not its properties", async (context) => {
+  const { queue, get } = await open(context, { attempts_max: 1 });
+  const connect = () => Object.assign(new RangeError("\ud800" + "x".repeat(MIB)), { token: "hunter2" });
+  const members = Array.from({ length: 20 }, connect);
+  const error = new TypeError("failed", { cause: new AggregateError(members, "all refused") });
+  members[0].cause = error;
+  queue.consume(() => Promise.reject(error), { onError: String });
+  await assert.rejects(queue.request("x"), { reason: "TypeError: failed" });
+  const { traceback } = await get<{ traceback: string }>("/messages/1");
+  assert.match(traceback, /^TypeError: failed\n +at .*Caused by: AggregateError.*Caused by: RangeError.*at connect/s);
+  assert.doesNotMatch(traceback, /hunter2/);
+});
+
+test("a nack is repeated without its traceback if an older node refuses that", async (context) => {
+  const messages = [{ message_id: 1, receipt: "r", attempt: 1, body: "x", attributes: {} }];
+  const nacks = () => requests.filter(({ path }) => path === "nack").map(({ body }) => body.includes('"traceback":'));
+  const { urls, requests } = await imitate(context, (path): [number, unknown] | undefined => {
+    if (path === "nack")
+      return nacks().at(-1) ? [400, { type: "urn:trimaran:invalid-request" }] : [200, { results: [] }];
+    if (path !== "receive") return [200, { settings: {} }];
+    return messages.length ? [200, { messages: messages.splice(0) }] : undefined;
+  });
+  const client = new Client({ urls });
+  context.after(() => client.close({ timeoutMs: 100 }));
+  client.queue("q").consume(() => Promise.reject(new Error("failed")), { onError: String });
+  await until(() => nacks().length === 2);
+  assert.deepEqual(nacks(), [true, false]);
+});
+
 test("a single-active queue asks for the option name", async (context) => {
   const { queue } = await open(context, { single_active: true });
   await queue.send("x");

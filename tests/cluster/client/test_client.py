@@ -25,6 +25,7 @@ from trimaran.storage.operations.refusals import DAMAGED, UPGRADE_NOT_FINISHED, 
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.operations.topics import PutSubscription, PutTopic
+from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Run
 from trimaran.storage.settings import QueueSettings
 
@@ -263,6 +264,17 @@ async def test_level_gate_drops_the_optional_values_that_a_shard_lacks(shard, tm
     await client.submit(Keyed(bytes(16), bytes(16), full), block, timeout_ms=5000)
     await client.close()
     assert (seen[0].operation.inner, seen[0].block) == (full if level == 10 else plain, block)
+
+
+@pytest.mark.parametrize("level", [10, 11])
+@pytest.mark.parametrize("wrap", [lambda nack: nack, lambda nack: Transaction([nack])], ids=["alone", "transaction"])
+async def test_level_gate_drops_the_traceback_of_a_nack(shard, tmp_path, level, wrap):
+    shard.level, seen = level, []
+    shard.on_operation = lambda connection, item: (seen.append(item), shard.done(connection, item))
+    client = await connected(tmp_path / "s")
+    await client.submit(wrap(Nack("q", [], traceback="where")), timeout_ms=5000)
+    await client.close()
+    assert seen[0].operation == wrap(Nack("q", [], traceback="where" if level == 11 else ""))
 
 
 async def test_level_gate_sends_an_old_leader_nothing_that_it_cannot_decode(shard: FakeShard, tmp_path: Path) -> None:

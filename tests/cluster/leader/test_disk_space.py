@@ -8,12 +8,12 @@ from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.leader.disk_space import HANDOVER_BACKOFF_S, SETTLE_S, STORE_FULL, ClusterDiskSpace
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
-from trimaran.storage.operations.messages import AwaitCompletion, MessageStatus
+from trimaran.storage.operations.messages import AwaitCompletion, GetHistory, MessageStatus
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, Sent
-from trimaran.storage.operations.settle import Ack, Claim, Extend, Settled
+from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack, Settled
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.settings import QueueSettings
 
@@ -292,6 +292,21 @@ def test_graceful_stop_hands_over_to_a_replica_with_space() -> None:
     cluster.replicas[leader].engine.transfer()
     cluster.run(0.2)
     assert cluster.leader in set(cluster.names) - set(full_peers) - {leader}
+
+
+def test_full_disk_applies_a_nack_but_drops_its_traceback() -> None:
+    cluster = serving()
+    cluster.do(Send("q", 2), encode_block([(b"x", b"")] * 2))
+    cluster.do(Receive("q", 2, 60_000, 5))
+    cluster.do(Nack("q", [Claim(5, 1, 1)], reason="why", traceback="where"))
+    cluster.fill(*cluster.names)
+    cluster.run(2 * SETTLE_S)
+    cluster.do(Nack("q", [Claim(5, 2, 1)], reason="why", traceback="where"))
+    histories = [cluster.do(GetHistory("q", message_id)) for message_id in (1, 2)]
+    assert [(each.events[0].why, getattr(each, "traceback", "")) for each in histories] == [
+        ("why", "where"),
+        ("why", ""),
+    ]
 
 
 def test_full_disk_applies_settlements_but_drops_their_notes() -> None:

@@ -78,6 +78,8 @@ from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.redrive import next_step
 from trimaran.storage.queries.summary import dead_lettered_count, next_timer_ms
 from trimaran.storage.records import Placed, Routed
+from trimaran.storage.records.queues import Losses
+from trimaran.storage.work import losses
 
 ACCESS_KEYS_MAX, MERGED_MAX, RECEIVE_BYTES, LOOK_SEGMENTS_MAX, INDEXING_MAX = 3, 8, 60, 3, 4
 SOFT_MAX_BYTES, KEYS_BYTES_MAX = KEY_BYTES, 2 * KEY_BYTES  # one key, and two more
@@ -339,6 +341,9 @@ class ModelComparison(RuleBasedStateMachine):
             for each in queue.filter_indexes
         ]
         check_selected(store, name, self.model)
+        lost = [at_ms for acked, at_ms in queue.losses if acked == queue.counts.acked]
+        expected = Losses(queue.counts.acked, len(lost), lost[0], lost[-1]) if lost else None
+        assert losses.read(store, find_queue(store, name)) == expected
         if not any(
             message.grouped or message.requeued for message in queue.messages
         ):  # otherwise `oldest_ms` is an estimate
@@ -364,6 +369,9 @@ class ModelComparison(RuleBasedStateMachine):
         for message_id in {edge for ids in queue.skipped if ids for edge in (ids[0], ids[-1])}:
             assert answer(store, GetMessage(name, message_id))[0].final_state.what == "forgotten"
         self.compare_notes(store, queue, name)
+        for message in [each for each in queue.messages if each.attempts or each.dead or each.redriven][-8:]:
+            history, _ = answer(store, GetHistory(name, message.message_id))
+            assert getattr(history, "traceback", "") == message.traceback
         self.compare_origins(store, queue, name)
         clock_ms = records.decode_shard(store.get(keys.SHARD_KEY)).clock_ms
         found, _ = answer(store, FindRetries(name, clock_ms))

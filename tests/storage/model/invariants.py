@@ -124,7 +124,16 @@ def check_records(store: Store) -> None:
             keys.read_u64(key[5:]): records.decode_history(value)
             for key, value in of_queues(store, b"y", {number: queue})
         }
-        noted = {keys.read_u64(key[5:]): len(value) for key, value in of_queues(store, b"N", {number: queue})}
+        traced = {key[6:]: value for key, value in store.scan(keys.traceback_prefix(number))}
+        assert int.from_bytes(traced.pop(b"", b"")) == sum(map(len, traced.values()))
+        assert set(map(keys.read_u64, traced)) <= {
+            each for first in histories.keys() - gone for each in range(first, first + histories[first].count)
+        }
+        noted = {
+            keys.read_u64(key[5:]): len(value)
+            for key, value in of_queues(store, b"N", {number: queue})
+            if not key.startswith(keys.traceback_prefix(number))
+        }
         assert queue.notes_bytes == sum(noted.values())
         assert noted.keys() <= {each for first, kept in histories.items() for each in range(first, first + kept.count)}
         assert {key for key, _ in of_queues(store, b"I", {number: queue})} == {

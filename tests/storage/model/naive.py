@@ -223,7 +223,7 @@ class Naive:
                     return Refused(refusals.QUEUE_PURGED_RECENTLY)
                 count = len(queue.messages)
                 fresh = Queue(queue.settings, queue.created_ms, queue.next_id, changed_ms=queue.changed_ms)
-                fresh.counts, fresh.activity = queue.counts, queue.activity
+                fresh.counts, fresh.activity, fresh.losses = queue.counts, queue.activity, queue.losses
                 fresh.counts.purged += count
                 fresh.ended = dict.fromkeys(range(1, queue.next_id), ("purged", self.now_ms, ""))
                 fresh.purged_ms, fresh.owner = self.now_ms, queue.owner
@@ -400,7 +400,9 @@ class Naive:
                     # the rules draw jitter per segment, which the model cannot reproduce, so it uses none
                     if delay_ms < 0:
                         delay_ms = backoff_ms(queue.settings, message.attempts, 0, 0)
-                    self.release(queue, message, delay_ms, operation.reason or NACKED, operation.give_up)
+                    self.release(
+                        queue, message, delay_ms, operation.reason or NACKED, operation.give_up, operation.traceback
+                    )
         return stale
 
     def end_leases(self, queue: Queue, operation: EndLeases) -> Settled:
@@ -438,18 +440,22 @@ class Naive:
             return False
         return operation.late and (isinstance(operation, Ack) or message.state != "dead")
 
-    def release(self, queue: Queue, message: Message, delay_ms: int, why: str, is_last: bool = False) -> None:
+    def release(
+        self, queue: Queue, message: Message, delay_ms: int, why: str, is_last: bool = False, traceback: str = ""
+    ) -> None:
         message.ready_ms = min(message.due_ms, self.now_ms)
         message.token = message.due_ms = 0
         message.requeued |= message.attempts > 1 and not message.grouped
         attempts_max = queue.settings.attempts_max
+        if message.receipt and (message.dead is None or message.redriven):
+            message.traceback = traceback
         if is_last or (attempts_max and message.attempts >= attempts_max):
-            if self.move(queue, message, why, is_final=is_last):
+            if self.move(queue, message, why, is_last, traceback):
                 pass
             elif self.level < 8 and self.lifetimes.is_over(queue, message):
                 self.expire(queue, message)
             else:
-                self.keep_dead(queue, message, why)
+                self.keep_dead(queue, message, why, traceback)
         elif delay_ms:
             message.due_ms = self.now_ms + delay_ms
         elif self.lifetimes.is_over(queue, message):
@@ -466,7 +472,8 @@ class Naive:
         else:
             self.remove(queue, message, "expired")
 
-    def keep_dead(self, queue: Queue, message: Message, why: str) -> None:
+    def keep_dead(self, queue: Queue, message: Message, why: str, traceback: str = "") -> None:
+        message.traceback = traceback
         message.due_ms, message.dead, message.redriven = DEAD, self.dead(queue, message, why), 0
         queue.counts.given_up += 1
         self.given_up += 1
@@ -488,13 +495,14 @@ class Naive:
             return None
         return destination if destination.has_capacity(count, size) else None
 
-    def move(self, queue: Queue, message: Message, why: str, is_final: bool = False) -> bool:
+    def move(self, queue: Queue, message: Message, why: str, is_final: bool = False, traceback: str = "") -> bool:
         """Move a message to the dead-letter queue, if that can accept it."""
         destination = self.destination(queue, 1, message.bytes)
         if destination is None or (destination.settings.fifo and not message.options.group):
             return False
         queue.counts.given_up += 1
         self.given_up += 1
+        message.traceback = traceback
         moved = self.transfer(queue, message, destination, self.dead(queue, message, why), why=why)
         if self.level >= 8 and message.receipt and not is_final:
             queue.forwards[message.message_id] = message.receipt, moved, self.now_ms + limits.LATE_ACK_MS
@@ -524,6 +532,7 @@ class Naive:
         if self.level >= 10:
             moved.origin = message.origin_in(next(name for name, each in self.queues.items() if each is queue))
         moved.topic, moved.publish_id = message.topic, message.publish_id
+        moved.traceback = message.traceback
         moved.rank = rank(destination.settings, kept.priority, self.now_ms)
         self.arrive(destination, moved)
         self.links.join(*(name for name, each in self.queues.items() if each is queue or each is destination))
@@ -532,6 +541,8 @@ class Naive:
         return moved
 
     def remove(self, queue: Queue, message: Message, what: str, why: str = "") -> None:
+        if self.level >= 11 and what in ("expired", "dropped") and message.state != "dead":
+            queue.losses.append((queue.counts.acked, self.now_ms))
         queue.messages.remove(message)
         queue.ended[message.message_id] = (what, self.now_ms, why)
         queue.had_key[message.message_id] = message.options.key

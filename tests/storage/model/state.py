@@ -60,6 +60,7 @@ class Message:
     """The index of the log entry in which it arrived or was last edited."""
     seen: set[int] = field(default_factory=set)
     """The filter indexes that it has been matched against."""
+    traceback: str = ""
 
     def origin_in(self, queue: str) -> Origin:
         if self.origin is None and self.dead is not None and not self.redriven:
@@ -139,6 +140,8 @@ class Queue:
     """A unique number that distinguishes queues with the same name."""
     purged_ms: int = 0
     activity: Activity = field(default_factory=Activity)
+    losses: list[tuple[int, int]] = field(default_factory=list)
+    """For each lost message, the count of acks and the time."""
     forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
     """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
     former_delays: list[tuple[int, int]] = field(default_factory=list)

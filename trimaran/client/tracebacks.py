@@ -1,0 +1,40 @@
+"""Formats the traceback that a nack stores with its message."""
+
+from itertools import groupby
+from traceback import format_exception
+
+TRACEBACK_BYTES_MAX = 16_000
+PART_BYTES_MAX = 2000
+"""Size limit for one frame, or for the text of one exception."""
+
+
+def format_traceback(error: BaseException) -> str:
+    """Format an exception with its causes, and without local variables. Returns "" if it was never raised.
+
+    If the text is too long, each stack loses its middle frames: the first have the application, and the last the error.
+    """
+    trace = error.__traceback__
+    if trace is None and error.__cause__ is None:
+        return ""
+    try:
+        while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith("trimaran.tasks."):
+            trace = trace.tb_next
+        parts = [shorten(part, PART_BYTES_MAX) for part in format_exception(type(error), error, trace)]
+    except Exception:  # An exception's attributes can run any code, and must not prevent the nack.
+        return ""
+    runs = [list(run) for _, run in groupby(parts, lambda part: part.lstrip(" |").startswith('File "'))]
+    for kept in (len(parts), 32, 16, 8, 4):
+        shortened = ([*run[:kept], "  ...\n", *run[-kept:]] if len(run) > 2 * kept else run for run in runs)
+        text = "".join(map("".join, shortened))
+        if len(text.encode()) <= TRACEBACK_BYTES_MAX:
+            break
+    return text
+
+
+def shorten(text: str, bytes_max: int = TRACEBACK_BYTES_MAX) -> str:
+    """Escape lone surrogates, and cut out the middle of a text that is too long."""
+    encoded = text.encode(errors="backslashreplace")
+    if len(encoded) > bytes_max:
+        half = bytes_max // 2 - 3
+        encoded = encoded[:half] + b"\n...\n" + encoded[-half:]
+    return encoded.decode(errors="ignore")
