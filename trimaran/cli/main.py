@@ -9,7 +9,7 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Annotated
 
@@ -187,12 +187,12 @@ def installed_app() -> App:
     return app
 
 
-def command_first(tokens: Sequence[str]) -> list[str]:
+def command_first(tokens: Sequence[str], build: Callable[[bool], App] = _app) -> list[str]:
     """Move a command's words before its options, and resolve `VERBS`. Raises `CycloptsError` and `UsageError`.
 
     No group takes a positional argument, so a word after a group's name is a subcommand or a mistake.
     """
-    app = _app(False)
+    app = build(False)
     path: list[str] = []
     options: list[str] = []
     rest = list(tokens)
@@ -206,13 +206,13 @@ def command_first(tokens: Sequence[str]) -> list[str]:
             del rest[:end]
         elif word in app:
             path.append(word)
-            check_platform(path)  # before the command is imported
+            check_platform([*path, *rest[1:]])  # before the command is imported
             app = app[word]
             del rest[0]
         elif flag.startswith("-") or {*app.help_flags, *app.version_flags}.intersection(rest):
             break
         else:
-            raise UnknownCommandError(app=app if path else _app(True), unused_tokens=[printable(word)], verbose=False)
+            raise UnknownCommandError(app=app if path else build(True), unused_tokens=[printable(word)], verbose=False)
     return [*path, *options, *rest]
 
 
