@@ -20,7 +20,9 @@ from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.access.temporary_keys import stored_id
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.public_url import PUBLIC_URL
+from trimaran.storage.levels import CLUSTER_COOKIE_LEVEL
 from trimaran.storage.rights import Right
 
 COOKIE = "trimaran"
@@ -45,7 +47,7 @@ async def authenticate(request: web.Request) -> Grant:
         return Grant(None, known.error, known.throttle)
     if "Authorization" in request.headers or not known.keys:
         return await identify(request, Right.OBSERVE)
-    cookie = _COOKIE.fullmatch(request.cookies.get(COOKIE, ""))
+    cookie = _COOKIE.fullmatch(request.cookies.get(own_cookie(request)) or request.cookies.get(COOKIE, ""))
     if cookie is None:
         raise SignInNeededError
     key_id, until_s, signature = cookie.groups()
@@ -64,9 +66,18 @@ def set_session_cookie(response: web.StreamResponse, request: web.Request, key: 
     until_s = int(time.time()) + SESSION_S
     value = f"{key.presented_id}.{until_s}.{_signature(key, until_s)}"
     path = path or cookie_path(request)
-    response.set_cookie(
-        COOKIE, value, path=path, max_age=SESSION_S, httponly=True, samesite="Lax", secure=is_https(request)
-    )
+    secure = is_https(request)
+    for name in (COOKIE, own_cookie(request)):
+        response.set_cookie(name, value, path=path, max_age=SESSION_S, httponly=True, samesite="Lax", secure=secure)
+
+
+def own_cookie(request: web.Request) -> str:
+    """Return the name of this cluster's copy of the cookie. All ports of a host share `COOKIE`, and overwrite it.
+
+    There is no copy during an upgrade, because a sign-out at an older node would not delete it.
+    """
+    status = request.app[CLIENT].status()
+    return f"{COOKIE}-{status.cluster}" if status.cluster and status.level >= CLUSTER_COOKIE_LEVEL else COOKIE
 
 
 def is_https(request: web.Request) -> bool:

@@ -8,17 +8,23 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from trimaran.api.access import authentication
-from trimaran.api.console.access import COOKIE, cookie_path, set_session_cookie
+from trimaran.api.console.access import COOKIE, cookie_path, own_cookie, set_session_cookie
 from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.identity.issuers import ISSUERS
+from trimaran.storage.levels import CLUSTER_COOKIE_LEVEL
 
 _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show the sign-in form."""
+    """Show the sign-in form, or continue if the cookie of a sign-in has arrived."""
+    if "check" in visit.request.query:
+        if COOKIE in visit.request.cookies:
+            return visit.redirect(next_path(visit.request.query.get("to", "")))
+        remedy = "Allow cookies for this site, and check that your proxy passes them."
+        return await render_form(visit, 200, "The sign-in failed, because its cookie did not arrive.", remedy)
     why = "Your session has ended. Sign in again." if visit.request.query.get("why") else ""
     return await render_form(visit, 200, why)
 
@@ -45,15 +51,20 @@ async def post(visit: Visit) -> web.Response:
         key = await authentication.sign_in(visit.request, key_id.strip(), secret.strip())
     except Problem as problem:
         return await render_form(visit, 401, problem.document["detail"])
-    response = visit.redirect(next_path(visit.form.get("to", "")))
+    to = next_path(visit.form.get("to", ""))
+    if "text/html" in visit.request.headers.get("Accept", "") and visit.level >= CLUSTER_COOKIE_LEVEL:
+        to = f"/console/sign-in?{urlencode({'check': 'cookie', 'to': to})}"
+    response = visit.redirect(to)
     set_session_cookie(response, visit.request, key)
     return response
 
 
 async def sign_out(visit: Visit) -> web.Response:
-    """Delete the session cookie."""
+    """Delete the session's cookies. A node that does not know its own copy's name deletes every copy."""
     response = visit.redirect("/console/sign-in")
-    response.del_cookie(COOKIE, path=cookie_path(visit.request))
+    own = own_cookie(visit.request)
+    for name in (COOKIE, *(each for each in visit.request.cookies if each.startswith(own))):
+        response.del_cookie(name, path=cookie_path(visit.request))
     return response
 
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 
 import pytest
+from aiohttp import ClientSession, CookieJar
+from msgspec.structs import replace
 
-from tests.api.fake_client import gateway
+from tests.api.fake_client import Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor, visited
@@ -131,3 +134,44 @@ async def test_sign_in_page_shows_nothing_of_the_cluster(visitor: Visitor, has_l
     for page in (await visitor.get("/sign-in"), refused, await visitor.get("", Authorization=basic(ADMIN, "guess"))):
         assert [word for word in ("n1", "nodes", "leader") if word in page.text] == []
     assert "1 of 1 nodes" in (await visitor.get("", Authorization=basic(ADMIN, SECRET))).text
+
+
+def change_status(node: Gateway, **changes: object) -> None:
+    status = replace(node.client.status(), **changes)
+    node.client.status = lambda: status
+
+
+async def test_sessions_of_two_clusters_on_one_host_are_independent(visitor: Visitor) -> None:
+    async with keyed_gateway() as other, ClientSession(cookie_jar=CookieJar(unsafe=True)) as browser:
+        make_key(other, ADMIN, "other", "admin")
+        change_status(visitor.node, cluster="aaaa1111")
+        change_status(other, cluster="bbbb2222")
+        browser.headers.update({"Sec-Fetch-Site": "same-origin", "Accept": "text/html"})
+        first, second = (f"http://127.0.0.1:{node.port}/console" for node in (visitor.node, other))
+
+        async def named_clusters() -> list[str]:
+            pages = [await (await browser.get(url)).text() for url in (first, second)]
+            return re.findall(">(aaaa1111|bbbb2222)<", "".join(pages))
+
+        for url, secret in ((first, SECRET), (second, "other")):
+            assert str((await browser.post(f"{url}/sign-in", data={"id": ADMIN, "secret": secret})).url) == url
+        assert await named_clusters() == ["aaaa1111", "bbbb2222"]
+        await browser.post(f"{first}/sign-out")
+        assert await named_clusters() == ["bbbb2222"]
+        change_status(other, cluster="")
+        await browser.post(f"{second}/sign-out")
+        assert not browser.cookie_jar
+
+
+@pytest.mark.parametrize(("level", "names"), [(10, ["trimaran"]), (11, ["trimaran", "trimaran-a1"])])
+async def test_session_keeps_the_released_cookie(visitor: Visitor, level: int, names: list[str]) -> None:
+    change_status(visitor.node, cluster="a1", level=level)
+    page = await visitor.send("/sign-in", {"id": ADMIN, "secret": SECRET}, follow=False)
+    assert [each.partition("=")[0] for each in page.headers.getall("Set-Cookie")] == names
+    assert "hush" in (await visitor.get("/queues/other", Cookie=await signed_in(visitor, ADMIN))).text
+
+
+async def test_sign_in_without_cookies_says_why_it_failed(visitor: Visitor) -> None:
+    page = await visitor.send("/sign-in", {"id": ADMIN, "secret": SECRET, "to": "/console/queues"}, Accept="text/html")
+    assert "Allow cookies" in page.text
+    assert page.form(to="/console/queues")
