@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
-from trimaran.api.console import selection
+from trimaran.api.console import consumers, selection
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import invalid
@@ -18,7 +18,7 @@ from trimaran.api.native.overview.problems import problem_out, problems_of
 from trimaran.api.native.overview.push import target_problems, visible_targets
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.api.native.overview.stuck import StuckWork, find_stuck_messages
-from trimaran.api.responses import HoldersOut, PageOut, QueueOut, SearchOut, WaitingOut
+from trimaran.api.responses import LiveConsumersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.diagnosis.problems import sort_by_severity
 from trimaran.storage.levels import LIST_WAITING_LEVEL
@@ -42,9 +42,8 @@ async def show(visit: Visit) -> web.Response:
     if not visit.may(Right.READ, name):
         return await visit.render("queue.html", **summary, messages=None)
     filters = {each: params[each] for each in _FILTERS if params.get(each)}
-    # Unlike the other filters, this one may be empty: it then selects the messages with an empty reason.
-    if "reason_type" in params:
-        filters["reason_type"] = params["reason_type"]
+    # Unlike the other filters, these may be empty: they then select the messages without a reason or a task.
+    filters |= {each: params[each] for each in ("reason_type", "task") if each in params}
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
 
     def query(**changed: object) -> str:
@@ -118,13 +117,13 @@ async def show_flow(visit: Visit) -> web.Response:
 async def show_consumers(visit: Visit) -> web.Response:
     """List the consumers that wait for messages or hold leases, and their filters."""
     name = visit.path_params["queue"]
-    found = await visit.get(path_of(name, "holders"), returns=HoldersOut)
+    live = await visit.get("/v1/live-consumers", returns=LiveConsumersOut, queue=name)
     waiting = (
         await visit.get_from_leader(path_of(name, "waiting"), returns=WaitingOut)
         if visit.level >= LIST_WAITING_LEVEL
         else None
     )
-    return await visit.render("queue_consumers.html", **await _summary(visit), **found, waiting=waiting)
+    return await visit.render("queue_consumers.html", **await _summary(visit), live=live, waiting=waiting)
 
 
 async def _summary(visit: Visit) -> dict[str, Any]:
@@ -165,5 +164,5 @@ async def _summary(visit: Visit) -> dict[str, Any]:
 PAGES = (
     Page("/console/queues/{queue}", show, post),
     Page("/console/queues/{queue}/flow", show_flow),
-    Page("/console/queues/{queue}/consumers", show_consumers),
+    Page("/console/queues/{queue}/consumers", show_consumers, consumers.release),
 )

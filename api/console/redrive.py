@@ -11,10 +11,10 @@ from aiohttp import web
 
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
-from trimaran.api.http.problem import invalid
+from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, RedrivesOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import REASON_TYPE_LEVEL
+from trimaran.storage.levels import REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.rights import Right
 
@@ -27,57 +27,57 @@ def grouping(visit: Visit) -> str:
     return "reason_type" if visit.level >= REASON_TYPE_LEVEL else "reason"
 
 
+async def task_groups(visit: Visit, queue: str) -> DeadLettersOut | None:
+    """Group dead letters by task, if any has one. This reads their bodies, so it spares the leader."""
+    if visit.level >= TASK_VIEWS_LEVEL:
+        with suppress(Problem, ClusterError):  # the caller then groups by reason, and reports that request's error
+            found = await visit.read_local(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by="task")
+            return found if any(group["task"] for group in found["groups"]) else None
+    return None
+
+
 def reason_link(visit: Visit, dead: DeadOut) -> dict[str, str]:
     """Return the parameters of this page that select the group of a dead letter."""
     by = grouping(visit)
-    return {
-        "reason": dead["reason"] if by == "reason" else reason_type(dead["reason"]),
-        "from": dead["queue"],
-        "by": by,
-    }
+    reason = dead["reason"] if by == "reason" else reason_type(dead["reason"])
+    return {"reason": reason, "from": dead["queue"], "by": by}
 
 
 async def show(visit: Visit) -> web.Response:
     """Show the reasons, the tasks, and a preview for the selected reason."""
     queue = visit.path_params["queue"]
     params = visit.request.query
-    reason = params.get("reason")
-    source = params.get("from", "")
-    found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by=grouping(visit))
+    if by_task := await task_groups(visit, queue):
+        found = by_task
+    else:
+        found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by=grouping(visit))
     tasks = (await visit.get(path_of(queue, "redrive"), returns=RedrivesOut))["tasks"]
     preview = None
     # Check the right before requesting a preview, because a refused request would appear in the audit log.
     may_move = visit.may(Right.MANAGE, queue)
     if found["groups"] and may_move and not visit.is_stale:
         with suppress(ClusterError):  # without a leader nothing can be moved, as the page's banner explains
-            preview = await visit.call(
-                "POST",
-                path_of(queue, "redrive"),
-                {"dry_run": True, **_reason_filter(reason, source, _field(params))},
-                returns=PreviewOut,
-            )
+            dry_run = {"dry_run": True, **_filter(params, params.get("reason"))}
+            preview = await visit.call("POST", path_of(queue, "redrive"), dry_run, returns=PreviewOut)
     return await visit.render(
         "redrive.html",
         queue=queue,
         groups=found["groups"][:GROUPS_MAX],
         is_complete=found["complete"] and len(found["groups"]) <= GROUPS_MAX,
         tasks=tasks,
-        reason=reason,
-        source=source,
-        by=_field(params),
-        group_by=grouping(visit),
+        reason=params.get("reason"),
         is_running=any(task["state"] == "running" for task in tasks),
         preview=preview,
         may_move=may_move,
     )
 
 
-def _field(given: Mapping[str, str]) -> str:
-    return "reason_type" if given.get("by") == "reason_type" else "reason"
-
-
-def _reason_filter(reason: str | None, source: str, field: str) -> dict[str, Any]:
-    return {} if reason is None else {"filter": {"dead": {field: [reason], "queue": [source]}}}
+def _filter(given: Mapping[str, str], reason: str | None) -> dict[str, Any]:
+    dead = {"task": [given["task"]]} if "task" in given else {}
+    if reason is not None:
+        field = "reason_type" if given.get("by") == "reason_type" else "reason"
+        dead |= {field: [reason], "queue": [given.get("from", "")]}
+    return {"filter": {"dead": dead}} if dead else {}
 
 
 def _reason(form: dict[str, str]) -> str | None:
@@ -97,7 +97,7 @@ async def post(visit: Visit) -> web.Response:
         limit: dict[str, Any] = {"rate": {"messages": int(rate)}} if rate.isdecimal() and len(rate) < 8 else {}
         if not form.get("beyond"):
             limit["last_id"] = read_number(form, "last_id")
-        await visit.call("POST", path, _reason_filter(_reason(form), form.get("from", ""), _field(form)) | limit)
+        await visit.call("POST", path, _filter(form, _reason(form)) | limit)
         return visit.redirect(here, "redriving")
     if not task.isdecimal():
         raise invalid("task", "this is not a task number", "Go back and use one of the page's buttons.")

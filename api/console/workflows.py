@@ -1,4 +1,4 @@
-"""The list of a queue's workflows, and the page of one: its progress, its failed steps, retry and cancel."""
+"""The list of a queue's workflows, and the page of one: its progress, its steps, retry and cancel."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from aiohttp import web
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.responses import ListedOut, QueueOut, WorkflowOut, WorkflowsOut
+from trimaran.api.responses import ListedOut, QueueOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import WORKFLOWS_LEVEL
+from trimaran.storage.levels import TASK_VIEWS_LEVEL, WORKFLOWS_LEVEL
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.records.workflows import STATUSES, STEP_KEY_PREFIX
 from trimaran.storage.rights import Right
@@ -42,6 +42,10 @@ async def show(visit: Visit) -> web.Response:
     if visit.level < WORKFLOWS_LEVEL:
         return await _explain_level(visit)
     workflow = await visit.get(_api_path(visit), returns=WorkflowOut)
+    page = None
+    if visit.level >= TASK_VIEWS_LEVEL:
+        start = visit.request.query.get("start") or 0
+        page = await visit.get(f"{_api_path(visit)}/steps", returns=WorkflowStepsOut, start=start)
     steps = workflow["steps"]
     failures = workflow["failures"]
     is_open = workflow["ended"] is None
@@ -52,6 +56,7 @@ async def show(visit: Visit) -> web.Response:
     return await visit.render(
         "workflow.html",
         workflow=workflow,
+        step_page=page,
         retryable=retryable,
         unlisted=max(0, steps["dead"] + steps["failed"] - len(failures)),
         redrive_queues=sorted({each["queue"] for each in retryable}) if steps["dead"] > len(dead) else [],

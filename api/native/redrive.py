@@ -11,6 +11,7 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import CHANGE
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Id, Time, describe, ref
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
@@ -35,12 +36,14 @@ from trimaran.storage.operations.redrive import (
     CancelRedrive,
     DeadLetterGroup,
     GetRedrive,
+    GroupByTask,
     GroupDeadLetters,
     ListRedrives,
     PreviewRedrive,
     RedriveTask,
     RetryDeadLetter,
     StartRedrive,
+    TaskGroups,
 )
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.reason_types import reason_type
@@ -54,13 +57,14 @@ SCANS_MAX = 100
 GROUPS_MAX = 1000
 """Number of groups after which a response ends. The last scan may add more."""
 
+_GROUP_BY = ["reason", "reason_type", "task"]
 _FILTERS_ON: dict[str, FilterScope] = {"dead": "attributes", "attributes": "attributes", "body": "body"}
 
 
 _Filter = Annotated[msgspec.Raw, describe(type="object")]
 _Dead = Annotated[
     msgspec.Raw,
-    describe("A filter on queue, reason, reason_type, attempts, consumer, sent_ms, given_up_ms.", type="object"),
+    describe("A filter on queue, task, reason, reason_type, attempts, consumer, sent_ms, given_up_ms.", type="object"),
 ]
 _LastId = Annotated[
     int,
@@ -153,14 +157,15 @@ class PreviewOut(msgspec.Struct):
 class DeadGroupOut(msgspec.Struct):
     """Dead letters with the same source queue and reason."""
 
-    reason: Annotated[str, describe("The reason, or its type if the letters are grouped by reason_type.")]
+    reason: Annotated[str, describe("The reason, or its type if the letters are grouped by reason_type or task.")]
     queue: str
     count: Id
     first_id: Id
     last_id: Id
     first_given_up: Time
     last_given_up: Time
-    example: Annotated[str, describe("In a group by reason_type, the whole reason of last_id.")] | UnsetType = UNSET
+    example: Annotated[str, describe("If `reason` is a type, the whole reason of last_id.")] | UnsetType = UNSET
+    task: Annotated[str, describe("In a group by task, its name; empty for other messages.")] | UnsetType = UNSET
 
 
 class DeadLettersOut(msgspec.Struct):
@@ -244,9 +249,10 @@ def _destinations(redrive: Redrive) -> dict[str, int]:
     return dict(moved)
 
 
-def _group(group: DeadLetterGroup, example: str | UnsetType) -> DeadGroupOut:
+def _group(group: DeadLetterGroup, task: str | UnsetType, reason: str, by: str) -> DeadGroupOut:
+    example = UNSET if by == "reason" else group.reason
     times = timestamp(group.first_ms), timestamp(group.last_ms)
-    return DeadGroupOut(group.reason, group.queue, group.count, group.first_id, group.last_id, *times, example)
+    return DeadGroupOut(reason, group.queue, group.count, group.first_id, group.last_id, *times, example, task)
 
 
 # --- handlers ---------------------------------------------------------------------------------------------------------
@@ -277,20 +283,18 @@ async def start_redrive(request: web.Request) -> web.Response:
 
 
 async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response:
-    looked = held = after = 0
-    complete = False
+    looked = held = 0
     destinations: Counter[str] = Counter()
     for _ in range(SCANS_MAX):
         found = (await submit(request, wanted)).outcome
-        looked = looked + found.looked
-        held = held + found.held
+        looked += found.looked
+        held += found.held
         destinations.update(found.destinations)
-        after = found.upto
-        complete = found.complete
-        if complete:
+        if found.complete:
             break
-        wanted = msgspec.structs.replace(wanted, after=after)
-    return respond(request, PreviewOut(True, looked, held, dict(sorted(destinations.items())), complete, after))
+        wanted = msgspec.structs.replace(wanted, after=found.upto)
+    counts = dict(sorted(destinations.items()))
+    return respond(request, PreviewOut(True, looked, held, counts, found.complete, found.upto))
 
 
 async def retry_dead_letter(request: web.Request) -> web.Response:
@@ -341,36 +345,32 @@ async def undo_redrive(request: web.Request) -> web.Response:
 
 
 async def group_dead_letters(request: web.Request) -> web.Response:
-    """Count a queue's dead letters by reason or by its type, most frequent first."""
-    is_by_type = choice(request, "group_by", "reason", "reason_type") == "reason_type"
-    examples: dict[tuple[str, str], str] = {}
+    """Count a queue's dead letters by reason, by its type, or by task and type, most frequent first."""
+    by = choice(request, "group_by", *_GROUP_BY)
+    scan = GroupByTask if by == "task" else GroupDeadLetters
     queue = queue_name(request)
     after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
-    complete = False
-    groups: dict[tuple[str, str], DeadLetterGroup] = {}
-    headers: dict[str, str] = {}
+    groups: dict[tuple[str | UnsetType, str, str], DeadLetterGroup] = {}
     for _ in range(SCANS_MAX):
-        (found, _), headers = await query(request, GroupDeadLetters(queue, after))
-        for group in found.groups:
-            key = reason_type(group.reason) if is_by_type else group.reason, group.queue
-            known = groups.get(key)
-            if is_by_type and (known is None or group.last_id > known.last_id):
-                examples[key] = group.reason
-            groups[key] = msgspec.structs.replace(group, reason=key[0]) if known is None else joined(known, group)
+        (found, _), headers = await query(request, scan(queue, after))
+        request[GRANT] = request[GRANT]._replace(throttle=None)  # a request counts once towards its rate quota
+        for position, group in enumerate(found.groups):
+            task = found.tasks[position] if isinstance(found, TaskGroups) else UNSET
+            key = task, group.reason if by == "reason" else reason_type(group.reason), group.queue
+            groups[key] = joined(groups[key], group) if key in groups else group
         after = found.upto
-        complete = found.complete
-        if complete or len(groups) >= GROUPS_MAX:
+        if found.complete or len(groups) >= GROUPS_MAX:
             break
-    by_count = sorted(groups.values(), key=lambda group: (-group.count, group.first_id))
-    listed = [_group(group, examples.get((group.reason, group.queue), UNSET)) for group in by_count]
-    return respond(request, DeadLettersOut(listed, complete, after), headers=headers)
+    listed = [_group(group, task, reason, by) for (task, reason, _), group in groups.items()]
+    listed.sort(key=lambda group: (-group.count, group.first_id))
+    return respond(request, DeadLettersOut(listed, found.complete, after), headers=headers)
 
 
 _TASKS = "/v1/queues/{queue}/redrive"
 _TASK = f"{_TASKS}/{{task}}"
 _DEAD_LETTERS = "/v1/queues/{queue}/dead-letters"
 _RETRY = "/v1/queues/{queue}/messages/{message_id}/retry"
-_GROUPING = [in_query("group_by", {"enum": ["reason", "reason_type"], "default": "reason"}), AFTER_ID, CONSISTENCY]
+_GROUPING = [in_query("group_by", {"enum": _GROUP_BY, "default": "reason"}), AFTER_ID, CONSISTENCY]
 _STARTED = {201: RedriveOut, 200: PreviewOut}
 ROUTES = (
     Route("GET", _DEAD_LETTERS, group_dead_letters, Right.READ, None, {200: DeadLettersOut}, _GROUPING),

@@ -250,6 +250,9 @@ EXAMPLES: tuple[Example, ...] = (
     # --- dead letters -------------------------------------------------------------------------------------------------
     Example("PUT /v1/queues/trips", {"attempts_max": 1, "dead_letter_queue": "dead"}, 201),
     Example("POST /v1/queues/trips/messages", {"body": "to Fiji"}, 201),
+    Example("POST /v1/queues/trips/receive", {"consumer": "worker 2"}),
+    Example("GET /v1/live-consumers?queue=trips"),
+    Example("POST /v1/queues/trips/messages/1/release", {"last_delivered": _AT}, 204),
     Example("POST /v1/queues/trips/receive", {"consumer": "worker 1"}, key="e2b8"),
     Example("POST /v1/queues/trips/nack", {"receipts": [_TRIP], "reason": "no wind"}),
     Example(
@@ -393,6 +396,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("POST /v1/queues/images/complete", {"receipt": "142824652cd5494c52", "result": "small.png"}, 204),
     Example("GET /v1/queues/images/workflows?status=succeeded"),
     Example("GET /v1/queues/images/workflows/w7?wait_ms=1000"),
+    Example("GET /v1/queues/images/workflows/w7/steps"),
     Example("GET /v1/queues/images/workflows/w7/result", response={"items": [{"result": "small.png"}]}),
     Example("POST /v1/queues/images/workflows/w7/cancel", status=204),
     # --- push targets -------------------------------------------------------------------------------------------------
@@ -415,6 +419,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("DELETE /v1/queues/hooks/push", status=204),
     # --- checks -------------------------------------------------------------------------------------------------------
     Example("POST /v1/queues/hooks/check", {"lease_ms": 60_000}, 204),
+    Example("POST /v1/queues/hooks/loss/check", {"retention_ms": 3_600_000}, response={"messages_dropped": 0}),
     Example("POST /v1/queues/hooks/push/check", {"url": PUSH_URL}, response={"differences": ["url"]}),
     Example("POST /v1/topics/news/check", {"fifo": True}, 204),
     Example("POST /v1/topics/news/subscriptions/all/check", {"queue": "hooks"}, 204),

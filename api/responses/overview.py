@@ -41,6 +41,7 @@ class ProblemFoundOut(TypedDict):
     queue: NotRequired[str]
     message_id: NotRequired[int]
     schedule: NotRequired[str]
+    strict_only: NotRequired[bool]
 
 
 class ProblemsOut(TypedDict):
@@ -87,6 +88,7 @@ class HolderOut(TypedDict):
     message_id: int
     since: str
     until: str
+    address: str
 
 
 class HoldersOut(TypedDict):
@@ -105,6 +107,28 @@ class WaitingConsumerOut(TypedDict):
 class WaitingOut(TypedDict):
     waiting: list[WaitingConsumerOut]
     more: int
+
+
+class HeldMessageOut(TypedDict):
+    message_id: int
+    since: str
+    last_delivered: str
+
+
+class LiveConsumerOut(TypedDict):
+    queue: str
+    consumer: str
+    host: str
+    pid: int
+    address: str
+    key: str
+    messages: list[HeldMessageOut]
+
+
+class LiveConsumersOut(TypedDict):
+    consumers: list[LiveConsumerOut]
+    more: int
+    incomplete: list[str]
 
 
 class DeadSummaryOut(TypedDict):

@@ -67,3 +67,16 @@ class WorkflowOut(TypedDict):
     ended: str | None
     failures: list[FailedStepOut]
     blocked_by: list[str]
+
+
+class WorkflowStepOut(TypedDict):
+    node: int
+    name: str
+    state: str
+    queue: NotRequired[str]
+    message_id: NotRequired[int]
+
+
+class WorkflowStepsOut(TypedDict):
+    steps: list[WorkflowStepOut]
+    next: NotRequired[int]

@@ -7,7 +7,13 @@ import re
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, PATTERN_KINDS_LEVEL, REASON_TYPE_LEVEL, RETRY_DEAD_LETTER_LEVEL
+from trimaran.storage.levels import (
+    LEVEL_MIN,
+    PATTERN_KINDS_LEVEL,
+    REASON_TYPE_LEVEL,
+    RETRY_DEAD_LETTER_LEVEL,
+    TASK_VIEWS_LEVEL,
+)
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
@@ -17,10 +23,13 @@ from trimaran.storage.roles import before_kinds
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
 EVERY_LETTER = RedriveFilter()
+TASK_KEY = re.compile(r'"task"\s*:')
 _REASON_TYPE = re.compile(r'"reason_type"\s*:')
 
 
 def _level_of_filter(selected: RedriveFilter) -> int:
+    if TASK_KEY.search(selected.dead):
+        return TASK_VIEWS_LEVEL
     return REASON_TYPE_LEVEL if _REASON_TYPE.search(selected.dead) else LEVEL_MIN
 
 
@@ -225,6 +234,12 @@ class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=50):
     """Only ids above this one."""
 
 
+class GroupByTask(GroupDeadLetters, frozen=True, tag=168):
+    """Also separate the groups by the task that each body names. The outcome is a `TaskGroups`."""
+
+    traits = Traits(TASK_VIEWS_LEVEL, Right.READ, Scope.QUEUE)
+
+
 class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=16):
     """A redrive task, and the queue that it belongs to."""
 
@@ -284,6 +299,12 @@ class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=50):
     """Whether the scan reached the end of the queue."""
 
 
+class TaskGroups(DeadLetterGroups, frozen=True, tag=168):
+    """Groups of dead letters, and the task of each."""
+
+    tasks: list[str]
+
+
 RedriveOperation = StartRedrive | CancelRedrive | RetryDeadLetter
-RedriveQuery = GetRedrive | ListRedrives | PreviewRedrive | GroupDeadLetters
-RedriveOutcome = RedriveTask | RedriveTasks | RedrivePreview | DeadLetterGroups | Retried
+RedriveQuery = GetRedrive | ListRedrives | PreviewRedrive | GroupDeadLetters | GroupByTask
+RedriveOutcome = RedriveTask | RedriveTasks | RedrivePreview | DeadLetterGroups | TaskGroups | Retried

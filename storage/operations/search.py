@@ -11,13 +11,16 @@ from trimaran.storage.levels import (
     BROWSE_BY_STATE_LEVEL,
     LEVEL_MIN,
     LIST_WAITING_LEVEL,
+    LIVE_CONSUMERS_LEVEL,
     PRESENCE_LEVEL,
     STUCK_QUERIES_LEVEL,
+    TASK_VIEWS_LEVEL,
 )
 from trimaran.storage.operations.command import Returns, distinct
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.operations.settle import Claim
 from trimaran.storage.operations.traits import Scope, Traits
+from trimaran.storage.records.queues import Losses
 from trimaran.storage.rights import Right
 
 LAST_NUMBER = 2**32 - 1
@@ -97,6 +100,13 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     """Only dead letters with this type of reason (`storage.queries.reason_types`)."""
     source: str = ""
     """Only dead letters from this queue."""
+    task: str | None = None
+    """Only dead letters of this task (`storage.queries.task_names`)."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        """See `Returns`."""
+        return LEVEL_MIN if self.task is None else TASK_VIEWS_LEVEL
 
 
 class MessageSummary(msgspec.Struct, array_like=True, frozen=True):
@@ -186,6 +196,34 @@ class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=82):
     more: int
 
 
+class ListLeases(Returns["LeaseList"], frozen=True, tag=215):
+    """List the oldest leases that one bounded scan finds, or only that of `message_id`."""
+
+    traits = Traits(LIVE_CONSUMERS_LEVEL, Right.READ, Scope.QUEUE)
+
+    queue: str
+    limit: int
+    message_id: int | None = None
+
+
+class LeasedMessage(msgspec.Struct, array_like=True, frozen=True):
+    """A message, and its delivery as a date and as an age. No client may get `token`, which settles the message."""
+
+    queue: str
+    message_id: int
+    token: int
+    consumer: str
+    last_ms: Instant
+    since_ms: Since
+
+
+class LeaseList(msgspec.Struct, array_like=True, frozen=True, tag=215):
+    """Leased messages, oldest lease first, and the number of the queue's other leased messages."""
+
+    messages: list[LeasedMessage]
+    more: int
+
+
 class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=150):
     """List the leases of consumers in one bounded scan. The leader leaves out those that are subscribed."""
 
@@ -213,9 +251,18 @@ class AbandonedLeasesWithExpiries(AbandonedLeases, frozen=True, tag=181):
     """For each claim, when its lease ends. These are for `EndLeases`, so they stay in cluster time."""
 
 
-SearchQuery = SearchMessages | SearchContent | ListHolders | ListWaiting | BrowseByState | FindAbandonedLeases
+SearchQuery = (
+    SearchMessages | SearchContent | ListHolders | ListLeases | ListWaiting | BrowseByState | FindAbandonedLeases
+)
 SearchOutcome = (
-    MessagesFound | ContentFound | HolderList | WaitingList | Browsed | AbandonedLeases | AbandonedLeasesWithExpiries
+    MessagesFound
+    | ContentFound
+    | HolderList
+    | LeaseList
+    | WaitingList
+    | Browsed
+    | AbandonedLeases
+    | AbandonedLeasesWithExpiries
 )
 
 
@@ -262,7 +309,7 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
     consumer: str
 
 
-class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
+class SampledQueue(msgspec.Struct, array_like=True, frozen=True):
     """The worst cases among the inspected messages of a queue. The caller decides whether they are worth reporting."""
 
     queue: str
@@ -272,12 +319,23 @@ class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
     """The first message of the FIFO group that has been blocked longest."""
 
 
+class StuckQueue(SampledQueue, frozen=True):
+    """With the fields that replicas send from level 11 on."""
+
+    oldest_lease: StuckMessage | None = None
+    """Its `since_ms` is the start of the lease."""
+    newest_lease_ms: Since = 0
+    losses: Losses | None = None
+
+
 class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=115):
     """Results for a prefix of the requested queues, in the same order. It has at least one unless none was asked."""
 
     queues: list[StuckQueue]
 
 
+SKIPPING = "skipping"
+"""The cause for a schedule that skips its runs, because its previous message has not finished for too long."""
 RAN_AHEAD = "ran_ahead"
 """The cause for a schedule that pauses, because it sent the present runs before the calendar was set back."""
 
@@ -290,7 +348,7 @@ class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
     """Its destination; empty if it publishes to `topic`."""
     topic: str
     cause: str
-    """A refusal code, `RAN_AHEAD`, or a sentence from the leader."""
+    """A refusal code, `RAN_AHEAD`, `SKIPPING`, or a sentence from the leader."""
     last_sent_ms: Instant
     """The time of its last successful run; 0 if there was none."""
     has_ended: bool

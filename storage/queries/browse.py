@@ -14,6 +14,7 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END
 from trimaran.storage.lookup import find_chunk, find_queue, read_messages, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
@@ -22,6 +23,7 @@ from trimaran.storage.properties import decode_properties
 from trimaran.storage.queries import final_states
 from trimaran.storage.queries.messages import message_info
 from trimaran.storage.queries.reason_types import reason_type
+from trimaran.storage.queries.task_names import task_name
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules.redrive import is_dead_letter
 from trimaran.storage.work import history
@@ -48,6 +50,7 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
         return Refused(QUEUE_NOT_FOUND)
     total = getattr(queue, query.state) if query.state else queue.ready + queue.leased + queue.delayed + queue.dead
     found: list[MessageSummary] = []
+    last = None
     cost = 0
     bytes_left = READ_BYTES_MAX
     for resume, chunk_id, chunk in _steps(state, queue, query) if total else ():
@@ -58,14 +61,15 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
             continue
         for segment, position in _selected(queue, query, resume[0], chunk_id, chunk):
             if len(found) >= query.limit or bytes_left <= 0:
-                return Browsed(found, total, (_due_ms(query, found[-1]), found[-1].info.message_id))
-            found.append(_summary(state, queue, chunk_id, chunk, segment, position))
-            bytes_left -= found[-1].body_bytes
+                return Browsed(found, total, last)
+            (stored,) = read_messages(state, chunk, position, position + 1)
+            bytes_left -= stored.body_bytes
+            last = resume[0], chunk_id + position
+            if query.task is None or query.task == task_name(stored.body):
+                found.append(_summary(state, queue, chunk_id, chunk, segment, position, stored))
+            else:
+                cost += 1
     return Browsed(found, total, None)
-
-
-def _due_ms(query: BrowseByState, message: MessageSummary) -> int:
-    return message.info.due_ms if query.state in TIMED_STATES else 0
 
 
 def _steps(state: State, queue: Queue, query: BrowseByState) -> Iterator[_Step]:
@@ -161,7 +165,7 @@ def _selected(
 def _matches(queue: Queue, query: BrowseByState, segment: Segment) -> bool:
     if query.state and state_of(segment) != query.state:
         return False
-    if query.reason_type is None and not query.source:
+    if query.reason_type is None and query.task is None and not query.source:
         return True
     return (
         segment.dead is not None
@@ -182,9 +186,8 @@ def _last_error(state: State, queue: Queue, message_id: int, found: tuple[int, C
 
 
 def _summary(
-    state: State, queue: Queue, chunk_id: int, chunk: Chunk, segment: Segment, position: int
+    state: State, queue: Queue, chunk_id: int, chunk: Chunk, segment: Segment, position: int, stored: StoredMessage
 ) -> MessageSummary:
-    (stored,) = read_messages(state, chunk, position, position + 1)
     try:
         is_binary = bool(stored.properties) and decode_properties(bytes(stored.properties)).binary
     except (msgspec.MsgspecError, UnicodeDecodeError):

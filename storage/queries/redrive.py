@@ -7,8 +7,9 @@ task's next step and then proposes it, so filters are matched once, on one repli
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
+from itertools import accumulate
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
@@ -23,32 +24,41 @@ from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, REDRIVE_LOOK_BYT
 from trimaran.storage.lookup import find_queue, read_messages, segments_after
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.redrive import (
+    TASK_KEY,
     DeadLetterGroup,
     DeadLetterGroups,
     GetRedrive,
+    GroupByTask,
     GroupDeadLetters,
     ListRedrives,
     PreviewRedrive,
     RedrivePreview,
+    RedriveQuery,
     RedriveTask,
     RedriveTasks,
     StepRedrive,
+    TaskGroups,
 )
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, REDRIVE_FILTER, REDRIVE_NOT_FOUND, Refused
 from trimaran.storage.queries.reason_types import reason_type
+from trimaran.storage.queries.task_names import task_name
 from trimaran.storage.records import DEAD, Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
 from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable
 from trimaran.storage.work import rates
 from trimaran.storage.work.segments import message_sizes
 
+BYTES_PER_SEGMENT = 2048
+"""In a scan by task, this many bytes of a message count as one more segment."""
+_Run = tuple[int, Chunk, DeadLetterInfo | None, range]
 
-def answer(
-    state: State, query: GetRedrive | ListRedrives | PreviewRedrive | GroupDeadLetters, budget: Budget | None = None
-) -> Outcome:
+
+def answer(state: State, query: RedriveQuery, budget: Budget | None = None) -> Outcome:
     """Answer a query. A scan of messages ends when the budget is spent."""
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
+    if isinstance(query, PreviewRedrive | GroupDeadLetters) and not 0 <= query.after < ID_END:
+        return Refused(MALFORMED)
     match query:
         case GetRedrive():
             found = state.get(keys.redrive_key(queue.number, query.task)) if 0 <= query.task < ID_END else None
@@ -59,11 +69,9 @@ def answer(
             known = [records.decode_redrive(value) for _, value in state.scan(keys.redrive_prefix(queue.number))]
             return RedriveTasks([RedriveTask(queue.name, each) for each in reversed(known)])
         case PreviewRedrive():
-            return (
-                _preview(state, queue, query, budget or Budget()) if 0 <= query.after < ID_END else Refused(MALFORMED)
-            )
+            return _preview(state, queue, query, budget or Budget())
         case GroupDeadLetters():
-            return _group(state, queue, query.after) if 0 <= query.after < ID_END else Refused(MALFORMED)
+            return _group(state, queue, query)
 
 
 # --- filters ----------------------------------------------------------------------------------------------------------
@@ -76,23 +84,25 @@ class DeadLetterFilter:
         self._dead = _compiled(chosen.dead, "attributes", level)
         parts = _compiled(chosen.attributes, "attributes", level), _compiled(chosen.body, "body", level)
         self._parts = [each for each in parts if each]
+        self._needs_task = TASK_KEY.search(chosen.dead) is not None
+        self.reads = self._needs_task or bool(self._parts)
+        """Whether the filter needs to read the messages' attributes or bodies."""
 
-    def matches_details(self, segment: Segment, calendar: Calendar, budget: Budget) -> bool:
-        """Whether the dead-letter details of a segment match."""
-        if self._dead is None:
+    def matches_details(self, segment: Segment, calendar: Calendar, budget: Budget, task: str | None = None) -> bool:
+        """Whether the dead-letter details of a segment match. A filter on the task passes until that is known."""
+        if self._dead is None or (self._needs_task and task is None):
             return True
         dead = None if segment.redriven else segment.dead
-        verdict = self._dead.evaluate({} if dead is None else dead_fields(calendar.convert(dead)))
+        verdict = self._dead.evaluate({} if dead is None else {**dead_fields(calendar.convert(dead)), "task": task})
         budget.spend(verdict.steps)
         return verdict.matched
 
-    @property
-    def reads(self) -> bool:
-        """Whether the filter needs to read the messages' attributes or bodies."""
-        return bool(self._parts)
-
-    def matches_content(self, part: StoredMessage, budget: Budget) -> bool:
-        """Whether attributes and body match."""
+    def matches_content(self, part: StoredMessage, segment: Segment, calendar: Calendar, budget: Budget) -> bool:
+        """Whether task, attributes and body match."""
+        if self._needs_task:
+            budget.spend(len(part.data) // READ_BYTES)
+            if not self.matches_details(segment, calendar, budget, task_name(part.body)):
+                return False
         for each in self._parts:
             verdict = each.evaluate(each.fields(part))
             budget.spend(verdict.steps + len(part.data) // READ_BYTES)
@@ -138,12 +148,13 @@ class _Scan:
         queue: Queue,
         after: int,
         until_id: int,
-        wanted: DeadLetterFilter | None,
+        wanted: DeadLetterFilter,
         choose: Callable[[Segment], str],
         messages_max: int,
         budget: Budget,
     ) -> None:
         self._state = state
+        self._calendar = read_calendar(state)
         self._wanted = wanted
         self._left = messages_max
         self._budget = budget
@@ -160,7 +171,6 @@ class _Scan:
     def _scan_segments(self, queue: Queue, until_id: int, choose: Callable[[Segment], str]) -> bool:
         """Scan the segments in order. Returns whether the scan is complete."""
         segments_left = REDRIVE_LOOK_SEGMENTS_MAX
-        calendar = read_calendar(self._state)
         for chunk_id, chunk, segment in segments_after(self._state, queue, self.upto):
             first = max(segment.first, self.upto + 1 - chunk_id)
             end = min(segment.first + segment.count, until_id - chunk_id)
@@ -170,9 +180,7 @@ class _Scan:
                 return False
             segments_left -= 1
             name = choose(segment)
-            if not name or (
-                self._wanted is not None and not self._wanted.matches_details(segment, calendar, self._budget)
-            ):
+            if not name or not self._wanted.matches_details(segment, self._calendar, self._budget):
                 self._advance(chunk_id + end - 1, end - first)
             elif not self._inspect(chunk_id, chunk, segment, first, end, name):
                 return False
@@ -184,21 +192,23 @@ class _Scan:
 
     def _inspect(self, chunk_id: int, chunk: Chunk, segment: Segment, first: int, end: int, name: str) -> bool:
         """Match the attributes and bodies of a selected segment. Returns whether it was scanned to its end."""
-        if self._wanted is None or not self._wanted.reads:
+        if not self._wanted.reads:
             taken = end - first if segment.token > 0 else min(end - first, self._left)
             self._found(chunk_id + first, taken, segment, name)
             self._advance(chunk_id + first + taken - 1, taken)
             return taken == end - first
         sizes = message_sizes(chunk, first, end - first)
+        # A range is read at once, so end it soon after the messages that this scan can afford.
+        end = min(end, first + sum(total <= self._bytes_left for total in accumulate(sizes)) + 1)
         for position, part in enumerate(read_messages(self._state, chunk, first, end)):
             is_enough = self._bytes_left < sizes[position] or self._budget.is_spent
             if not self._left or (is_enough and self.looked):
                 return False
             self._bytes_left -= sizes[position]
-            if self._wanted.matches_content(part, self._budget):
+            if self._wanted.matches_content(part, segment, self._calendar, self._budget):
                 self._found(chunk_id + first + position, 1, segment, name)
             self._advance(chunk_id + first + position, 1)
-        return True
+        return end - first == len(sizes)
 
     def _found(self, message_id: int, count: int, segment: Segment, name: str) -> None:
         if segment.token > 0:
@@ -274,11 +284,12 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
     if queue is None or queue.number != moved.number:
         return step
     after = max(redrive.after, moved.first_id - 1)
+    wanted = compiled_filter(RedriveFilter(), read_level(state))
 
     def choose(segment: Segment) -> str:
         return moved.queue if is_undoable(segment, redrive.undoes) else ""
 
-    scan = _Scan(state, queue, after, moved.last_id + 1, None, choose, messages_max, budget)
+    scan = _Scan(state, queue, after, moved.last_id + 1, wanted, choose, messages_max, budget)
     target, upto = (redrive.target + 1, 0) if scan.complete else (redrive.target, scan.upto)
     return StepRedrive(number, redrive.task, redrive.step, scan.runs, upto, target, scan.looked)
 
@@ -286,29 +297,45 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
 # --- grouped ----------------------------------------------------------------------------------------------------------
 
 
-def _group(state: State, queue: Queue, after: int) -> DeadLetterGroups:
-    groups: dict[tuple[str, str], DeadLetterGroup] = {}
+def _group(state: State, queue: Queue, query: GroupDeadLetters) -> DeadLetterGroups:
+    groups: dict[tuple[str, str, str], DeadLetterGroup] = {}
     left = REDRIVE_LOOK_SEGMENTS_MAX
-    for chunk_id, _, segment in segments_after(state, queue, after):
-        if not left:
-            return DeadLetterGroups(list(groups.values()), after, complete=False)
+    after = query.after
+    complete = True
+    for chunk_id, chunk, dead, ids in _runs(state, queue, query):
+        if left <= 0:
+            complete = False
+            break
         left -= 1
-        first_id = max(chunk_id + segment.first, after + 1)
-        after = chunk_id + segment.first + segment.count - 1
-        if is_dead_letter(queue, segment) and segment.dead is not None:
-            dead = segment.dead
-            one = DeadLetterGroup(
-                dead.reason, dead.queue, after + 1 - first_id, first_id, after, dead.at_ms, dead.at_ms
-            )
-            key = (dead.reason, dead.queue)
-            groups[key] = joined(groups[key], one) if key in groups else one
-    return DeadLetterGroups(list(groups.values()), after, complete=True)
+        after = ids[-1]
+        if dead is None:
+            continue
+        task = ""
+        if isinstance(query, GroupByTask):
+            (message,) = read_messages(state, chunk, after - chunk_id, after - chunk_id + 1)
+            left -= len(message.data) // BYTES_PER_SEGMENT
+            task = task_name(message.body)
+        one = DeadLetterGroup(dead.reason, dead.queue, len(ids), ids[0], after, dead.at_ms, dead.at_ms)
+        key = (task, dead.reason, dead.queue)
+        groups[key] = joined(groups[key], one) if key in groups else one
+    if isinstance(query, GroupByTask):
+        return TaskGroups(list(groups.values()), after, complete, [key[0] for key in groups])
+    return DeadLetterGroups(list(groups.values()), after, complete)
+
+
+def _runs(state: State, queue: Queue, query: GroupDeadLetters) -> Iterator[_Run]:
+    """Yield the ids that are counted together: those of a segment, or of one dead letter if tasks matter."""
+    for chunk_id, chunk, segment in segments_after(state, queue, query.after):
+        ids = range(max(chunk_id + segment.first, query.after + 1), chunk_id + segment.first + segment.count)
+        dead = segment.dead if is_dead_letter(queue, segment) else None
+        size = 1 if dead is not None and isinstance(query, GroupByTask) else segment.count
+        yield from ((chunk_id, chunk, dead, ids[at : at + size]) for at in range(0, len(ids), size))
 
 
 def joined(one: DeadLetterGroup, other: DeadLetterGroup) -> DeadLetterGroup:
-    """Merge two partial counts of the same group."""
+    """Merge two partial counts of the same group. The reason is that of the last message."""
     return DeadLetterGroup(
-        one.reason,
+        one.reason if one.last_id > other.last_id else other.reason,
         one.queue,
         one.count + other.count,
         min(one.first_id, other.first_id),

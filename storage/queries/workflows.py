@@ -14,10 +14,12 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.operations.workflows.queries import (
     GetWorkflow,
+    ListSteps,
     ListWorkflows,
     ReadStepInput,
     ResultItem,
     ResultPage,
+    StepPage,
     WorkflowInfo,
     WorkflowList,
     WorkflowQuery,
@@ -26,13 +28,7 @@ from trimaran.storage.placement import find_ownership
 from trimaran.storage.records import workflows as stored
 from trimaran.storage.records.workflows import NO_NODE, STATUSES, NodeState, Workflow
 from trimaran.storage.work.workflow_steps import find_step, is_cancelled
-from trimaran.storage.work.workflows import (
-    find_catalog,
-    find_content,
-    find_workflow_through,
-    read_node,
-    read_workflow,
-)
+from trimaran.storage.work.workflows import find_catalog, find_content, find_workflow_through, read_node, read_workflow
 
 FAILURES_MAX = 20
 LIST_MAX = 200
@@ -55,6 +51,11 @@ def answer(state: State, query: WorkflowQuery) -> tuple[Outcome, bytes]:
         return Refused(refusals.WORKFLOW_NOT_FOUND), b""
     if isinstance(query, GetWorkflow):
         return _describe(state, workflow), b""
+    if isinstance(query, ListSteps):
+        numbers = range(max(0, query.start), workflow.uploaded)
+        nodes = (read_node(state, workflow, number) for number in numbers[:LIST_MAX])
+        resume = numbers[LIST_MAX] if len(numbers) > LIST_MAX else None
+        return StepPage(workflow, [each for each in nodes if each.kind == "step"], resume), b""
     if workflow.status != "succeeded":
         return Refused(refusals.WORKFLOW_HAS_NO_RESULT), b""
     return _read_result(state, workflow, 0, query.start, only_final=True)

@@ -16,9 +16,10 @@ TABLE = {
 
 ON_ONE_RESOURCE = {
     ("see", "queue"): "GetQueue GetHistory ExplainMessage AwaitCompletion GetPushTarget ListOrigins GetRedrive "
-    "ListRedrives GetWorkflow ListWorkflows ReadWorkflowResult",  # the last one's route checks the workflow's queues
-    ("read", "queue"): "Browse GetMessage FindMessages PreviewRedrive GroupDeadLetters SearchContent ListHolders "
-    "ListWaiting BrowseByState ReadStepInput",
+    "ListRedrives GetWorkflow ListWorkflows ListSteps ReadWorkflowResult",  # the routes check the workflow's queues
+    ("read", "queue"): "Browse GetMessage FindMessages PreviewRedrive GroupDeadLetters GroupByTask "
+    "SearchContent ListHolders "
+    "ListWaiting ListLeases BrowseByState ReadStepInput",
     ("send", "queue"): "Send UploadWorkflow",
     ("receive", "queue"): "Receive Ack Nack Extend CompleteStep",
     ("manage", "queue"): "PutQueue DeleteQueue PurgeQueue ChangeMessage CancelMessage PutPushTarget DeletePushTarget "

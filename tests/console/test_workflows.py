@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import html
 import re
 
@@ -13,6 +14,7 @@ from tests.api.validated_requests import ask, receipts
 from tests.console.test_pages import HOSTILE
 from tests.console.visitor import Visitor, links, visited
 from tests.storage.harness import at_level
+from trimaran.cli.main import run
 from trimaran.storage.database.memory_store import MemoryStore
 
 LIST, HERE = "/queues/images/workflows", "/queues/images/workflows/w"
@@ -144,3 +146,39 @@ async def test_workflow_pages_explain_that_they_need_level_9() -> None:
         assert "No results" in (await visitor.get("/search?text=w:images")).text
         for path in (LIST, HERE):
             assert "need level 9" in (await visitor.get(path)).text
+
+
+async def test_workflow_steps_are_paged_alike_in_the_console_and_the_command(monkeypatch, capsys) -> None:
+    monkeypatch.setattr("trimaran.storage.queries.workflows.LIST_MAX", 4)
+    async with visited() as visitor:
+        await start_failing(visitor.node, text="get")
+        page = await visitor.get(HERE)
+        assert "2 get succeeded fetch / 1 3 get dead fetch-dead / 1 Next" in page.text
+        assert ("/queues/fetch/messages/1" in links(page), "?start=4" in page.source) == (True, True)
+        assert "fetch-dead / 2 5 waiting images ← First page Properties" in (await visitor.get(f"{HERE}?start=4")).text
+        url = f"http://127.0.0.1:{visitor.node.port}"
+        assert await asyncio.to_thread(run, ["workflows", "steps", "w:images", "--start", "1", "--url", url]) == 0
+        output = capsys.readouterr()
+        assert re.search("4 +get +dead +fetch-dead +2", output.out)
+        assert "--start 5" in output.err
+
+
+async def test_workflow_steps_need_all_its_queues_and_hide_other_places() -> None:
+    async with keyed_gateway() as node:
+        await start_failing(node)
+        narrow, wide = "TRINARROWNARROWNARRO", "TRIWIDEWIDEWIDEWIDE1"
+        make_key(node, "TRIADMINADMINADMIN01", "secret", "admin")
+        make_key(node, narrow, "secret", "viewer", "images")
+        make_key(node, wide, "secret", "viewer", "images", "fetch")
+        assert (await ask(node, "GET", f"/v1{HERE}/steps", Authorization=basic(narrow, "secret"))).status == 403
+        steps = (await ask(node, "GET", f"/v1{HERE}/steps", Authorization=basic(wide, "secret")))["steps"]
+        assert [each.get("queue") for each in steps] == ["fetch", None, None, "images"]
+
+
+async def test_workflow_page_omits_the_steps_during_an_upgrade() -> None:
+    client = FakeClient()
+    client.store = at_level(MemoryStore(), 10)
+    async with gateway(client) as node:
+        await start_failing(node)
+        page = await Visitor(node).get(HERE)
+        assert ("Failed steps" in page.text, "Steps" in page.text) == (True, False)

@@ -23,17 +23,8 @@ from trimaran.api.responses import (
 from trimaran.cli.redrive import require_task_filter
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import read_attribute, show_message
-from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    Duration,
-    Exit,
-    Json,
-    Url,
-    UsageError,
-    print_json,
-    print_line,
-    printable,
-)
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, printable
 from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 

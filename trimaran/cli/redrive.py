@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final
+import itertools
+from typing import Annotated, Any, Final, Literal
 
 from cyclopts import App, Parameter, validators
 
-from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut
+from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut, Status
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
+    TSV,
     CommandError,
     Exit,
     Json,
@@ -23,7 +25,16 @@ from trimaran.cli.terminal.output import (
     printable,
 )
 from trimaran.cli.terminal.polling import Poller
+from trimaran.cli.terminal.prompt import is_interactive
+from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 
+TASK_PAGES_MAX = 10
+"""Maximum requests for a count by task, which reads every body."""
+NEEDS_UPGRADE = f"needs cluster level {TASK_VIEWS_LEVEL}. See: trimaran cluster upgrade"
+GroupBy = Annotated[
+    Literal["task", "reason_type", "reason"] | None,
+    Parameter(help="With task, also by the type of reason. Default: task at a terminal, and otherwise reason."),
+]
 Queue = Annotated[str, Parameter(help="The queue that holds the dead letters.")]
 Task = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The task's number.")]
 Wait = Annotated[bool, Parameter(help="Wait until the task ends, and show its progress.")]
@@ -46,36 +57,44 @@ redrive = App(
 
 
 @redrive.command
-def reasons(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
-    """Count a queue's dead letters by reason, most frequent first.
+def reasons(queue: Queue, /, *, group_by: GroupBy = None, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """Count a queue's dead letters by task and type of error, or by reason, most frequent first.
 
     ```
-    trimaran redrive reasons orders-dead
+    trimaran redrive reasons orders-dead --group-by task
     ```
     """
     client = Client(url)
+    by = group_by or ("task" if is_interactive() and not json else "reason")
+    if by == "task" and (level := _level(client)) < TASK_VIEWS_LEVEL:
+        by = "reason_type" if level >= REASON_TYPE_LEVEL else "reason"
+        print_stderr(f"Grouped by {by}, because grouping by task {NEEDS_UPGRADE}")
     path = path_of("queue", queue, "dead-letters")
     after = 0
-    groups: dict[tuple[str, str], DeadGroupOut] = {}
-    while True:
-        response = client.request("GET", f"{path}?group_by=reason&after={after}", returns=DeadLettersOut)
+    groups: dict[tuple[str, ...], DeadGroupOut] = {}
+    for page in itertools.count(1):
+        response = client.request("GET", f"{path}?group_by={by}&after={after}", returns=DeadLettersOut)
         for group in response["groups"]:
-            key = (group["reason"], group["queue"])
+            key = (group.get("task", ""), group["reason"], group["queue"])
             groups[key] = _joined(groups[key], group) if key in groups else group
         after = response["after"]
         if response["complete"]:
             break
         print_stderr(f"scanned up to message {after:,}")
+        if by == "task" and groups and page >= TASK_PAGES_MAX:
+            print_stderr("warning: later messages are not counted. To count all, use --group-by reason_type")
+            break
     by_count = sorted(groups.values(), key=lambda group: -group["count"])
     if json:
-        print_json({"groups": by_count})
-    elif not by_count:
+        print_json({"groups": by_count, **({"complete": response["complete"]} if group_by else {})})
+    elif not by_count and not TSV.get():
         print_line(f"queue {printable(queue)} has no dead letters")
         _suggest_other_places(client, queue)
     else:
-        columns: Final = ("count", "queue", "reason", "last_given_up")
-        headings = (*columns[:-1], "latest")
-        print_table(headings, ([group[column] for column in columns] for group in by_count), numbers=("count",))
+        columns = {"count": "count", "queue": "queue"} | ({"task": "task"} if by == "task" else {})
+        columns |= {"reason": "reason", "latest": "last_given_up"} | ({} if by == "reason" else {"last id": "last_id"})
+        rows = (group | {"last_id": str(group["last_id"])} for group in map(dict[str, object], by_count))
+        print_table(list(columns), ([row[field] for field in columns.values()] for row in rows), numbers=("count",))
     return Exit.DONE
 
 
@@ -87,6 +106,8 @@ def start(
     to: Annotated[str | None, Parameter(help="The destination. Default: each message's source queue.")] = None,
     reason: Annotated[str | None, Parameter(help="Only dead letters with exactly this reason.")] = None,
     reason_prefix: Annotated[str | None, Parameter(help="Only dead letters whose reason starts with this.")] = None,
+    reason_type: Annotated[str | None, Parameter(help="Only dead letters with this type of reason.")] = None,
+    task: Annotated[str | None, Parameter(help="Only dead letters of the task with this name.")] = None,
     source: Annotated[str | None, Parameter(help="Only dead letters from this source queue.")] = None,
     filter_: Annotated[
         str | None,
@@ -108,6 +129,7 @@ def start(
     trimaran redrive start orders-dead
     trimaran redrive start orders-dead --source orders --per-second 50
     trimaran redrive start orders-dead --reason-prefix GatewayTimeout
+    trimaran redrive start orders-dead --task shop.charge_card --reason-type ConnectionError
     trimaran redrive start orders-dead --filter '{"body": {"total": [{"numeric": [">", 100]}]}}' --dry-run
     ```
 
@@ -120,21 +142,20 @@ def start(
             "--last-id runs a redrive that was previewed: omit --dry-run, or omit --last-id to preview again"
         )
     pattern = {"prefix": reason_prefix} if reason_prefix else reason
-    params: dict[str, Any] = {"filter": _filter(filter_, pattern, source)} if filter_ or pattern or source else {}
+    dead = {"reason": pattern, "queue": source, "reason_type": reason_type, "task": task}
+    is_filtered = filter_ or pattern or source or reason_type is not None or task is not None
+    params: dict[str, Any] = {"filter": _filter(filter_, dead)} if is_filtered else {}
     params |= {"to": to} if to is not None else {}
     params |= {"last_id": last_id} if last_id is not None else {}
     params |= _rate(per_second)
     client = Client(url)
+    if task is not None:
+        require_task_filter(client)
     if reason:
         _warn_of_partial_reason(client, queue, reason)
     if dry_run:
         return _preview(client, queue, params, json=json)
-    return _report(
-        client,
-        client.request("POST", path_of("queue", queue, "redrive"), params, returns=RedriveOut),
-        wait=wait,
-        json=json,
-    )
+    return _run(client, "POST", path_of("queue", queue, "redrive"), params, wait=wait, json=json)
 
 
 @redrive.command(name="list")
@@ -148,13 +169,12 @@ def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int
     response = Client(url).request("GET", path_of("queue", queue, "redrive"), returns=RedrivesOut)
     if json:
         print_json(response)
-    elif not response["tasks"]:
-        print_line(f"queue {printable(queue)} was never redriven")
     else:
         columns: Final = ("task", "state", "moved", "looked", "messages", "started")
         rows = ([task[column] for column in columns] for task in response["tasks"])
         headings = ("task", "state", "moved", "scanned", "messages", "started")
-        print_table(headings, rows, numbers=("task", "moved", "scanned", "messages"))
+        empty = f"queue {printable(queue)} was never redriven"
+        print_table(headings, rows, numbers=("task", "moved", "scanned", "messages"), empty=empty)
     return Exit.DONE
 
 
@@ -166,13 +186,7 @@ def show(queue: Queue, task: Task, /, *, wait: Wait = False, url: Url = DEFAULT_
     trimaran redrive show orders-dead 1 --wait
     ```
     """
-    client = Client(url)
-    return _report(
-        client,
-        client.request("GET", path_of("queue", queue, "redrive", str(task)), returns=RedriveOut),
-        wait=wait,
-        json=json,
-    )
+    return _run(Client(url), "GET", path_of("queue", queue, "redrive", str(task)), wait=wait, json=json)
 
 
 @redrive.command
@@ -183,13 +197,7 @@ def cancel(queue: Queue, task: Task, /, *, url: Url = DEFAULT_URL, json: Json = 
     trimaran redrive cancel orders-dead 1
     ```
     """
-    client = Client(url)
-    return _report(
-        client,
-        client.request("DELETE", path_of("queue", queue, "redrive", str(task)), returns=RedriveOut),
-        wait=False,
-        json=json,
-    )
+    return _run(Client(url), "DELETE", path_of("queue", queue, "redrive", str(task)), wait=False, json=json)
 
 
 @redrive.command
@@ -209,11 +217,18 @@ def undo(
     trimaran redrive undo orders-dead 1 --wait
     ```
     """
-    client = Client(url)
-    started = client.request(
-        "POST", path_of("queue", queue, "redrive", str(task), "undo"), _rate(per_second), returns=RedriveOut
-    )
-    return _report(client, started, wait=wait, json=json)
+    path = path_of("queue", queue, "redrive", str(task), "undo")
+    return _run(Client(url), "POST", path, _rate(per_second), wait=wait, json=json)
+
+
+def _level(client: Client) -> int:
+    return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN)
+
+
+def require_task_filter(client: Client) -> None:
+    """Raise `CommandError` unless all nodes can select by task. An older one would not report that it cannot."""
+    if _level(client) < TASK_VIEWS_LEVEL:
+        raise CommandError(f"--task {NEEDS_UPGRADE}")
 
 
 def _rate(per_second: int | None) -> dict[str, Any]:
@@ -240,13 +255,15 @@ def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
         print_stderr(f'--reason matches whole reasons only. To match "{printable(longer)}", use --reason-prefix')
 
 
-def _filter(text: str | None, reason: str | dict[str, str] | None, source: str | None) -> dict[str, Any]:
+def _filter(text: str | None, dead: dict[str, Any]) -> dict[str, Any]:
     wanted = json_option("--filter", text) if text else {}
     if not isinstance(wanted, dict):
         raise UsageError("--filter is not a JSON object")
-    simple = {name: [value] for name, value in (("reason", reason), ("queue", source)) if value is not None}
+    simple = {name: [value] for name, value in dead.items() if value is not None}
     if simple and "dead" in wanted:
-        raise UsageError("--reason and --source cannot be combined with the key dead in --filter")
+        raise UsageError(
+            "--task, --reason-type, --reason and --source cannot be combined with the key dead in --filter"
+        )
     return wanted | ({"dead": simple} if simple else {})
 
 
@@ -279,7 +296,8 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
     return Exit.DONE
 
 
-def _report(client: Client, task: RedriveOut, *, wait: bool, json: bool) -> int:
+def _run(client: Client, method: str, path: str, params: object = None, *, wait: bool, json: bool) -> int:
+    task = client.request(method, path, params, returns=RedriveOut)
     if wait:
         task = _wait(client, task)
     if json:
@@ -311,4 +329,4 @@ def _joined(one: DeadGroupOut, other: DeadGroupOut) -> DeadGroupOut:
     first = min(one["first_given_up"], other["first_given_up"])
     last = max(one["last_given_up"], other["last_given_up"])
     count = one["count"] + other["count"]
-    return one | {"count": count, "last_id": other["last_id"], "first_given_up": first, "last_given_up": last}
+    return other | {"count": count, "first_id": one["first_id"], "first_given_up": first, "last_given_up": last}

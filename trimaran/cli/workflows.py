@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import FailedStepOut, WorkflowOut, WorkflowsOut, WorkflowSummaryOut
+from trimaran.api.responses import FailedStepOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut, WorkflowSummaryOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -26,6 +26,7 @@ from trimaran.cli.terminal.prompt import Yes, confirm
 PAGE = 100
 """The number of workflows that one request fetches."""
 Workflow = Annotated[str, Parameter(help="ID:QUEUE, with any of the workflow's queues.")]
+Start = Annotated[int, Parameter(help="The node at which the page starts.")]
 Status = Literal["any", "uploading", "running", "succeeded", "failed", "cancelled", "expired"]
 
 workflows = App(
@@ -70,10 +71,9 @@ def list_(
         start = f"&start={page['next']}"
     if json:
         print_json({**page, "workflows": found})
-    elif not found:
-        print_line(f"No {'' if status == 'any' else f'{status} '}workflows belong to {queue}.")
     else:
-        print_table(("workflow", "name", "status", "succeeded", "created"), map(_workflow_row, found))
+        empty = f"No {'' if status == 'any' else f'{status} '}workflows belong to {queue}."
+        print_table(("workflow", "name", "status", "succeeded", "created"), map(_workflow_row, found), empty=empty)
         if "next" in page:
             print_stderr("There are more: raise --limit.")
     return Exit.DONE
@@ -105,6 +105,23 @@ def show(workflow: Workflow, /, *, url: Url = DEFAULT_URL, json: Json = False) -
 def _step_row(step: FailedStepOut) -> tuple[object, ...]:
     state = "failure allowed" if step["tolerated"] else "removed" if step["removed"] else "dead"
     return str(step["node"]), step["name"], state, step.get("queue"), str(step.get("message_id", "-")), step["reason"]
+
+
+@workflows.command
+def steps(workflow: Workflow, /, *, start: Start = 0, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    """List a page of a workflow's steps, with their states and their messages.
+
+    ```
+    trimaran workflows steps w7:images
+    ```
+    """
+    page = Client(url).request("GET", f"{_path(workflow)}/steps?start={start}", returns=WorkflowStepsOut)
+    fields = ("node", "name", "state", "queue", "message_id")
+    rows = ([str(step.get(field, "-")) for field in fields] for step in page["steps"])
+    print_json(page) if json else print_table(("node", "task", "state", "queue", "message"), rows)
+    if "next" in page:
+        print_stderr(f"There are more: use --start {page['next']}.")
+    return Exit.DONE
 
 
 @workflows.command

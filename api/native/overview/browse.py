@@ -12,13 +12,15 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import State
 from trimaran.api.gateway.message_options import check_text
-from trimaran.api.gateway.submit import query
+from trimaran.api.gateway.submit import query, router_of
 from trimaran.api.http.fields import Count, Id, Time, describe
-from trimaran.api.http.problem import invalid
+from trimaran.api.http.problem import invalid, refused
 from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
+from trimaran.storage.levels import TASK_VIEWS_LEVEL
 from trimaran.storage.limits import REASON_BYTES_MAX
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.operations.search import BrowseByState, MessageSummary
 from trimaran.storage.rights import Right
 
@@ -72,19 +74,17 @@ async def browse_messages(request: web.Request) -> web.Response:
     reason_type = request.query.get("reason_type")
     source = request.query.get("source", "")
     check_text(reason_type or "", REASON_BYTES_MAX, "reason_type", empty=True)
+    task = request.query.get("task")
+    check_text(task or "", REASON_BYTES_MAX, "task", empty=True)
+    if task is not None and router_of(request).status().level < TASK_VIEWS_LEVEL:
+        # Local reads skip the replica's check, and an older replica of another shard would ignore the field.
+        raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_VIEWS_LEVEL))
     if source:
         check_existing_name(source, "source")
     oldest_first = choice(request, "order", "newest", "oldest") == "oldest"
-    wanted = BrowseByState(
-        queue_name(request),
-        "" if state == "all" else state,
-        oldest_first,
-        after_ms,
-        after_id,
-        limit,
-        reason_type,
-        source,
-    )
+    state = "" if state == "all" else state
+    name = queue_name(request)
+    wanted = BrowseByState(name, state, oldest_first, after_ms, after_id, limit, reason_type, source, task)
     found = list[MessageSummary]()
     resume = None
     headers = dict[str, str]()
@@ -135,6 +135,7 @@ _PARAMETERS = [
     in_query("order", {"enum": ["newest", "oldest"], "default": "newest"}),
     in_query("reason_type", {"type": "string"}, "Only dead letters with this type of reason."),
     in_query("source", {"type": "string"}, "Only dead letters from this queue."),
+    in_query("task", {"type": "string"}, "Only dead letters of this task; if empty, of no task."),
     in_query("cursor", {"type": "string", "pattern": _CURSOR}, "The cursor of the previous page."),
     in_query("limit", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
     CONSISTENCY,

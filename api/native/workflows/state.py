@@ -20,7 +20,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.openapi.route import KEY, Route, in_query
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID, CancelWorkflow
-from trimaran.storage.operations.workflows.queries import GetWorkflow, ListWorkflows, WorkflowInfo
+from trimaran.storage.operations.workflows.queries import GetWorkflow, ListSteps, ListWorkflows, WorkflowInfo
 from trimaran.storage.queries.workflows import FAILURES_MAX, LIST_MAX
 from trimaran.storage.records.workflows import STATUSES, Node, Status, Workflow
 from trimaran.storage.rights import Need, Right
@@ -42,6 +42,27 @@ class StepCountsOut(msgspec.Struct):
     succeeded: Count
     failed: Annotated[int, describe("Removed without an ack, or dead-lettered in a group that allows failures.")]
     cancelled: Annotated[int, describe("The workflow has ended without them.")]
+
+
+_STATES = StepCountsOut.__struct_fields__[1:]
+"""The name of each `NodeState`."""
+
+
+class WorkflowStepOut(msgspec.Struct):
+    """A step. Its last place is omitted if the access key does not cover that queue."""
+
+    node: Count
+    name: str
+    state: Annotated[str, describe(enum=list(_STATES))]
+    queue: str | UnsetType = UNSET
+    message_id: Id | UnsetType = UNSET
+
+
+class WorkflowStepsOut(msgspec.Struct):
+    """A page of steps, in the order of their definition. A page before the last may be short, or even empty."""
+
+    steps: list[WorkflowStepOut]
+    next: Next | UnsetType = UNSET
 
 
 class FailedStepOut(msgspec.Struct):
@@ -104,6 +125,16 @@ async def get_workflow(request: web.Request) -> web.Response:
     return respond(request, WorkflowOut(**summary, failures=failures, blocked_by=found.blocking))
 
 
+async def list_steps(request: web.Request) -> web.Response:
+    """List the steps of a workflow, with their states and their messages."""
+    start = integer(request, "start", 0, 0, START_MAX)
+    page = (await submit(request, ListSteps(queue_name(request), workflow_id(request), start))).outcome
+    require_on_queues(request, Right.LOOK, page.workflow)
+    grant = request[GRANT]
+    steps = [WorkflowStepOut(each.number, each.name, _STATES[each.state], *_place(each, grant)) for each in page.steps]
+    return respond(request, WorkflowStepsOut(steps, page.resume or UNSET))
+
+
 async def cancel_workflow(request: web.Request) -> web.Response:
     """Cancel a workflow, and remove its steps from all queues. This does nothing if it has finished."""
     await find_authorized(request, Right.MANAGE)
@@ -136,11 +167,12 @@ def require_on_queues(request: web.Request, right: Right, workflow: Workflow) ->
 
 def failed_step(step: Node, grant: Grant) -> FailedStepOut:
     """Return a failed step as a response object."""
-    out = FailedStepOut(step.number, step.name, step.reason, not step.queue_number, step.is_tolerated)
-    if grant.may(Right.LOOK, step.queue):
-        out.queue = step.queue
-        out.message_id = step.message_id or UNSET
-    return out
+    is_removed = not step.queue_number
+    return FailedStepOut(step.number, step.name, step.reason, is_removed, step.is_tolerated, *_place(step, grant))
+
+
+def _place(step: Node, grant: Grant) -> tuple[str | UnsetType, int | UnsetType]:
+    return (step.queue, step.message_id or UNSET) if grant.may(Right.LOOK, step.queue) else (UNSET, UNSET)
 
 
 def _summary(workflow: Workflow) -> WorkflowSummaryOut:
@@ -159,5 +191,6 @@ _WAIT = in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS
 ROUTES = (
     Route("GET", "/v1/queues/{queue}/workflows", list_workflows, Right.LOOK, None, {200: WorkflowsOut}, _LISTING),
     Route("GET", PATH, get_workflow, Right.LOOK, None, {200: WorkflowOut}, [_WAIT]),
+    Route("GET", PATH + "/steps", list_steps, Right.LOOK, None, {200: WorkflowStepsOut}, [START]),
     Route("POST", PATH + "/cancel", cancel_workflow, Right.MANAGE, None, {204: None}, [KEY]),
 )

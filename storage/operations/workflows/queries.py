@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import WORKFLOWS_LEVEL
+from trimaran.storage.levels import TASK_VIEWS_LEVEL, WORKFLOWS_LEVEL
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.traits import Scope, Traits
 from trimaran.storage.records.workflows import Node, Status, Workflow
@@ -57,6 +57,24 @@ class ReadStepInput(Returns["ResultPage"], frozen=True, tag=166):
     only_checks: bool = False
 
 
+class ListSteps(Returns["StepPage"], frozen=True, tag=167):
+    """List the steps among a bounded number of a workflow's nodes, from the node `start` on."""
+
+    traits = Traits(TASK_VIEWS_LEVEL, Right.LOOK, Scope.QUEUE)
+
+    queue: str
+    workflow: str
+    start: int = 0
+
+
+class StepPage(msgspec.Struct, array_like=True, frozen=True, tag=167):
+    """A page of steps. `resume` is the `start` of the next page, if there is one."""
+
+    workflow: Workflow
+    steps: list[Node]
+    resume: int | None
+
+
 class WorkflowInfo(msgspec.Struct, array_like=True, frozen=True, tag=163):
     """A workflow, some of its dead and failed steps, and the queues that block its steps."""
 
@@ -95,5 +113,5 @@ class ResultPage(msgspec.Struct, array_like=True, frozen=True, tag=165):
     resume: int | None = None
 
 
-WorkflowQuery = GetWorkflow | ListWorkflows | ReadWorkflowResult | ReadStepInput
-WorkflowQueryOutcome = WorkflowInfo | WorkflowList | ResultPage
+WorkflowQuery = GetWorkflow | ListWorkflows | ReadWorkflowResult | ReadStepInput | ListSteps
+WorkflowQueryOutcome = WorkflowInfo | WorkflowList | ResultPage | StepPage
