@@ -8,7 +8,8 @@ from cyclopts import Parameter, validators
 
 from trimaran.api.responses import AuditedChangeOut, AuditOut, DetailOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Json, Url, print_json, print_stderr, print_table
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import print_json, print_stderr, print_table
 
 
 def audit(

@@ -14,17 +14,8 @@ from trimaran.cli.resync import resync
 from trimaran.cli.shards.change import move_replicas
 from trimaran.cli.shards.command import drain
 from trimaran.cli.terminal.client import Client, Refused, Unavailable
-from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    CommandError,
-    Exit,
-    Json,
-    Url,
-    print_json,
-    print_line,
-    print_stderr,
-    print_table,
-)
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_line, print_stderr, print_table
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.replicas import is_ready, replicas_by_shard
 from trimaran.cli.upgrade import may_stop, upgrade

@@ -9,7 +9,8 @@ from cyclopts import Parameter
 
 from trimaran.api.responses import FoundMessageOut, SearchOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_table, printable
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import Exit, print_json, print_line, print_table, printable
 
 MATCHES_MAX = 100
 """A content search stops after this many matches, since a common word could match the whole queue."""

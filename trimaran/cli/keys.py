@@ -19,12 +19,10 @@ from trimaran.api.input.key_descriptions import WITHOUT_KEYS, describe_key, trus
 from trimaran.api.responses import CreatedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.files import UserPath
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     TSV,
     CommandError,
-    Json,
-    Url,
     UsageError,
     print_json,
     print_line,

@@ -16,13 +16,10 @@ from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.file_sender import RETRY_TIMEOUT_S, FileSender
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_text
 from trimaran.cli.terminal.messages import as_message, describe_sent, read_attribute, read_body, show_message
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     CommandError,
-    Duration,
     Exit,
-    Json,
-    Url,
     UsageError,
     json_option,
     print_json,

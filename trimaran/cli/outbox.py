@@ -13,7 +13,8 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 
 from cyclopts import App, Parameter, validators
 
-from trimaran.cli.terminal.output import CommandError, Exit, Json, UsageError, print_json, print_line, print_table
+from trimaran.cli.terminal.options import Json
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_table
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError

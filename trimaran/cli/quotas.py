@@ -9,7 +9,8 @@ from cyclopts import App, Parameter
 from trimaran.api.input.values import parse_size
 from trimaran.api.responses import QuotaOut, QuotaPutOut, QuotasOut
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import DEFAULT_URL, Json, Url, UsageError, print_json, print_line, print_table
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import UsageError, print_json, print_line, print_table
 
 Pattern = Annotated[str, Parameter(help="A name pattern with * wildcards, or an access key's id.")]
 _COLUMNS = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")

@@ -8,7 +8,8 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trimaran.api.input.secret_values import hide_secrets
-from trimaran.cli.terminal.output import DEFAULT_URL, Duration, Exit, UsageError, print_line, printable
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration
+from trimaran.cli.terminal.output import Exit, UsageError, print_line, printable
 from trimaran.cli.terminal.readiness import why_not_ready
 
 POLL_S = 0.2

@@ -10,7 +10,8 @@ from cyclopts import Parameter
 
 from trimaran.api.http.times import timestamp
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Json, UsageError, print_json, print_stderr, print_table
+from trimaran.cli.terminal.options import Json
+from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_stderr, print_table
 from trimaran.cluster.raft.names import node_of
 
 if TYPE_CHECKING:

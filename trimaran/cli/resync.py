@@ -9,7 +9,8 @@ from cyclopts import Parameter
 from trimaran.api.responses import NodeStatus, ResyncOut, Status
 from trimaran.cli.scrub import scrub
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Json, Url, printable
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import CommandError, printable
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import leader_of, replicas_by_shard

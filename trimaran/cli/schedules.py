@@ -8,12 +8,9 @@ from cyclopts import App, Parameter
 
 from trimaran.api.responses import ScheduleOut, SchedulePutOut
 from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    Duration,
     Exit,
-    Json,
-    Url,
     UsageError,
     print_fields,
     print_json,

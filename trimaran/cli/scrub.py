@@ -11,16 +11,8 @@ from cyclopts import Parameter
 
 from trimaran.api.responses import NodeStatus, ScrubStartedOut, Status
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    CommandError,
-    Exit,
-    Json,
-    Url,
-    print_json,
-    print_stderr,
-    print_table,
-)
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_stderr, print_table
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.replicas import in_shard, replicas_by_shard
 from trimaran.cluster.raft.names import node_of

@@ -20,10 +20,8 @@ from trimaran.api.responses import (
 )
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    Json,
-    Url,
     UsageError,
     json_option,
     print_json,

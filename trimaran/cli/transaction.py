@@ -11,7 +11,8 @@ from trimaran.api.input.json_errors import syntax_error
 from trimaran.api.responses import CommittedOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath, file_name, read_text
-from trimaran.cli.terminal.output import DEFAULT_URL, Json, Url, UsageError, print_json, print_line, printable
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import UsageError, print_json, print_line, printable
 
 
 def transaction(

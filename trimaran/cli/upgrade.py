@@ -14,13 +14,10 @@ from cyclopts import App, Parameter
 from trimaran.api.responses import LevelOut, NodeStatus, ProblemsOut, Status
 from trimaran.cli.setup.encryption import read_key_status
 from trimaran.cli.terminal.client import Client, Unavailable
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     CommandError,
-    Duration,
     Exit,
-    Json,
-    Url,
     print_json,
     print_line,
     print_stderr,

@@ -9,7 +9,8 @@ from typing import Annotated, Literal
 from cyclopts import Parameter, Token, validators
 
 from trimaran.api.input.values import parse_size
-from trimaran.cli.terminal.output import CommandError, Duration, UsageError
+from trimaran.cli.terminal.options import Duration
+from trimaran.cli.terminal.output import CommandError, UsageError
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
 from trimaran.client.queues import LEASE_S

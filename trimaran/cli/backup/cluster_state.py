@@ -9,7 +9,8 @@ from typing import Final
 from trimaran.api.console.display.formatting import span
 from trimaran.api.responses import BackupStatusOut, QueueOut, ScheduleOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import Exit, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 
 LISTED_MAX = 10

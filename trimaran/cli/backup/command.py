@@ -13,7 +13,8 @@ from trimaran.cli.backup.options import ClusterId, KeyFile, Location, Plain, fin
 from trimaran.cli.backup.restore import restore, verify
 from trimaran.cli.backup.run import run
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import Json, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.options import Json
+from trimaran.cli.terminal.output import print_json, print_line, print_stderr, print_table
 from trimaran.cluster.backup.catalog import Catalog
 from trimaran.cluster.backup.errors import DamagedObjectError
 from trimaran.cluster.backup.objects import create_key

@@ -39,7 +39,8 @@ from trimaran.cli.backup.options import (
 )
 from trimaran.cli.backup.ports import ShardPorts, check_own_ports, offered_ports
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Json, UsageError, print_json, print_line, print_stderr
+from trimaran.cli.terminal.options import Json
+from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_line, print_stderr
 from trimaran.cluster.backup import restore as restoring
 from trimaran.cluster.backup.catalog import Catalog, Point
 from trimaran.cluster.backup.file_errors import temporary_file_errors

@@ -30,7 +30,8 @@ from trimaran.cli.backup.options import (
     open_destination,
     reported,
 )
-from trimaran.cli.terminal.output import CommandError, Duration, Exit, UsageError, print_stderr, printable
+from trimaran.cli.terminal.options import Duration
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_stderr, printable
 from trimaran.cluster.backup.catalog import Point
 from trimaran.cluster.backup.connection import BackupConnection
 from trimaran.cluster.backup.errors import StoppedError

@@ -16,10 +16,10 @@ from cyclopts import Parameter, validators
 from trimaran.cli.loadgen.failover import Failover, FailoverError, Fault, Findings
 from trimaran.cli.local_cluster import LocalNode, local_cluster, taken_port, wait_until_ready
 from trimaran.cli.terminal.files import UserPath
+from trimaran.cli.terminal.options import Json
 from trimaran.cli.terminal.output import (
     CommandError,
     Exit,
-    Json,
     UsageError,
     print_json,
     print_line,

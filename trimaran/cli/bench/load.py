@@ -14,17 +14,8 @@ from trimaran.cli.bench.failover import failover
 from trimaran.cli.bench.sqs import sqs
 from trimaran.cli.loadgen.load import NUMBER_BYTES, Bench, BenchError, Format, LoadPlan, LoadResult, Progress, Verdict
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    CommandError,
-    Exit,
-    Json,
-    Url,
-    print_json,
-    print_line,
-    print_stderr,
-    print_table,
-)
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_line, print_stderr, print_table
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 _batch = validators.Number(gte=1, lte=BATCH_MESSAGES_MAX)

@@ -19,12 +19,10 @@ from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.load import BenchError
 from trimaran.cli.loadgen.sqs import BATCH, WORKLOADS, Api, Figure, Native, Sqs, compare
 from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     CommandError,
     Exit,
-    Json,
-    Url,
     UsageError,
     print_json,
     print_line,

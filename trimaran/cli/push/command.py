@@ -10,12 +10,9 @@ from trimaran.api.responses import PushTargetOut, PushTrialOut
 from trimaran.cli.push.credentials import read_headers, read_secret
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    Duration,
     Exit,
-    Json,
-    Url,
     UsageError,
     print_fields,
     print_json,

@@ -9,7 +9,8 @@ import msgspec
 from cyclopts import App, Parameter, validators
 
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import Exit, Json, UsageError, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.options import Json
+from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, print_stderr, print_table
 from trimaran.cluster.network.tls import EXPIRES_SOON_S
 
 DIRECTORY = Path("trimaran-certs")

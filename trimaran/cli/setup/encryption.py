@@ -15,13 +15,10 @@ from cyclopts import App, Parameter
 from trimaran.api.responses import EncryptionOut, NodeEncryptionOut, RecordedKeyOut, SealKeysOut
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.files import UserPath
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     CommandError,
-    Duration,
     Exit,
-    Json,
-    Url,
     print_json,
     print_line,
     print_stderr,

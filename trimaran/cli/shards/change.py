@@ -17,17 +17,8 @@ from trimaran.cli.shards.plan_file import save_plan
 from trimaran.cli.shards.progress import CONTINUES, follow, start
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    CommandError,
-    Exit,
-    Json,
-    Url,
-    print_json,
-    print_line,
-    print_stderr,
-    printable,
-)
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 
 PLAN_PATH = "/v1/shards/plan"

@@ -25,18 +25,8 @@ from trimaran.cli.shards.plan_file import load_plan
 from trimaran.cli.shards.progress import CHANGE_PATH, follow, is_busy
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    CommandError,
-    Exit,
-    Json,
-    Url,
-    UsageError,
-    print_json,
-    print_line,
-    print_stderr,
-    printable,
-)
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
 
 SAMPLE_MS = 1000
 """How long rates are measured for a table. Plans that depend on them use the server's longer default."""

@@ -1,4 +1,4 @@
-"""Exit codes, errors, common flags, and text and JSON output."""
+"""Exit codes, errors, and text and JSON output."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from enum import IntEnum
 from itertools import starmap
-from typing import Annotated, Any, Literal
-
-from cyclopts import Parameter, Token
+from typing import Any, Literal
 
 from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import BYTE_ORDER_MARK
-from trimaran.api.input.values import format_duration, parse_duration_ms
-from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
+from trimaran.api.input.values import format_duration
+from trimaran.cli.terminal.options import DEFAULT_URL as DEFAULT_URL
+from trimaran.cli.terminal.options import Duration as Duration
+from trimaran.cli.terminal.options import Json as Json
+from trimaran.cli.terminal.options import Url as Url
 from trimaran.cluster.runtime.journal import is_journal, with_priority
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
@@ -26,20 +27,6 @@ CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
 TSV = ContextVar("TSV", default=False)
 """Whether `--tsv` was given."""
-
-Url = Annotated[
-    str,
-    Parameter(env_var="TRIMARAN_URL", help="URLs of one or more nodes, comma-separated. They are tried in turn."),
-]
-Json = Annotated[bool, Parameter(name="--json", help="Print JSON.")]
-
-
-def _read_duration(_: type, tokens: Sequence[Token]) -> int:
-    return parse_duration_ms(tokens[0].value)
-
-
-Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION")]
-"""Milliseconds, given as 250ms, 30s, 5m, 1h30m or 7d. A number alone means seconds."""
 
 
 class Exit(IntEnum):

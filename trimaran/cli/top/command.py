@@ -18,7 +18,8 @@ from rich.console import Console
 from rich.text import Text
 
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, CommandError, Duration, Exit, Url, UsageError, print_line
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Url
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line
 from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import Order, View, draw, line
 

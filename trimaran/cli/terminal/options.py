@@ -1,0 +1,23 @@
+"""The options that many commands take."""
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from cyclopts import Parameter, Token
+
+from trimaran.api.input.values import parse_duration_ms
+from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
+
+Url = Annotated[
+    str,
+    Parameter(env_var="TRIMARAN_URL", help="URLs of one or more nodes, comma-separated. They are tried in turn."),
+]
+Json = Annotated[bool, Parameter(name="--json", help="Print JSON.")]
+
+
+def _read_duration(_: type, tokens: Sequence[Token]) -> int:
+    return parse_duration_ms(tokens[0].value)
+
+
+Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION")]
+"""Milliseconds, given as 250ms, 30s, 5m, 1h30m or 7d. A number alone means seconds."""
