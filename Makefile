@@ -228,6 +228,9 @@ bench-encryption: $(VENV)/ready ## Measure the cost of encryption at rest (ENCRY
 bench-push: $(VENV)/ready ## Measure HTTP push, and the pusher's memory with 1,000 targets (PUSH)
 	$(BIN)/python -m benchmarks.push $(PUSH)
 
+bench-scrapes: $(VENV)/ready ## Measure the cost of scrapes with 10,000 queues (SCRAPES)
+	$(BIN)/python -m benchmarks.scrapes $(SCRAPES)
+
 bench-scale: $(VENV)/ready ## Measure a cluster that grows from 3 to 9 nodes (SCALE)
 	$(BIN)/python -m benchmarks.scale $(SCALE)
 

@@ -52,6 +52,7 @@ LIMITS: dict[str, tuple[int, int]] = {
     "history_ms": (0, 366 * DAY_MS),
     # A shorter time could elapse between two polls. It may also be 0: see `SPECIAL`.
     "delete_unused_after_ms": (SECOND_MS, 366 * DAY_MS),
+    "lease_warning_ms": (0, 366 * DAY_MS),
 }
 
 RATE_LIMITS = {"messages": (1, 1_000_000), "per_ms": (1, DAY_MS), "burst": (0, 1_000_000)}
@@ -152,6 +153,9 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     end a pause.
     count_only_ready: `messages_max` ignores leased, delayed and dead messages. When they become ready, the queue can
     exceed that limit, and a send then evicts only as many messages as it adds.
+    lease_warning_ms: how long a consumer may hold a message, or a message may make its schedule skip runs, before that
+    is reported as a problem. With 0, it is 15 minutes or `lease_ms`, whichever is longer.
+    loss_warning: report a problem if messages expire or are dropped while none is acked.
     """
 
     fifo: bool = False
@@ -185,6 +189,13 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     delete_unused_after_ms: int = 0
     paused: bool = False
     count_only_ready: bool = False
+    lease_warning_ms: int = 0
+    loss_warning: bool = True
+
+    @property
+    def old_lease_ms(self) -> int:
+        """The age from which a lease is reported."""
+        return self.lease_warning_ms or max(15 * MINUTE_MS, self.lease_ms)
 
     @property
     def groups(self) -> bool:

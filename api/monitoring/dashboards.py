@@ -6,6 +6,9 @@ first reduces them with `max`. The metrics of replicas have the label `shard` on
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any
+
 from trimaran.api.monitoring.grafana import Dashboard, Panel
 
 JOB = 'job="$job",namespace="$namespace"'
@@ -15,6 +18,16 @@ SHARD_0 = f'{JOB},shard=~"|0"'
 READY = f'{JOB},state="ready"'
 OLD_S = 900
 """The age from which a ready message is shown as a warning. It matches the alert TrimaranQueueOld."""
+
+
+def _panel(legend: str, title: str, description: str, query: str, unit: str = "short", **options: Any) -> Panel:
+    return Panel(title, description, unit, {legend: query}, **options)
+
+
+_stat = partial(_panel, "", kind="stat")
+_by_node = partial(_panel, "{{instance}}")
+_by_replica = partial(_panel, "{{instance}} {{shard}}")
+_by_process = partial(_panel, "{{instance}} {{process}}")
 
 
 def _series(metric: str, labels: str = JOB) -> str:
@@ -35,29 +48,39 @@ def _events(events: str, labels: str) -> str:
 
 
 def _per_second(events: str, labels: str = JOB) -> str:
-    return f"sum by (event) (rate({_events(events, labels)}[$__rate_interval:$__interval]))"
+    """The totals of all queues fall when one is deleted, so they count only if some queues have no counters."""
+    counted = f"sum by (event) (rate({_events(events, labels)}[$__rate_interval:$__interval]))"
+    totals = f'max by (shard, event) (trimaran_message_events{{{JOB},event=~"{events}"}})'
+    of_all = f"sum by (event) (deriv({totals}[$__rate_interval:$__interval]))"
+    is_needed = f"scalar({_total('queues')} > bool {_total('queues_told')})"
+    return counted if QUEUE in labels else f"{of_all} * {is_needed} > {counted} or {counted}"
 
 
 def _messages(labels: str) -> str:
-    return f"sum by (state) (max by (queue, state) ({_series('queue_messages', labels)}))"
+    """A leader of release 0.4 exports no totals."""
+    counted = f"sum by (state) (max by (queue, state) ({_series('queue_messages', labels)}))"
+    of_all = f"sum by (state) (max by (shard, state) ({_series('messages', labels)}))"
+    return counted if QUEUE in labels else f"{of_all} or {counted}"
+
+
+_WAITS = f"{_series('queue_oldest_seconds')} unless {_series('queue_is_dead_letter_queue')}"
+_WAITS += f" or {_series('top_wait_seconds')}"
+_LENGTHS = f"{_series('top_ready_messages')} or {_series('queue_messages', READY)}"
 
 
 def _stats(labels: str) -> list[Panel]:
     """Build the stat panels at the top of the overview and queue dashboards."""
-    oldest = f"max({_series('queue_oldest_seconds', labels)})"
+    oldest = f"max({_series('queue_oldest_seconds', labels) if labels == QUEUE else _WAITS})"
+    dead = _events("given_up", labels) if labels == QUEUE else f"max by (shard) ({_series('given_up_total')})"
     return [
-        Panel(
-            "Ready", "Messages that wait for a consumer.", "short", {"": _messages(f'{labels},state="ready"')}, "stat"
-        ),
-        Panel("Oldest", "How long the oldest ready message has waited.", "s", {"": oldest}, "stat", OLD_S),
-        Panel("Sent / s", "Messages accepted per second.", "short", {"": _per_second("sent", labels)}, "stat"),
-        Panel("Acked / s", "Messages finished per second.", "short", {"": _per_second("acked", labels)}, "stat"),
-        Panel(
+        _stat("Ready", "Messages that wait for a consumer.", _messages(f'{labels},state="ready"')),
+        _stat("Oldest", "How long the oldest ready message has waited.", oldest, "s", warn_from=OLD_S),
+        _stat("Sent / s", "Messages accepted per second.", _per_second("sent", labels)),
+        _stat("Acked / s", "Messages finished per second.", _per_second("acked", labels)),
+        _stat(
             "Dead-lettered, 1 h",
             "Messages that became dead letters in the last hour. `trimaran redrive reasons` shows why.",
-            "short",
-            {"": f"round(sum(increase({_events('given_up', labels)}[1h:1m])))"},
-            "stat",
+            f"round(sum(increase({dead}[1h:1m])))",
             warn_from=1,
         ),
     ]
@@ -87,21 +110,9 @@ def _flow(labels: str) -> list[Panel]:
     ]
 
 
-def _by_node(title: str, description: str, unit: str, query: str) -> Panel:
-    return Panel(title, description, unit, {"{{instance}}": query})
-
-
-def _by_replica(title: str, description: str, unit: str, query: str) -> Panel:
-    return Panel(title, description, unit, {"{{instance}} {{shard}}": query})
-
-
 def _total(metric: str) -> str:
     """Return a query that adds up the shards' values, each of which several nodes report."""
     return f"sum(max by (shard) ({_series(metric)}))"
-
-
-def _by_process(title: str, description: str, unit: str, query: str) -> Panel:
-    return Panel(title, description, unit, {"{{instance}} {{process}}": query})
 
 
 _CLUSTER = {"job": "trimaran_info", "namespace": 'trimaran_info{job="$job"}'}
@@ -111,8 +122,8 @@ _MEMBERS = f"max(count by (instance) ({_series('peer_connected', SHARD_0)})) + 1
 _FREE_SPACE = _by_node(
     "Free space",
     "Sends are refused when a majority of the nodes is down to its reserve.",
-    "bytes",
     f"min by (instance) ({_series('room_bytes')})",
+    "bytes",
 )
 
 OVERVIEW = Dashboard(
@@ -129,30 +140,24 @@ OVERVIEW = Dashboard(
                 empty="none",
                 shows="name",
             ),
-            Panel(
+            _stat(
                 "Nodes down",
                 "Nodes that are unreachable or not ready.",
-                "short",
-                {"": f"({_MEMBERS} > {_TARGETS} or {_TARGETS}) - (sum({_series('ready')}) or vector(0))"},
-                "stat",
+                f"({_MEMBERS} > {_TARGETS} or {_TARGETS}) - (sum({_series('ready')}) or vector(0))",
                 warn_from=1,
             ),
-            Panel(
+            _stat(
                 "Shards down",
                 "Shards for which no node knows a leader. A cluster without shards counts as one.",
-                "short",
-                {"": f"sum(1 - max by (shard) ({_series('has_leader')}))"},
-                "stat",
+                f"sum(1 - max by (shard) ({_series('has_leader')}))",
                 warn_from=1,
             ),
         ],
         [
-            Panel(
+            _stat(
                 "Problems",
                 "`trimaran doctor` lists them with remedies.",
-                "short",
-                {"": f'sum(max by (code) (trimaran_problems{{{JOB},severity!="note"}})) or 0 * max({_series("info")})'},
-                "stat",
+                f'sum(max by (code) (trimaran_problems{{{JOB},severity!="note"}})) or 0 * max({_series("info")})',
                 warn_from=1,
             ),
             *_stats(JOB),
@@ -163,19 +168,19 @@ OVERVIEW = Dashboard(
                 "Longest queues",
                 "The ten queues with the most ready messages.",
                 "short",
-                {"{{queue}}": f"topk(10, max by (queue) ({_series('queue_messages', READY)}) > 0)"},
+                {"{{queue}}": f"topk(10, max by (queue) ({_LENGTHS}) > 0)"},
                 empty="no backlog",
             ),
             Panel(
                 "Longest waits",
                 "The ten queues whose oldest ready message has waited longest.",
                 "s",
-                {"{{queue}}": f"topk(10, max by (queue) ({_series('queue_oldest_seconds')}) > 0)"},
+                {"{{queue}}": f"topk(10, max by (queue) ({_WAITS}) > 0)"},
                 empty="no backlog",
             ),
             Panel(
                 "Queues",
-                "Only the first 500 queues of each shard have metrics and appear in the message panels.",
+                "Only the first 500 queues of each shard have metrics of their own. The other panels cover all.",
                 "short",
                 {"all": _total("queues"), "with metrics": _total("queues_told")},
             ),
@@ -209,12 +214,11 @@ ONE_QUEUE = Dashboard(
     [
         [
             *_stats(QUEUE),
-            Panel(
+            _stat(
                 "Time to drain",
                 "The time until no message is ready or leased, at the rate of the last five minutes.",
+                f"{_BACKLOG} == 0 or {_BACKLOG} / (-deriv({_BACKLOG}[5m:15s]) > 0)",
                 "s",
-                {"": f"{_BACKLOG} == 0 or {_BACKLOG} / (-deriv({_BACKLOG}[5m:15s]) > 0)"},
-                "stat",
                 empty="not draining",
             ),
         ],
@@ -240,12 +244,9 @@ NODES = Dashboard(
     [
         [
             _by_node(
-                "Leadership",
-                "The number of shards that a node leads.",
-                "short",
-                f"sum by (instance) ({_series('leader')})",
+                "Leadership", "The number of shards that a node leads.", f"sum by (instance) ({_series('leader')})"
             ),
-            _by_replica("Raft term", "The term increases with every election.", "none", _series("term")),
+            _by_replica("Raft term", "The term increases with every election.", _series("term"), "none"),
             Panel(
                 "Follower lag",
                 "The number of log entries that each follower is behind.",
@@ -257,27 +258,27 @@ NODES = Dashboard(
             _by_node(
                 "Disk writes, p99",
                 "The duration of a commit, including fsync.",
-                "s",
                 _p99("commit_seconds", "instance"),
+                "s",
             ),
             _by_replica(
                 "Replication, p99",
                 "The time until a majority has stored an entry.",
-                "s",
                 _p99("replication_seconds", "instance, shard"),
+                "s",
             ),
             _by_node(
                 "Sends and acks, p99",
                 "The time from request to response.",
-                "s",
                 _p99("http_request_seconds", "instance", _WRITES),
+                "s",
             ),
         ],
         [
-            _by_process("CPU", "A process can use one core.", "percentunit", _rate("process_cpu_seconds_total")),
-            _by_process("Memory", "Resident memory.", "bytes", _series("process_resident_bytes")),
+            _by_process("CPU", "A process can use one core.", _rate("process_cpu_seconds_total"), "percentunit"),
+            _by_process("Memory", "Resident memory.", _series("process_resident_bytes"), "bytes"),
             _by_process(
-                "Event loop lag, p99", "How late timers fire.", "s", _p99("event_loop_lag_seconds", "instance, process")
+                "Event loop lag, p99", "How late timers fire.", _p99("event_loop_lag_seconds", "instance, process"), "s"
             ),
         ],
         [
@@ -287,15 +288,13 @@ NODES = Dashboard(
                 "reqps",
                 {"{{status}}": f"sum by (status) ({_rate('http_requests_total')})"},
             ),
-            _by_node(
-                "Connections", "Open client connections.", "short", f"sum by (instance) ({_series('http_connections')})"
-            ),
-            _by_replica("Waiting receives", "Long polls waiting at the leader.", "short", _series("waiting_receives")),
+            _by_node("Connections", "Open client connections.", f"sum by (instance) ({_series('http_connections')})"),
+            _by_replica("Waiting receives", "Long polls waiting at the leader.", _series("waiting_receives")),
         ],
         [
             _FREE_SPACE,
             _by_replica(
-                "Damage found", "Since the node started. See `trimaran scrub`.", "short", _series("scrub_damages_total")
+                "Damage found", "Since the node started. See `trimaran scrub`.", _series("scrub_damages_total")
             ),
             Panel(
                 "Releases",

@@ -241,7 +241,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "Full queues that refuse messages: {{ $value }}"
-      action: "trimaran doctor names them. Let their consumers catch up, or raise their limits"
+      action: "Let their consumers catch up, or raise their limits. trimaran doctor names them:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `queue-full` | query }} {{ .Labels.queue }}{{ end }}"
       runbook: "docs/operate/runbooks.md#trimaranqueuefull"
   - alert: TrimaranGivenUp
     # Adds the label `target` if the queue has a dead-letter queue. `topk` guards the join while that setting changes.
@@ -253,7 +253,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "Messages of {{ $labels.queue }} were dead-lettered in the last hour"
-      action: "See the reasons: trimaran redrive reasons {{ or $labels.target $labels.queue }}"
+      action: "See the reasons: trimaran redrive reasons {{ or $labels.target $labels.queue }} --group-by task"
       runbook: "docs/operate/runbooks.md#trimarangivenup"
   - alert: TrimaranGivenUpElsewhere
     # Only the first 500 queues of each shard have per-queue metrics. Those of a new queue may begin above 0.
@@ -263,18 +263,20 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "Messages were dead-lettered in the last hour, in a queue that is new or has no per-queue metrics"
-      action: "trimaran doctor lists the queues that hold dead letters"
+      action: "trimaran doctor lists the queues that hold dead letters:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `dead-letters` | query }} {{ .Labels.queue }}{{ end }}"
       runbook: "docs/operate/runbooks.md#trimarangivenupelsewhere"
   - alert: TrimaranQueueOld
     # Messages are meant to wait in a dead-letter queue, and a blocked group has its own alert.
+    # The last line covers the queues without per-queue metrics. Change both thresholds together.
     expr: >
       max by (job, namespace, queue) (trimaran_queue_oldest_seconds) > 900
       unless on (job, namespace, queue) (trimaran_queue_is_dead_letter_queue or trimaran_queue_blocked_seconds)
+      or max by (job, namespace, queue) (trimaran_problem_seconds{code="queue-waits"}) > 900
     for: 5m
     labels: {severity: warning}
     annotations:
       summary: "The oldest ready message of {{ $labels.queue }} has waited {{ $value | humanizeDuration }}"
-      action: "trimaran doctor reports whether consumers are missing, too slow, or held back by a limit of the queue"
+      action: "trimaran doctor reports whether consumers are missing, hung, too slow, or held back by a limit of the queue"
       runbook: "docs/operate/runbooks.md#trimaranqueueold"
   - alert: TrimaranGroupBlocked
     expr: max by (job, namespace, queue) (trimaran_queue_blocked_seconds) > 0
@@ -311,3 +313,45 @@ groups:
       summary: "{{ with $labels.queue }}The push target of {{ . }} is failing or disabled{{ else }}Push targets exist, but a node has no --push-allow{{ end }}"
       action: "See the cause: trimaran {{ with $labels.queue }}push show {{ . }}{{ else }}doctor{{ end }}"
       runbook: "docs/operate/runbooks.md#trimaranpushfailing"
+
+  # --- all other problems that `trimaran doctor` reports ---
+  # These rules read ALERTS, so that one incident pages once. Keep them last.
+  - alert: TrimaranWorkUnfinished
+    # It does not start while another alert covers the incident. Once it fires, it lasts as long as its problem.
+    expr: >
+      max by (job, namespace, code, queue, schedule)
+      (trimaran_problem_seconds{code!~"queue-(full|waits)|group-blocked|(message|schedule|push)-failing"})
+      unless on (job, namespace, code, queue, schedule) ((
+      trimaran_problem_seconds{code=~"lease-old|schedule-skipping"}
+      and on (job, namespace, queue) ALERTS{alertname="TrimaranQueueOld"}
+      or trimaran_problem_seconds{code="dead-letters"} and on (job, namespace, queue) ALERTS{alertname="TrimaranGivenUp"}
+      or label_replace(trimaran_problem_seconds{code="dead-letters"}, "target", "$1", "queue", "(.+)")
+      and on (job, namespace, target) ALERTS{alertname="TrimaranGivenUp"}
+      or trimaran_problem_seconds{code="dead-letters"} and on (job, namespace) ALERTS{alertname="TrimaranGivenUpElsewhere"})
+      unless on (job, namespace, code, queue, schedule) ALERTS{alertname="TrimaranWorkUnfinished",alertstate="firing"})
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "Work in {{ $labels.queue }}{{ with $labels.schedule }} from schedule {{ . }}{{ end }} does not finish: {{ $labels.code }}"
+      action: "trimaran doctor and the console's page of {{ $labels.queue }} show the cause and the remedy"
+      runbook: "docs/operate/runbooks.md#trimaranworkunfinished"
+  - alert: TrimaranProblem
+    # The selector leaves out the codes that other rules select. Other rules also measure the health of nodes directly.
+    expr: >
+      max by (job, namespace, code, severity) (trimaran_problems{severity!="note",
+      code!~"queue-(full|waits)|group-blocked|(message|schedule|push)-failing|push-off|store-full",
+      code!~"lease-old|messages-lost|schedule-skipping|dead-letters|issuer-(unreachable|unknown)|issuers-differ",
+      code!~"certificate|wrong-seal-key|seal-keys-differ|storage-key-missing|seal-key-unreadable|tls-files-unusable|encryption-behind"})
+      unless on (job, namespace, code) (
+      trimaran_problems{code=~"no-leader|.*-majority|node-(silent|unfit|behind)|shard-.*-(unavailable|replica)"} and on (job, namespace)
+      ALERTS{alertname=~"Trimaran(NoLeader|ShardUnavailable|NodeDown|BareMajority|NodesApart|PeerBehind)"}
+      or trimaran_problems{code=~"node-unfit|shard-.*-replica"} and on (job, namespace) ALERTS{alertname=~"Trimaran(LittleRoom|Damaged)"}
+      or trimaran_problems{code="states-differ"} and on (job, namespace) ALERTS{alertname="TrimaranDamaged"}
+      or trimaran_problems{code="slow-disk"} and on (job, namespace) ALERTS{alertname="TrimaranSlowDisk"}
+      or trimaran_problems{code="backup-overdue"} and on (job, namespace) ALERTS{alertname="TrimaranBackupOverdue"})
+    for: 5m
+    labels: {severity: "{{ $labels.severity }}"}
+    annotations:
+      summary: "The cluster has the problem {{ $labels.code }}"
+      action: "trimaran doctor shows the cause and the remedy"
+      runbook: "docs/operate/runbooks.md#trimaranproblem"

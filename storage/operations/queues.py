@@ -15,6 +15,7 @@ from trimaran.storage.levels import (
     QUEUE_PAUSE_LEVEL,
     RETROACTIVE_DELAY_LEVEL,
     UNUSED_QUEUES_LEVEL,
+    WORK_WARNINGS_LEVEL,
 )
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
@@ -73,7 +74,9 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     def level_required_by_values(self) -> int:
         """See `Returns`."""
         compared = [self.settings] if self.instead_of is None else [self.settings, self.instead_of]
+        sets_warnings = any(each.lease_warning_ms or not each.loss_warning for each in compared)
         return max(
+            WORK_WARNINGS_LEVEL if sets_warnings else LEVEL_MIN,
             COUNT_ONLY_READY_LEVEL if any(each.count_only_ready for each in compared) else LEVEL_MIN,
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
             QUEUE_PAUSE_LEVEL if any(each.paused for each in compared) else LEVEL_MIN,

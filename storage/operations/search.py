@@ -309,7 +309,7 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
     consumer: str
 
 
-class SampledQueue(msgspec.Struct, array_like=True, frozen=True):
+class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
     """The worst cases among the inspected messages of a queue. The caller decides whether they are worth reporting."""
 
     queue: str
@@ -319,19 +319,24 @@ class SampledQueue(msgspec.Struct, array_like=True, frozen=True):
     """The first message of the FIFO group that has been blocked longest."""
 
 
-class StuckQueue(SampledQueue, frozen=True):
-    """With the fields that replicas send from level 11 on."""
-
-    oldest_lease: StuckMessage | None = None
-    """Its `since_ms` is the start of the lease."""
-    newest_lease_ms: Since = 0
-    losses: Losses | None = None
-
-
 class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=115):
     """Results for a prefix of the requested queues, in the same order. It has at least one unless none was asked."""
 
     queues: list[StuckQueue]
+
+
+class QueueProgress(msgspec.Struct, array_like=True, frozen=True):
+    """The evidence of whether a queue's work finishes. `oldest_lease.since_ms` is the start of that lease."""
+
+    oldest_lease: StuckMessage | None = None
+    newest_lease_ms: Since = 0
+    losses: Losses | None = None
+
+
+class StuckMessagesWithProgress(StuckMessages, frozen=True, tag=223):
+    """The results from level 11 on."""
+
+    progress: dict[str, QueueProgress]
 
 
 SKIPPING = "skipping"
@@ -364,4 +369,4 @@ class FailingSchedules(msgspec.Struct, array_like=True, frozen=True, tag=116):
 
 
 StuckQuery = FindStuckMessages | FindFailingSchedules
-StuckOutcome = StuckMessages | FailingSchedules
+StuckOutcome = StuckMessages | StuckMessagesWithProgress | FailingSchedules

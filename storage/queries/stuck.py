@@ -10,31 +10,37 @@ This is a sample: a stuck message is missed while other messages fill the front 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.dates import read_calendar
+from trimaran.storage.levels import WORK_WARNINGS_LEVEL, read_level
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES, SCHEDULE_LATE_MS
-from trimaran.storage.lookup import find_queue, state_of
+from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.search import (
     RAN_AHEAD,
+    SKIPPING,
     FailingSchedule,
     FailingSchedules,
     FindFailingSchedules,
     FindStuckMessages,
+    QueueProgress,
     StuckMessage,
     StuckMessages,
+    StuckMessagesWithProgress,
     StuckOutcome,
     StuckQuery,
     StuckQueue,
 )
 from trimaran.storage.placement import listed
 from trimaran.storage.queries.summary import clock_ms
-from trimaran.storage.records import DEAD, NEVER, NO_EXTRAS, Chunk, Queue, Segment
+from trimaran.storage.records import DEAD, NEVER, NO_EXTRAS, Chunk, Queue, Schedule, Segment
+from trimaran.storage.work import losses
 
 WINDOW = 16
 """The number of chunks that are read from the front of each index of a queue."""
+LEASE_TIMERS = 1000
 PAGE_BYTES = LIST_BYTES_MAX // 8
 """The size of the records that one query reads, plus one queue or schedule: about 2 ms of the replica's time."""
 
@@ -50,6 +56,7 @@ def answer(state: State, query: StuckQuery) -> StuckOutcome:
 
 def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
     found = list[StuckQueue]()
+    progress: dict[str, QueueProgress] = {}
     bytes_left = PAGE_BYTES
     before_ms = read_calendar(state).instant_of(query.blocked_before_ms)
     for name in query.queues:
@@ -62,8 +69,10 @@ def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
             continue
         sample = _Sample(state, queue)
         found.append(StuckQueue(name, sample.most_failed(), sample.longest_blocking(before_ms)))
+        if read_level(state) >= WORK_WARNINGS_LEVEL:
+            progress[name] = QueueProgress(*sample.leases(), losses.read(state, queue))
         bytes_left -= sample.read_bytes
-    return StuckMessages(found)
+    return StuckMessagesWithProgress(found, progress) if progress else StuckMessages(found)
 
 
 class _Sample:
@@ -83,9 +92,12 @@ class _Sample:
             yield keys.read_u64(key[-8:])
         for key, _ in islice(state.scan(keys.ready_prefix(number)), WINDOW):
             yield keys.read_ready(key)[1]
+        yield from islice(self._timed_ids(), WINDOW)
+
+    def _timed_ids(self) -> Iterator[int]:
         # Timers that were set at level 7 are not ordered by queue, so they cannot be sampled.
-        lane = keys.lane_of(keys.TIMER_CHUNK, keys.u32(number))
-        for key, _ in islice(state.scan(keys.lane_prefix(lane)), WINDOW):
+        lane = keys.lane_of(keys.TIMER_CHUNK, keys.u32(self._queue.number))
+        for key, _ in self._state.scan(keys.lane_prefix(lane)):
             yield keys.read_chunk_subject(keys.read_timer(key)[2])[1]
 
     def _chunk(self, chunk_id: int) -> Chunk:
@@ -94,6 +106,25 @@ class _Sample:
             self.read_bytes += LIST_RECORD_BYTES + len(record)
             self._cache[chunk_id] = records.decode_chunk(record)
         return self._cache[chunk_id]
+
+    def leases(self) -> tuple[StuckMessage | None, int]:
+        """Return the message with the oldest lease, and the start of the newest lease.
+
+        Every extension moves a lease within its index. So that it stays in sight, this reads up to `LEASE_TIMERS`.
+        """
+        unseen = self._queue.leased
+        leased: dict[int, list[Segment]] = {}
+        for chunk_id in chain(self._chunks, islice(self._timed_ids(), LEASE_TIMERS)):
+            if chunk_id not in leased:
+                leased[chunk_id] = [each for each in self._chunk(chunk_id).segments if each.token > 0]
+                unseen -= sum(each.count for each in leased[chunk_id])
+            if not unseen or self.read_bytes > LIST_BYTES_MAX // 2:
+                break
+        by_age = sorted(((at, each) for at in leased for each in leased[at]), key=lambda pair: pair[1].last_ms)
+        if not by_age:
+            return None, 0
+        chunk_id, oldest = by_age[0]
+        return _describe(chunk_id, self._chunk(chunk_id), oldest, oldest.last_ms), by_age[-1][1].last_ms
 
     def most_failed(self) -> StuckMessage | None:
         """Return the message with the most failed deliveries, or None if no delivery has failed."""
@@ -183,7 +214,22 @@ def _failing_schedules(state: State, after: str) -> FailingSchedules:
         cause = schedule.error if schedule.error_ms >= schedule.changed_ms else ""
         if any(first_ms <= soon_ms < schedule.last_ms < end_ms for first_ms, end_ms in schedule.done or ()):
             cause = RAN_AHEAD
+        if not cause and plan.overlap == "skip" and schedule.skipped_ms > schedule.last_ms:
+            bytes_left -= 4 * LIST_RECORD_BYTES
+            cause = SKIPPING if _keeps_skipping(state, schedule) else ""
         if cause and not plan.paused and is_owned(last):
             has_ended = schedule.next_ms == NEVER
             found.append(FailingSchedule(last, plan.queue, plan.topic, cause, schedule.last_sent_ms, has_ended))
     return FailingSchedules(found, None)
+
+
+def _keeps_skipping(state: State, schedule: Schedule) -> bool:
+    """Whether the previous message has made runs skip for too long, and still does. A pause or a delay is intended."""
+    queue = find_queue(state, schedule.plan.queue)
+    if read_level(state) < WORK_WARNINGS_LEVEL or queue is None or queue.number != schedule.last_number:
+        return False
+    found = find_message(state, queue, schedule.last_id)
+    if found is None or queue.settings.paused or (segment := found[2]).due_ms == DEAD:
+        return False
+    start_ms = segment.first_ms or segment.due_ms or segment.ready_ms or schedule.last_sent_ms
+    return read_calendar(state).instant_of(schedule.skipped_ms) - start_ms > queue.settings.old_lease_ms

@@ -6,6 +6,7 @@ from typing import Literal
 
 import msgspec
 
+from trimaran.storage.instants import Since
 from trimaran.storage.settings import QueueSettings
 
 
@@ -182,6 +183,15 @@ class Activity(msgspec.Struct, array_like=True):
     """Whether the queue is in its grace period, so that the timer will delete it."""
 
 
+class Losses(msgspec.Struct, array_like=True, frozen=True):
+    """`count` messages that expired or were dropped while the queue's count of acks was `acked`."""
+
+    acked: int
+    count: int
+    first_ms: Since
+    last_ms: Since
+
+
 class Group(msgspec.Struct, array_like=True):
     """A group of messages."""
 
@@ -207,5 +217,6 @@ class Dedup(msgspec.Struct, array_like=True, frozen=True):
 decode_queue = msgspec.msgpack.Decoder(Queue).decode
 decode_consumer_filter = msgspec.msgpack.Decoder(ConsumerFilter).decode
 decode_activity = msgspec.msgpack.Decoder(Activity).decode
+decode_losses = msgspec.msgpack.Decoder(Losses).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_dedup = msgspec.msgpack.Decoder(Dedup).decode

@@ -180,6 +180,7 @@ def delete_queue(work: UnitOfWork, operation: DeleteQueue) -> Outcome:
     work.remove_queue(queue)
     queue_emptied(work, queue.number, None)
     work.state.delete(keys.name_key(name))
+    work.state.delete(keys.LOSSES + name.encode())
     unlink(work, name)
     queue_deleted(work, name)
     remove_target(work, name)

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from trimaran.storage import keys
 from trimaran.storage.keys import PRESENT
-from trimaran.storage.levels import LIFETIMES_LEVEL
-from trimaran.storage.records import Chunk, Queue, Segment
-from trimaran.storage.work import bitmaps, history, lifetimes, splits, workflow_steps
+from trimaran.storage.levels import LIFETIMES_LEVEL, WORK_WARNINGS_LEVEL
+from trimaran.storage.records import DEAD, Chunk, Queue, Segment
+from trimaran.storage.work import bitmaps, history, lifetimes, losses, splits, workflow_steps
 from trimaran.storage.work.interfaces import Work
 from trimaran.storage.work.segments import NO_MESSAGES, Tally, message_sizes, tally
 
@@ -103,6 +103,9 @@ class OpenChunk:
         """Remove the messages of a segment. `event` is the cause, from `storage.work.history`."""
         if self.record.extras is not None and self.record.extras.key:
             workflow_steps.removed(self, segment, event)
+        is_lost = event in (history.EXPIRED, history.DROPPED) and segment.due_ms != DEAD
+        if is_lost and self.work.level >= WORK_WARNINGS_LEVEL:
+            losses.add(self.work.state, self.queue, segment.count, self.work.now_ms)
         self.queue.bytes -= sum(message_sizes(self.record, segment.first, segment.count))
         self.work.record_ended(self.queue, self.id + segment.first, segment.count)
         self.segments.remove(segment)

@@ -59,7 +59,45 @@ def _pods(count: int, last_up: str, last_connected: str) -> dict[str, str]:
 PROD = {"namespace": "prod"}
 PENDING = "1x10 stale"
 
+_NAMED = 'trimaran_problem_seconds{{job="trimaran",instance="a",code="{}",queue="{}"}}'
+
 SCENARIOS = (
+    Scenario(
+        "a lease is old before its queue has a backlog; dead letters outlast the alert about their arrival",
+        "1m",
+        {
+            _NAMED.format("lease-old", "orders"): "1000+60x90",
+            _OLDEST.format("a"): "0+60x90",
+            _NAMED.format("dead-letters", "dead"): "_x5 0+60x85",
+            _EVENTS.format("a"): "0x4 1x85",
+            _STUCK.format("trimaran_queue_dead_letter_target", "a", 'queue="orders",target="dead"'): "1x90",
+        },
+        {
+            ("2m", "TrimaranWorkUnfinished"): [],
+            ("30m", "TrimaranWorkUnfinished"): [QUEUE | {"code": "lease-old"}],
+            ("80m", "TrimaranWorkUnfinished"): [
+                QUEUE | {"code": "lease-old"},
+                {"queue": "dead", "code": "dead-letters"},
+            ],
+        },
+    ),
+    Scenario(
+        "the leader is killed, and then the majority is lost; the clocks become doubtful meanwhile",
+        "1m",
+        _nodes("up", "1x60", "1x19 0x40", "0x60")
+        | _nodes("trimaran_leader", "1x19 0x40")
+        | {
+            _PROBLEMS.format("bare-majority", "warning"): "1x19 stale",
+            _PROBLEMS.format("no-majority", "critical"): "_x20 1x40",
+            _PROBLEMS.format("clock-unconfirmed", "critical"): "_x20 1x40",
+        },
+        {
+            ("15m", "TrimaranNodeDown"): [{"instance": "c"}],
+            ("15m", "TrimaranProblem"): [],
+            ("40m", "TrimaranNoLeader"): [{}],
+            ("40m", "TrimaranProblem"): [{"code": "clock-unconfirmed", "severity": "critical"}],
+        },
+    ),
     *(
         Scenario(
             f"one of {count} pods has the `up` values {up}, beside a healthy namesake",

@@ -67,7 +67,9 @@ def _annotations(name: str, when: str, labels: dict[str, str]) -> dict[str, str]
         }
     if name != "TrimaranGivenUp":
         return {}
-    return {"action": f"See the reasons: trimaran redrive reasons {labels.get('target', labels['queue'])}"}
+    return {
+        "action": f"See the reasons: trimaran redrive reasons {labels.get('target', labels['queue'])} --group-by task"
+    }
 
 
 def _test(scenario: Scenario) -> dict[str, Any]:

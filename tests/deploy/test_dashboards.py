@@ -113,15 +113,16 @@ def test_dashboards_use_only_existing_metrics_and_labels(scraped: list[Sample], 
     labels = defaultdict[str, set[str]](lambda: {"job", "namespace", "instance"})
     for sample in scraped + sharded:
         labels[sample.name] |= sample.labels.keys()
+    labels["ALERTS"] |= {"alertname", "alertstate", "target"}
     variables = [("{{" + label + "}}", series) for board in DASHBOARDS for label, series in board.variables.items()]
     alerts = [(alert["annotations"]["summary"], alert["expr"]) for alert in ALERTS.values()]
     for legend, query in QUERIES + variables + alerts:
-        metrics = set(re.findall(r"trimaran_\w+", query))
+        metrics = set(re.findall(r"trimaran_\w+|ALERTS", query))
         assert metrics <= labels.keys(), query
         named = re.findall(r'(\w+)[=!]~?=?"', query) + re.findall(r"{{(?: \$labels\.)?(\w+) ?}}", legend)
         named += [label for group in re.findall(r"\b(?:by|on) \((.*?)\)", query) for label in group.split(", ")]
         assert set(named) <= {label for metric in metrics for label in labels[metric]}, query
-        for label, values in re.findall(r'(event|state|step)=~?"(.*?)"', query):
+        for label, values in re.findall(r'\b(event|state|step)=~?"(.*?)"', query):
             assert set(values.split("|")) <= {sample.labels.get(label) for sample in scraped}, query
 
 
@@ -198,3 +199,27 @@ def test_dashboard_export_overwrites_changed_files_only_with_force(
     assert set(re.findall(r'job="(.*?)"', alerts.read_text())) == {"queues"}
     assert run([*export, "--job", 'a"}']) == 2
     assert run(["dashboards", "export", str(alerts)]) == 1
+
+
+def test_dashboard_export_links_every_alert_to_its_runbook(tmp_path: Path) -> None:
+    export = ["dashboards", "export", str(tmp_path), "--runbook-url"]
+    assert run([*export, 'https://wiki.example/"']) == 2
+    assert run([*export, "https://wiki.example/runbooks.html"]) == 0
+    for rule in yaml.safe_load((tmp_path / "trimaran-alerts.yml").read_text())["groups"][0]["rules"]:
+        assert rule["annotations"]["runbook_url"] == f"https://wiki.example/runbooks.html#{rule['alert'].lower()}"
+
+
+@pytest.mark.needs("promtool")
+def test_dashboard_rates_cover_all_queues_and_its_oldest_is_no_dead_letter(tmp_path: Path) -> None:
+    """A queue is deleted in minute 11."""
+    series = {
+        'trimaran_queues{job="trimaran"}': "510x20",
+        'trimaran_queues_told{job="trimaran"}': "500x20",
+        'trimaran_queue_events_total{job="trimaran",queue="a",event="sent"}': "0+60x20",
+        'trimaran_message_events{job="trimaran",event="sent"}': "900000+600x10 500000+600x10",
+        'trimaran_queue_oldest_seconds{job="trimaran",queue="dead"}': "9000x20",
+        'trimaran_queue_is_dead_letter_queue{job="trimaran",queue="dead"}': "1x20",
+        'trimaran_top_wait_seconds{job="trimaran",queue="z"}': "7x20",
+    }
+    sent, oldest = query_of(OVERVIEW, "Sent / s"), query_of(OVERVIEW, "Oldest")
+    evaluate(tmp_path, series, [(sent, "9m", 10), (sent, "12m", 1), (sent, "20m", 10), (oldest, "9m", 7)])

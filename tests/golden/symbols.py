@@ -90,6 +90,7 @@ STORED = {
     "record: edited access key": records.EditedAccessKey,
     "record: emptied access": records.EmptiedAccessSummary,
     "record: activity": records.Activity,
+    "record: losses": records.queues.Losses,
     "record: chunk": records.Chunk,
     "record: consumer filter": records.ConsumerFilter,
     "record: dedup": records.Dedup,

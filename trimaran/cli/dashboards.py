@@ -35,6 +35,7 @@ def export(
     /,
     *,
     job: Annotated[str, Parameter(help="The job_name under which Prometheus scrapes the nodes.")] = "trimaran",
+    runbook_url: Annotated[str, Parameter(help="The address of your copy of the page Runbooks, for links.")] = "",
     force: Annotated[bool, Parameter(help="Replace files that differ.")] = False,
 ) -> int:
     """Write three Grafana dashboards and the Prometheus alert rules. This needs no running node.
@@ -48,6 +49,10 @@ def export(
         raise UsageError(f"--job {job!r}: use letters, digits and _ . / -")
     texts = {directory / f"{each.uid}.json": json.dumps(to_json(each), indent=2) + "\n" for each in DASHBOARDS}
     alerts = (files("trimaran.api.monitoring") / ALERTS).read_text(encoding="utf-8")
+    if runbook_url:
+        if not re.fullmatch(r'https?://[^\s"\\{}#]+', runbook_url):
+            raise UsageError(f"--runbook-url {runbook_url!r}: give an http or https URL without a fragment")
+        alerts = re.sub(r'( +)runbook: ".*(#\w+)"', rf'\g<0>\n\1runbook_url: "{runbook_url}\2"', alerts)
     texts[directory / ALERTS] = alerts.replace('job="trimaran"', f'job="{job}"')
     try:
         for path, text in texts.items():

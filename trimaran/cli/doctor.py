@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from cyclopts import Parameter
+
 from trimaran.api.responses import ProblemsOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, printable
 
+Strict = Annotated[bool, Parameter(help="Also exit with 1 for old leases, skipping schedules and lost messages.")]
 
-def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+
+def doctor(*, strict: Strict = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """List problems of the cluster and its queues, most severe first, with remedies.
 
     ```
@@ -15,7 +21,7 @@ def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     trimaran doctor --json | jq -r '.problems[].code'
     ```
 
-    Exit code 1: there is a problem that is more severe than a note.
+    Exit code 1: there is a problem that is more severe than a note. Some count only with --strict.
     """
     response = Client(url).request("GET", "/v1/problems", returns=ProblemsOut)
     problems = response["problems"]
@@ -32,4 +38,5 @@ def doctor(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
                 print_line(f"    {printable(problem['command'])}")
         for code, count in response["more"].items():
             print_line(f"and {count:,} more: {code}")
-    return Exit.FAILED if any(problem["severity"] != "note" for problem in problems) else Exit.DONE
+    counted = [problem for problem in problems if strict or not problem.get("strict_only")]
+    return Exit.FAILED if any(problem["severity"] != "note" for problem in counted) else Exit.DONE

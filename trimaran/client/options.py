@@ -75,6 +75,8 @@ class Settings(TypedDict, total=False):
     delete_unused_after: Duration
     paused: bool
     count_only_ready: bool
+    lease_warning: Duration
+    loss_warning: bool
 
 
 class PushOptions(TypedDict, total=False):
@@ -93,7 +95,7 @@ class PushOptions(TypedDict, total=False):
 
 
 DURATIONS = frozenset(
-    {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after"}
+    {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after", "lease_warning"}
 )
 """The settings that are durations. The HTTP API takes them in milliseconds, with the suffix `_ms`."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
@@ -15,7 +16,7 @@ from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
-from trimaran.client.errors import AccessDenied, Conflict, Full, NotFound
+from trimaran.client.errors import AccessDenied, APIError, Conflict, Full, NotFound
 from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
 from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
@@ -396,7 +397,13 @@ class App(Aliased):
                 raise
             if given:
                 await queue.declare(**given)
-        needed = [task.retry.attempts or 0 for task in self.tasks.values() if task.queue == queue.name]
+        tasks = [task for task in self.tasks.values() if task.queue == queue.name]
+        timeout_s = max((task.timeout_s or 0 for task in tasks), default=0)
+        # By default, the cluster reports an attempt as hung after 15 minutes.
+        if timeout_s >= 15 * 60 and (await queue.info())["settings"].get("lease_warning_ms") == 0:
+            with suppress(APIError):  # The access key or the cluster's level may not allow the change.
+                await queue.declare(lease_warning=timeout_s + 60)
+        needed = [task.retry.attempts or 0 for task in tasks]
         self.attempt_limits[queue.name] = await allow_attempts(queue, max(needed, default=0), given)
 
 

@@ -56,6 +56,7 @@ GROUPS = {
         "dedup_scope": "Scope",
         "dedup_max": "Maximum ids",
     },
+    "Warnings": {"lease_warning_ms": "Report leases older than", "loss_warning": "Report lost messages"},
     "Labels": {"tags": "Tags", "sqs": "SQS attributes"},
 }
 """The label of each setting, by section. A test checks that no setting is missing."""

@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
+from heapq import nlargest
 from itertools import islice
+from operator import attrgetter
 
 from prometheus_client.core import Metric
 
 from trimaran.api.monitoring.metrics.families import by_shard, counters, gauge, gauges
-from trimaran.api.monitoring.metrics.scrape import QUEUES_MAX, ReplicaScrape, Scrape
+from trimaran.api.monitoring.metrics.scrape import QUEUES_MAX, Scrape
 from trimaran.api.native.overview.push import FAILING_STATES
+from trimaran.api.native.overview.queue_table import STATES
 from trimaran.storage.operations.queues import QueueInfo
+from trimaran.storage.operations.search import SKIPPING
 from trimaran.storage.records import Counts
+
+TOP = 20
+"""The number of queues in each ranking."""
 
 
 def queue_metrics(scrape: Scrape) -> Iterator[Metric]:
@@ -32,26 +40,59 @@ def queue_metrics(scrape: Scrape) -> Iterator[Metric]:
         "event",
     )
     for queue, now_ms in _queues(scrape):
-        for state in ("ready", "leased", "delayed", "dead"):
+        for state in STATES:
             messages.add_metric([queue.queue, state], getattr(queue, state))
         sizes.add_metric([queue.queue], queue.bytes)
-        ages.add_metric([queue.queue], max(now_ms - queue.oldest_ms, 0) / 1000 if queue.oldest_ms else 0)
+        ages.add_metric([queue.queue], _age_s(queue.oldest_ms, now_ms))
         for event in Counts.__struct_fields__:
             events.add_metric([queue.queue, event], getattr(queue.counts, event))
     yield from (messages, sizes, ages, events)
     yield from _dead_letter_queues(scrape)
-    counts = ((each.shard, [_exported_count(each)]) for each in scrape.replicas if not each.is_copy)
+    exported = partial(gauge, "trimaran_queues_told", "Queues exported with per-queue metrics.")
+    counts = ((each.shard, [exported(value=len(each.queues))]) for each in scrape.replicas if not each.is_copy)
     yield from by_shard(counts, is_labelled=scrape.is_sharded)
-    yield from _stuck(scrape)
+    led: dict[int, list[QueueInfo]] = {each.shard: [] for each in scrape.replicas if each.is_leader}
+    for queue in scrape.problems.queues.all if led else ():
+        led.get(scrape.routes.shard_of(queue.queue), []).append(queue)
+    now_ms = time.time_ns() // 1_000_000
+    yield from _stuck(scrape, lambda name: scrape.routes.shard_of(name) in led, now_ms)
+    yield from by_shard(((shard, _totals(led[shard])) for shard in led if led[shard]), is_labelled=scrape.is_sharded)
+    yield from _rankings(scrape, [queue for queues in led.values() for queue in queues], now_ms)
+
+
+def _age_s(since_ms: int, now_ms: int) -> float:
+    return max(now_ms - since_ms, 0) / 1000 if since_ms else 0
+
+
+def _totals(queues: list[QueueInfo]) -> Iterator[Metric]:
+    messages = gauges("trimaran_messages", "Messages of all queues, by state.", "state")
+    for state in STATES:
+        messages.add_metric([state], sum(map(attrgetter(state), queues)))
+    events = gauges("trimaran_message_events", "Message events of all queues. Deleting a queue lowers them.", "event")
+    for event in Counts.__struct_fields__:
+        events.add_metric([event], sum(map(attrgetter(f"counts.{event}"), queues)))
+    yield from (messages, events)
+
+
+def _rankings(scrape: Scrape, queues: list[QueueInfo], now_ms: int) -> Iterator[Metric]:
+    ready = {each.queue: float(each.ready) for each in queues}
+    sources = scrape.problems.queues.sources
+    waits = {each.queue: _age_s(each.oldest_ms, now_ms) for each in queues if each.queue not in sources}
+    leases = {name: age_ms / 1000 for name, age_ms in scrape.problems.stuck.lease_ages_ms.items() if name in ready}
+    for metric, subject, values in (
+        ("trimaran_top_ready_messages", "Ready messages", ready),
+        ("trimaran_top_wait_seconds", "The wait of the oldest ready message, except in dead-letter queues", waits),
+        ("trimaran_top_lease_seconds", "The age of the oldest lease", leases),
+    ):
+        family = gauges(metric, f"{subject}. Each leader exports its {TOP} highest values.", "queue")
+        for name in nlargest(TOP, values, key=values.__getitem__):
+            family.add_metric([name], values[name])
+        yield family
 
 
 def _queues(scrape: Scrape) -> list[tuple[QueueInfo, int]]:
     """Return each queue with the time of its shard."""
     return [(queue, each.metrics.clock_ms) for each in scrape.replicas if each.metrics for queue in each.queues]
-
-
-def _exported_count(replica: ReplicaScrape) -> Metric:
-    return gauge("trimaran_queues_told", "Queues exported with per-queue metrics.", value=len(replica.queues))
 
 
 def _dead_letter_queues(scrape: Scrape) -> Iterator[Metric]:
@@ -69,36 +110,31 @@ def _dead_letter_queues(scrape: Scrape) -> Iterator[Metric]:
     yield from (targets, holders)
 
 
-def _stuck(scrape: Scrape) -> Iterator[Metric]:
+def _stuck(scrape: Scrape, is_led: Callable[[str], bool], now_ms: int) -> Iterator[Metric]:
     """Export only stuck queues and schedules, whether or not they are among the first `QUEUES_MAX` by name."""
-    blocked = gauges(
-        "trimaran_queue_blocked_seconds", "How long a FIFO group has been blocked. Absent if none is.", "queue"
-    )
-    failures = gauges(
-        "trimaran_queue_message_failures",
-        "Failed deliveries of a message that keeps failing. Absent if there is none.",
-        "queue",
-    )
-    schedules = gauges(
-        "trimaran_schedule_failing", "1 if the schedule's last run failed. Absent otherwise.", "schedule"
-    )
-    targets = gauges(
-        "trimaran_push_failing", "1 if the queue's push target is failing or disabled. Absent otherwise.", "queue"
-    )
-    led = {each.shard for each in scrape.replicas if each.is_leader}
-
-    def is_led(name: str) -> bool:
-        return scrape.routes.shard_of(name) in led
-
     stuck = scrape.problems.stuck
-    now_ms = time.time_ns() // 1_000_000
-    for name in islice(filter(is_led, stuck.blocking), QUEUES_MAX):
-        blocked.add_metric([name], (now_ms - stuck.blocking[name].since_ms) / 1000)
-    for name in islice(filter(is_led, stuck.failing), QUEUES_MAX):
-        failures.add_metric([name], stuck.failing[name].failures)
-    for name in islice(filter(is_led, (each.schedule for each in stuck.schedules)), QUEUES_MAX):
-        schedules.add_metric([name], 1)
-    failing = (each.queue for each in scrape.problems.push_targets if each.health.state in FAILING_STATES)
-    for name in islice(filter(is_led, failing), QUEUES_MAX):
-        targets.add_metric([name], 1)
-    yield from (blocked, failures, schedules, targets)
+    blocked = {name: _age_s(message.since_ms, now_ms) for name, message in stuck.blocking.items()}
+    failures = {name: float(message.failures) for name, message in stuck.failing.items()}
+    schedules = {each.schedule: 1.0 for each in stuck.schedules if each.cause != SKIPPING}
+    targets = {each.queue: 1.0 for each in scrape.problems.push_targets if each.health.state in FAILING_STATES}
+    for metric, subject, label, values in (
+        ("trimaran_queue_blocked_seconds", "How long a FIFO group has been blocked", "queue", blocked),
+        ("trimaran_queue_message_failures", "Failed deliveries of a message that keeps failing", "queue", failures),
+        ("trimaran_schedule_failing", "1 if the schedule's last run failed", "schedule", schedules),
+        ("trimaran_push_failing", "1 if the queue's push target is failing or disabled", "queue", targets),
+    ):
+        family = gauges(metric, f"{subject}. Absent without that problem.", label)
+        for name in islice(filter(is_led, values), QUEUES_MAX):
+            family.add_metric([name], values[name])
+        yield family
+    named = gauges(
+        "trimaran_problem_seconds",
+        f"The age of a queue's or schedule's problem, or 0 if unknown. At most {QUEUES_MAX} of each code.",
+        *("code", "queue", "schedule"),
+    )
+    # A queue can have two problems with one code. The older comes first, and wins.
+    found = {(each.code, each.queue, getattr(each, "schedule", "")): each for each in reversed(scrape.problems.worst)}
+    for (code, queue, schedule), each in found.items():
+        if (schedule or queue) and each.severity != "note" and is_led(schedule or queue):
+            named.add_metric([code, queue, schedule], _age_s(each.since_ms, now_ms))
+    yield named

@@ -92,7 +92,7 @@ async def read_scrape(request: web.Request, wanted: ListQueues | None) -> Scrape
         reported = await router.shard_0.metrics(meter.name, own, timeout_ms=timeout_ms)
         first.metrics = reported.shard
         gateways = reported.gateways | gateways
-        problems = await find_problems(request)
+        problems = await find_problems(request, QUEUES_MAX)
     except ClusterError as error:
         problems = without_queues(router, error)
     replicas = await _read_replicas(router, first, wanted, timeout_ms)

@@ -7,9 +7,10 @@ cluster's problems, which are all that `/readyz?verbose=1` shows. This module an
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import Counter
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Mapping
 from itertools import chain
 from operator import attrgetter
 from typing import Annotated
@@ -17,6 +18,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from trimaran.api.access.seal_check import check_against_targets
 from trimaran.api.gateway.context import CLIENT, CONTEXT
@@ -27,7 +29,7 @@ from trimaran.api.native.overview.backups import backup_problems, read_backup_st
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.native.overview.queue_table import Queues, visible_queues
-from trimaran.api.native.overview.stuck import StuckFinding, StuckWork, visible_stuck_work
+from trimaran.api.native.overview.stuck import STRICT_ONLY, StuckFinding, StuckWork, visible_stuck_work
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
@@ -41,7 +43,6 @@ from trimaran.storage.settings import MINUTE_MS
 
 BACKLOG_AGE_MS = 15 * MINUTE_MS
 """How long a message may be ready before that is reported. The alert TrimaranQueueOld uses the same threshold."""
-_DEAD_LETTER_REMEDY = "Check the reasons, fix the cause, and then redrive the messages."
 CHECK_INTERVAL_S = 1.0
 """The interval between background checks, and so the precision of a problem's start time."""
 PER_CODE_MAX = 10
@@ -67,6 +68,7 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
     queue: str | UnsetType = UNSET
     message_id: Id | UnsetType = UNSET
     schedule: str | UnsetType = UNSET
+    strict_only: Annotated[bool, describe("It may be intended, and fails only doctor --strict.")] | UnsetType = UNSET
 
 
 class ProblemsOut(msgspec.Struct):
@@ -99,11 +101,17 @@ def _held(queue: QueueInfo) -> int:
 def problems_of(queues: Queues, name: str, now_ms: int, stuck: StuckWork) -> list[Finding]:
     """Return all problems of one queue. `stuck` must cover only that queue."""
     own = [queues.by_name[name]] if name in queues.by_name else []
-    overdue = _overdue(queues, own, now_ms, stuck.blocking)
-    return sort_by_severity([*map(_backlog, overdue), *_other_problems(queues, own), *stuck.findings()])
+    backlogs = [_backlog(queue, stuck.hung) for queue in _overdue(queues, own, now_ms, stuck.blocking)]
+    return sort_by_severity([*backlogs, *_other_problems(queues, own), *stuck.findings(queues.sources)])
 
 
-async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = ()) -> tuple[list[Finding], int]:
+async def queue_problems(
+    queues: Queues,
+    now_ms: int,
+    blocked: Container[str] = (),
+    hung: Mapping[str, Finding] = {},
+    limit: int = PER_CODE_MAX,
+) -> tuple[list[Finding], int]:
     """Find the queues that are full, have an old backlog, or hold dead letters.
 
     When consumers fail, all queues may have a backlog at the same time. Findings are therefore built only for the
@@ -113,10 +121,10 @@ async def queue_problems(queues: Queues, now_ms: int, blocked: Container[str] = 
     count = 0
     async for batch in in_batches(queues.all):
         if overdue := _overdue(queues, batch, now_ms, blocked):
-            worst = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:PER_CODE_MAX]
+            worst = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:limit]
             count = count + len(overdue)
     others = [found async for batch in in_batches(await _suspects(queues)) for found in _other_problems(queues, batch)]
-    return [*map(_backlog, worst), *others], count - len(worst)
+    return [_backlog(queue, hung) for queue in worst] + others, count - len(worst)
 
 
 def _overdue(queues: Queues, batch: list[QueueInfo], now_ms: int, blocked: Container[str]) -> list[QueueInfo]:
@@ -142,20 +150,11 @@ def _other_problems(queues: Queues, batch: list[QueueInfo]) -> Iterator[Finding]
             command = f"trimaran queues set {name} {full}=…"
             yield Finding("queue-full", "critical", what, remedy, command, queue=name)
         if name in queues.sources and held:
-            sources = _names(queues.sources[name])
-            what = f"{name} holds {_dead_letters(held)} from {sources}"
-            yield Finding(
-                "dead-letters",
-                "warning",
-                what,
-                _DEAD_LETTER_REMEDY,
-                _reasons(name),
-                queue=name,
-                since_ms=queue.oldest_ms,
-            )
+            what = f"{name} holds {_dead_letters(held)} from {_names(queues.sources[name])}"
+            yield _dead_letter_finding(name, what, queue.oldest_ms)
         if queue.dead:
             what = f"{name} holds {_dead_letters(queue.dead)} that did not move to a dead-letter queue"
-            yield Finding("dead-letters", "warning", what, _DEAD_LETTER_REMEDY, _reasons(name), queue=name)
+            yield _dead_letter_finding(name, what)
         target = queue.settings.dead_letter_queue
         if target is not None and target not in queues.by_name:
             what = f"The dead-letter queue of {name} does not exist, or your key cannot see it: {target}"
@@ -173,20 +172,22 @@ def _full(queue: QueueInfo, held: int) -> str:
     return "bytes_max" if 0 < settings.bytes_max <= queue.bytes else ""
 
 
-def _backlog(queue: QueueInfo) -> Finding:
+def _backlog(queue: QueueInfo, hung: Mapping[str, Finding]) -> Finding:
     name = queue.queue
-    cause, remedy, command = _backlog_advice(queue)
+    cause, remedy, command = _backlog_advice(queue, hung.get(name))
     what = f"{queue.ready:,} {_messages(queue.ready)} waiting in {name}: {cause}"
     return Finding("queue-waits", "warning", what, remedy, command, queue=name, since_ms=queue.oldest_ms)
 
 
-def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
+def _backlog_advice(queue: QueueInfo, hung: Finding | None) -> tuple[str, str, str]:
     """Return the likely cause of a backlog, a remedy and a command. More consumers do not help against a limit."""
     settings = queue.settings
     change = f"trimaran queues set {queue.queue}"
     explain = f"trimaran message list {queue.queue}"
     if settings.paused:
         return "it is paused", "Resume it when its consumers may continue.", f"trimaran queues resume {queue.queue}"
+    if hung and queue.leased:
+        return "all its leases are old, so its consumers may hang", hung.remedy, hung.command
     if 0 < settings.concurrency_max <= queue.leased:
         cause = f"its concurrency_max of {settings.concurrency_max:,} is reached"
         return cause, "Raise the limit, or process messages faster.", f"{change} concurrency_max=…"
@@ -208,8 +209,9 @@ def _count_leased(queue: QueueInfo) -> str:
     return f"{queue.leased:,} {'is' if queue.leased == 1 else 'are'} leased"
 
 
-def _reasons(queue: str) -> str:
-    return f"trimaran redrive reasons {queue}"
+def _dead_letter_finding(queue: str, what: str, since_ms: int = 0) -> Finding:
+    remedy = "Check the reasons (--group-by task sums them up), fix the cause, and then redrive the messages."
+    return Finding("dead-letters", "warning", what, remedy, f"trimaran redrive reasons {queue}", "", queue, since_ms)
 
 
 def _dead_letters(count: int) -> str:
@@ -243,7 +245,8 @@ def _unenforced_policies(queues: list[str]) -> Iterator[Finding]:
 class Problems:
     """The most severe problems of each code, and the total counts."""
 
-    def __init__(self, found: list[Finding]) -> None:
+    def __init__(self, found: list[Finding], limit: int = 0) -> None:
+        self._limit = limit or PER_CODE_MAX
         self.worst: list[Finding] = []
         self.counts: Counter[tuple[str, Severity]] = Counter()
         """The number of problems by code and severity."""
@@ -264,7 +267,7 @@ class Problems:
         self.worst = []
         for each in ranked:
             per_code[each.code] += 1
-            if per_code[each.code] <= PER_CODE_MAX:
+            if per_code[each.code] <= self._limit:
                 self.worst.append(each)
 
     @property
@@ -273,11 +276,11 @@ class Problems:
         per_code = Counter[str]()
         for (code, _), count in self.counts.items():
             per_code[code] += count
-        return {code: count - PER_CODE_MAX for code, count in per_code.items() if count > PER_CODE_MAX}
+        return {code: count - self._limit for code, count in per_code.items() if count > self._limit}
 
 
-async def find_problems(request: web.Request) -> Problems:
-    """Find all problems that the request's key may see. Raises `Problem`."""
+async def find_problems(request: web.Request, limit: int) -> Problems:
+    """Find all problems that the request's key may see, and keep `limit` of each code. Raises `Problem`."""
     now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(request)
@@ -289,7 +292,7 @@ async def find_problems(request: web.Request) -> Problems:
         return without_queues(request.config_dict[CLIENT], error)
     cluster_problems = request.config_dict[CLIENT].problems()
     problems = Problems(
-        [*cluster_problems, *signing_problems, *backup_problems(backup_status, now_ms, cluster_problems)]
+        [*cluster_problems, *signing_problems, *backup_problems(backup_status, now_ms, cluster_problems)], limit
     )
     problems.queues = queues
     problems.stuck = stuck
@@ -300,8 +303,9 @@ async def find_problems(request: web.Request) -> Problems:
     problems.add(check_against_targets(request.config_dict[CONTEXT].seal_file, targets))
     problems.push_targets = targets
     failing = list(target_problems(targets))
-    found, more_waiting = await queue_problems(queues, now_ms, {*stuck.blocking, *(each.queue for each in failing)})
-    async for batch in in_batches(chain(found, failing, stuck.findings())):
+    blocked = {*stuck.blocking, *(each.queue for each in failing)}
+    found, more_waiting = await queue_problems(queues, now_ms, blocked, stuck.hung, limit)
+    async for batch in in_batches(chain(found, failing, stuck.findings(queues.sources))):
         problems.add(batch)
     if more_waiting:
         problems.counts["queue-waits", "warning"] += more_waiting
@@ -337,13 +341,18 @@ def problem_out(found: Finding) -> ProblemFoundOut:
         queue=found.queue or UNSET,
         message_id=message_id or UNSET,
         schedule=schedule or UNSET,
+        strict_only=found.code in STRICT_ONLY or UNSET,
     )
 
 
 async def get_problems(request: web.Request) -> web.Response:
     """List the current problems, most severe first, each with its start time and a remedy."""
-    problems = await find_problems(request)
-    return respond(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
+    problems = await find_problems(request, PER_CODE_MAX)
+    worst = problems.worst
+    if re.match(r"trimaran-python/0\.[1-4]\.", request.headers.get("User-Agent", "")):
+        # The `doctor` of these releases ignores `strict_only`, and keeps its exit code only for a note.
+        worst = sort_by_severity(replace(each, severity="note") if each.code in STRICT_ONLY else each for each in worst)
+    return respond(request, ProblemsOut([problem_out(found) for found in worst], problems.more))
 
 
 ROUTES = (Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),)

@@ -1,4 +1,4 @@
-"""Detect stuck work: blocked FIFO groups, messages that keep failing, and failing schedules.
+"""Detect stuck work: old leases, lost or failing messages, blocked FIFO groups, and schedules that send nothing.
 
 Only queues whose counters allow for a stuck message are inspected, and of each only a bounded sample
 (`storage.queries.stuck`). All reads go to this node's own replica. Below level 8 the replica refuses these queries,
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
 
 import msgspec
@@ -28,10 +28,14 @@ from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.search import (
     RAN_AHEAD,
+    SKIPPING,
     FailingSchedule,
     FindFailingSchedules,
     FindStuckMessages,
+    QueueProgress,
     StuckMessage,
+    StuckMessagesWithProgress,
+    StuckQueue,
 )
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import QUEUES, SCHEDULES, TOPICS
@@ -43,6 +47,12 @@ FAILURES_MIN = 10
 """The number of failed deliveries from which a message is reported, in a queue without `attempts_max`."""
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
+UNACKED_MS = 15 * MINUTE_MS
+"""How long after a loss a queue that has had acks must go without one, so that a slow consumer is not reported."""
+LOSS_REPORTED_MS = 60 * MINUTE_MS
+"""How long a problem outlasts the queue's last loss."""
+STRICT_ONLY = ("lease-old", "messages-lost", "schedule-skipping")
+"""Warnings about work that may be intended, and that release 0.4 did not report. They fail only `doctor --strict`."""
 QUEUES_PER_QUERY = 50
 WAIT_S = 2.0
 """How long a request waits for a check of all queues. A scrape that timed out would make the node look down."""
@@ -64,8 +74,11 @@ class StuckWork(msgspec.Struct):
     """The first message of the FIFO group that has been blocked longest."""
     failing: dict[str, StuckMessage] = {}
     """The message with the most failed deliveries."""
-    attempts_max: dict[str, int] = {}
-    """The setting of each queue in `blocking` or `failing`, which decides the advice."""
+    lease_ages_ms: dict[str, int] = {}
+    """The age of the oldest lease."""
+    hung: dict[str, Finding] = {}
+    """The finding about the oldest lease, if all leases of the queue are old."""
+    of_queues: dict[str, list[Finding]] = {}
     schedules: list[FailingSchedule] = []
     is_outdated: bool = False
     """Whether a newer check is overdue and still running."""
@@ -75,7 +88,9 @@ class StuckWork(msgspec.Struct):
         return StuckWork(
             {name: message for name, message in self.blocking.items() if sees(name, QUEUES)},
             {name: message for name, message in self.failing.items() if sees(name, QUEUES)},
-            self.attempts_max,
+            self.lease_ages_ms,  # These two are only looked up, by the names of visible queues.
+            self.hung,
+            {name: found for name, found in self.of_queues.items() if sees(name, QUEUES)},
             [
                 each
                 if sees(each.queue or each.topic, QUEUES if each.queue else TOPICS)
@@ -85,13 +100,36 @@ class StuckWork(msgspec.Struct):
             ],
         )
 
-    def findings(self) -> Iterator[Finding]:
-        """Yield a finding for each case. A failing message that blocks its group is reported once."""
-        for name, message in self.blocking.items():
-            yield _blocked_group(name, message, self.attempts_max[name])
-        for name, message in self.failing.items():
-            if name not in self.blocking or self.blocking[name].message_id != message.message_id:
-                yield _failing_message(name, message, self.attempts_max[name])
+    def add(self, queue: QueueInfo, found: StuckQueue, progress: QueueProgress, now_ms: int) -> None:
+        """Judge an inspected queue. A message that blocks its group is reported only as such."""
+        name = queue.queue
+        settings = queue.settings
+        findings = list[Finding]()
+        blocking_id = found.blocking.message_id if found.blocking else 0
+        if found.blocking:
+            self.blocking[name] = found.blocking
+            findings.append(_blocked_group(name, found.blocking, settings.attempts_max))
+        if found.failing and found.failing.failures >= _failures_min(queue):
+            self.failing[name] = found.failing
+            if found.failing.message_id != blocking_id:
+                findings.append(_failing_message(name, found.failing, settings.attempts_max))
+        if lease := progress.oldest_lease:
+            self.lease_ages_ms[name] = max(0, now_ms - lease.since_ms)
+            if self.lease_ages_ms[name] > settings.old_lease_ms and lease.message_id != blocking_id:
+                findings.append(_old_lease(name, lease))
+                if now_ms - progress.newest_lease_ms > settings.old_lease_ms:
+                    self.hung[name] = findings[-1]
+        if (lost := progress.losses) and _may_report_losses(queue):
+            is_unattended = not lost.acked or now_ms - lost.first_ms > UNACKED_MS
+            if is_unattended and now_ms - lost.last_ms < LOSS_REPORTED_MS:
+                findings.append(_lost_messages(name, lost.count, lost.first_ms))
+        if findings:
+            self.of_queues[name] = findings
+
+    def findings(self, dead_letter_queues: Container[str]) -> Iterator[Finding]:
+        """Yield a finding for each case. Dead letters are meant to expire in the end."""
+        for name, found in self.of_queues.items():
+            yield from (each for each in found if each.code != "messages-lost" or name not in dead_letter_queues)
         yield from map(_failing_schedule, self.schedules)
         if self.is_outdated:
             what = "The check for stuck messages and failing schedules is still running"
@@ -149,12 +187,9 @@ async def find_stuck_messages(request: web.Request, queues: Sequence[QueueInfo],
         ).outcome
         if isinstance(page, Refused):
             break
+        progress = page.progress if isinstance(page, StuckMessagesWithProgress) else {}
         for queue, found in zip(batch, page.queues, strict=False):
-            stuck.attempts_max[queue.queue] = queue.settings.attempts_max
-            if found.blocking is not None:
-                stuck.blocking[queue.queue] = found.blocking
-            if found.failing is not None and found.failing.failures >= _failures_min(queue):
-                stuck.failing[queue.queue] = found.failing
+            stuck.add(queue, found, progress.get(queue.queue, QueueProgress()), now_ms)
         done += len(page.queues)
     return stuck
 
@@ -163,18 +198,42 @@ def _failures_min(queue: QueueInfo) -> int:
     return FAILURES_WITH_LIMIT_MIN if queue.settings.attempts_max else FAILURES_MIN
 
 
+def _may_report_losses(queue: QueueInfo) -> bool:
+    """Queues that delete themselves are exempt: they hold events and replies for clients that may have left."""
+    settings = queue.settings
+    has_losses = queue.counts.expired + queue.counts.dropped > 0
+    return has_losses and settings.loss_warning and not settings.delete_unused_after_ms
+
+
 def _may_be_stuck(queue: QueueInfo) -> bool:
-    """Whether the queue's counters and settings allow for a blocked group or a failing message."""
+    """Whether the queue's counters and settings allow for any kind of stuck work."""
+    if queue.leased or _may_report_losses(queue):
+        return True
     failures = queue.counts.nacked + queue.counts.lease_ended
-    is_waiting = bool(queue.leased or queue.delayed)
-    if queue.settings.fifo and queue.ready and (is_waiting or failures):
+    if queue.settings.fifo and queue.ready and (queue.delayed or failures):
         return True
     if 0 < queue.settings.attempts_max < FAILURES_WITH_LIMIT_MIN:
         return False
-    return failures >= _failures_min(queue) and (is_waiting or queue.ready > 0)
+    return failures >= _failures_min(queue) and queue.delayed + queue.ready > 0
 
 
 # --- advice -----------------------------------------------------------------------------------------------------------
+
+
+def _old_lease(queue: str, message: StuckMessage) -> Finding:
+    what = f"Message {message.message_id} of {queue} is still held by {message.consumer or 'an unnamed consumer'}"
+    remedy = (
+        f"Find the process with trimaran consumers live {queue}. If it hangs, restart it or release the message. "
+        "If such long work is intended, raise the queue's lease_warning_ms."
+    )
+    command = f"trimaran message release {queue} {message.message_id}"
+    return StuckFinding("lease-old", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id)
+
+
+def _lost_messages(queue: str, count: int, since_ms: int) -> Finding:
+    what = f"{queue} has lost {count:,} of its messages to expiry or overflow, and none was acked meanwhile"
+    remedy = "Check that its consumers run, and that it is not paused. If the loss is intended, set loss_warning=false."
+    return Finding("messages-lost", "warning", what, remedy, f"trimaran queues show {queue}", "", queue, since_ms)
 
 
 def _blocked_group(queue: str, message: StuckMessage, attempts_max: int) -> Finding:
@@ -192,7 +251,7 @@ def _blocked_group(queue: str, message: StuckMessage, attempts_max: int) -> Find
             )
     elif message.state == "leased":
         cause = f"is still leased by {message.consumer or 'a consumer'}"
-        remedy = "Check whether that consumer hangs. If it is restarted, the message returns when its lease expires."
+        remedy = f"Check whether that consumer hangs. If so, restart it, or run: trimaran message release {target}."
         command = f"trimaran message why {target}"
     else:
         cause = f"is delayed until {timestamp(message.due_ms)}" if message.due_ms else "is not being received"
@@ -225,6 +284,12 @@ def _failing_schedule(failing: FailingSchedule) -> Finding:
     target = failing.queue or failing.topic
     _, cause, _ = REFUSALS.get(failing.cause, (0, failing.cause, ""))
     command = f"trimaran schedules show {shlex.quote(name)}"
+    if failing.cause == SKIPPING:
+        what = f"Schedule {name} skips its runs, because its last message is still in {target or 'its queue'}"
+        remedy = "Its consumer may hang, fail or be missing. For long runs, raise the queue's lease_warning_ms."
+        return StuckFinding(
+            "schedule-skipping", "warning", what, remedy, command, "", target, failing.last_sent_ms, schedule=name
+        )
     if failing.cause == RAN_AHEAD:
         what = f"Schedule {name} sends nothing, because it sent the present runs before the clocks were set back"
         remedy = "Check the clocks. If they are right, wait for its next run, or delete it and create it again."

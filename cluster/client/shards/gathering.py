@@ -29,6 +29,7 @@ from trimaran.storage.operations.search import (
     MessagesFound,
     SearchMessages,
     StuckMessages,
+    StuckMessagesWithProgress,
     StuckQueue,
 )
 from trimaran.storage.operations.shards.operations import Listing, ListPart
@@ -156,7 +157,9 @@ class Gathering(NamedTuple):
             found = page.queues if isinstance(page, StuckMessages) else [StuckQueue(name, None, None) for name in names]
             results.update(zip(names, found, strict=False))
         count = next((at for at, name in enumerate(query.queues) if name not in results), len(query.queues))
-        return StuckMessages([results[name] for name in query.queues[:count]])
+        parts = (page.progress for page in pages if isinstance(page, StuckMessagesWithProgress))
+        progress = {name: each for part in parts for name, each in part.items()}
+        return StuckMessagesWithProgress([results[name] for name in query.queues[:count]], progress)
 
     async def _registrations(self, query: GetRegistration | ListRegistrations) -> Outcome:
         """Shard 0 has the registrations. Their copies in the data shards know when each client was last seen."""

@@ -1,0 +1,176 @@
+"""Incidents in which work stops on a healthy node, staged with real clients and a stepped clock.
+
+    with staging() as stage:
+        queue = hung_consumer(stage)
+        stage.advance(20 * 60)
+
+Each function starts an incident and returns its queue's name. It is reported after at most 20 minutes.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.waiting import eventually_blocking
+from trimaran.client.background import in_background
+from trimaran.tasks import App
+from trimaran.testing import InMemoryCluster, TestClient
+
+STEP_S = 60
+
+
+class Stage:
+    """An in-memory node with a task worker. `client.url` also serves the console."""
+
+    client: TestClient
+
+    def __init__(self) -> None:
+        self.app = app = App()
+        self.elapsed_s = 0
+        self.every_step: list[Callable[[], object]] = []
+        self.held: dict[str, Any] = {}
+        """By queue, the messages whose consumers keep extending their leases."""
+        self.repaired = threading.Event()
+        """Set this to make all tasks succeed."""
+        self.may_send_invoices = threading.Event()
+        """The periodic task hangs while this is clear."""
+        self.may_send_invoices.set()
+
+        @app.task(name="send_invoices", every=60, queue="billing")
+        def send_invoices() -> None:
+            self.may_send_invoices.wait()
+
+        @app.task(name="charge_card", queue="payments", attempts=1)
+        def charge_card(order: int) -> None:
+            if not self.repaired.is_set():
+                raise ConnectionError(f"the bank closed the connection for order {order}")
+
+        @app.task(name="sync_crm", queue="payments", attempts=1)
+        def sync_crm(customer: int) -> None:
+            if not self.repaired.is_set():
+                raise ConnectionError(f"the CRM refused customer {customer}")
+
+        @app.task(name="fetch_rows", queue="reports")
+        def fetch_rows() -> int:
+            return 3
+
+        @app.task(name="render_report", queue="reports", attempts=1)
+        def render_report() -> str:
+            return "report" if self.repaired.is_set() else Path("templates/report.html").read_text()
+
+    def advance(self, seconds: int) -> None:
+        """Advance the cluster's clock and this process's date, a minute at a time."""
+        for _ in range(seconds // STEP_S):
+            in_background(self.client.node.shard.advance_time(STEP_S, [*self.app.queue_names, *self.held]))
+            self.elapsed_s += STEP_S
+            for action in self.every_step:
+                action()
+            if self.may_send_invoices.is_set():
+                self.wait_for("billing", backlog=0)
+
+    def wait_for(self, queue: str, **counts: int) -> None:
+        eventually_blocking(lambda: counts.items() <= self.client.queue(queue).info().items())
+
+    def problems(self) -> dict[tuple[str, str], dict[str, Any]]:
+        """Return the warnings by queue and code."""
+        found = self.client.request("GET", "/v1/problems")["problems"]
+        return {(each.get("queue", ""), each["code"]): each for each in found if each["severity"] != "note"}
+
+    def scrape(self) -> str:
+        with urllib.request.urlopen(f"{self.client.url}/metrics") as response:
+            return str(response.read().decode())
+
+
+@contextmanager
+def staging() -> Iterator[Stage]:
+    """Run a stage. Its gateway caches nothing, because caches age in real time."""
+    stage = Stage()
+    real_ns = time.time_ns
+    with pytest.MonkeyPatch.context() as patch, InMemoryCluster(stage.app) as stage.client:
+        patch.setattr(time, "time_ns", lambda: real_ns() + stage.elapsed_s * 10**9)
+        patch.setattr(time, "time", lambda: real_ns() / 1e9 + stage.elapsed_s)
+        patch.setattr("trimaran.api.monitoring.metrics.routes.FRESH_S", 0)
+        patch.setattr("trimaran.api.native.overview.queue_table.REUSE_FACTOR", 0)
+        patch.setattr("trimaran.api.native.overview.queue_table.SLOW_S", 60)
+        patch.setattr("trimaran.api.native.overview.stuck.WAIT_S", 60)
+        try:
+            yield stage
+        finally:
+            stage.may_send_invoices.set()
+
+
+def hung_consumer(stage: Stage) -> str:
+    queue = stage.client.queue("orders").create()
+    queue.send_batch([{"order": number} for number in range(50)])
+    stage.held[queue.name] = queue.receive_batch(max_messages=1)
+    return queue.name
+
+
+def slow_consumer(stage: Stage) -> str:
+    queue = stage.client.queue("images").create()
+    queue.send_batch([{"image": number} for number in range(200)])
+
+    def finish_one() -> None:
+        for message in stage.held.get(queue.name, ()):
+            message.ack()
+        stage.held[queue.name] = queue.receive_batch(max_messages=1)
+
+    stage.every_step.append(finish_one)
+    return queue.name
+
+
+def hung_periodic_task(stage: Stage) -> str:
+    """This takes a minute."""
+    stage.may_send_invoices.clear()
+    stage.advance(STEP_S)
+    stage.wait_for("billing", leased=1)
+    return "billing"
+
+
+def everything_expires(stage: Stage) -> str:
+    queue = stage.client.queue("login-codes").create(retention=300)
+    stage.every_step.append(lambda: queue.send_batch([{"code": number} for number in range(12)]))
+    return queue.name
+
+
+def backlog_in_last_queue(stage: Stage, earlier: int = 509) -> str:
+    for number in range(earlier):
+        stage.client.queue(f"tenant-{number:03}").create()
+    stage.client.queue("webhooks").create().send_batch([{"event": number} for number in range(1000)])
+    return "webhooks"
+
+
+def poison_message(stage: Stage) -> str:
+    queue = stage.client.queue("imports").create(backoff={"kind": "fixed", "base_ms": 30_000})
+    queue.send({"amount": "twelve"})
+
+    def consume() -> None:
+        for message in queue.receive_batch(wait=0):
+            with suppress(ValueError), message:
+                int(message.body["amount"])
+
+    stage.every_step.append(consume)
+    return queue.name
+
+
+def failed_tasks(stage: Stage) -> str:
+    for number in range(3):
+        stage.app.tasks["charge_card"].enqueue(number)
+        stage.app.tasks["sync_crm"].enqueue(number)
+    stage.wait_for("payments", dead=6)
+    return "payments"
+
+
+def failed_workflow(stage: Stage) -> str:
+    tasks = stage.app.tasks
+    stage.app.chain(tasks["fetch_rows"].bind(), tasks["render_report"].bind(), tasks["fetch_rows"].bind()).enqueue()
+    stage.wait_for("reports", dead=1)
+    return "reports"

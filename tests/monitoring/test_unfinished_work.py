@@ -1,0 +1,106 @@
+"""Old leases, skipping schedules and lost messages are reported, unless they are intended."""
+
+from __future__ import annotations
+
+import json
+import urllib.request
+
+import pytest
+
+from tests.monitoring import incidents
+from trimaran.cli.main import run
+from trimaran.storage.queries.stuck import WINDOW
+from trimaran.tasks import App
+from trimaran.testing import InMemoryCluster
+
+MINUTE = 60
+
+
+@pytest.fixture
+def stage():
+    with incidents.staging() as opened:
+        yield opened
+
+
+def test_hung_task_fails_only_a_strict_doctor_until_it_is_intended_or_ends(stage):
+    incidents.hung_periodic_task(stage)
+    stage.advance(10 * MINUTE)
+    assert not stage.problems()
+    stage.advance(7 * MINUTE)
+    assert stage.problems().keys() == {("billing", "lease-old"), ("billing", "schedule-skipping")}
+    assert "trimaran_schedule_failing{" not in stage.scrape()
+    url = stage.client.url
+    assert [run(["doctor", "--url", url, *flags]) for flags in ([], ["--strict"])] == [0, 1]
+    request = urllib.request.Request(f"{url}/v1/problems", headers={"User-Agent": "trimaran-python/0.4.0"})
+    with urllib.request.urlopen(request) as response:
+        assert {each["severity"] for each in json.load(response)["problems"]} == {"note"}
+    with urllib.request.urlopen(f"{url}/console/schedules") as response:
+        assert b">message " in response.read()
+    assert run(["queues", "set", "billing", "lease_warning_ms=1h", "--url", url]) == 0
+    stage.client.queue("billing").create(lease=40)
+    assert not stage.problems()
+    stage.client.queue("billing").create(lease_warning=0)
+    stage.may_send_invoices.set()
+    stage.wait_for("billing", backlog=0)
+    assert not stage.problems()
+
+
+def test_old_lease_is_found_among_many_new_ones_whose_consumers_are_only_slow(stage):
+    queue = stage.client.queue("q").create()
+    for number in range(3 * WINDOW):
+        queue.send(number, delay=86_400 if number < WINDOW else 0)
+    stage.client.request("POST", "/v1/queues/q/receive", {"max": 1, "lease_ms": 3_600_000, "consumer": "worker-7"})
+    stage.advance(16 * MINUTE)
+    stage.held["q"] = queue.receive_batch(max_messages=WINDOW + 1)
+    problems = stage.problems()
+    assert problems["q", "lease-old"]["what"] == f"Message {WINDOW + 1} of q is still held by worker-7"
+    assert "Start more consumers" in problems["q", "queue-waits"]["remedy"]
+
+
+def test_losses_are_reported_while_nothing_is_acked(stage):
+    queue = stage.client.queue("q").create(messages_max=1, overflow="drop_oldest", retention=MINUTE)
+    for number in range(3):
+        queue.send(number)
+    assert "lost 2 " in stage.problems()["q", "messages-lost"]["what"]
+    queue.receive_batch()[0].ack()
+    queue.send(3)
+    for minutes, is_reported in ((10, False), (10, True), (45, False)):
+        stage.advance(minutes * MINUTE)
+        assert bool(stage.problems()) == is_reported
+
+
+def test_intended_waits_and_losses_are_silent(stage):
+    client = stage.client
+    client.queue("samples").create(retention=MINUTE, loss_warning=False).send(1)
+    client.queue("events").create(retention=MINUTE, delete_unused_after=3600).send(1)
+    client.queue("eta").create().send(1, delay=3600)
+    client.queue("dead").create(retention=MINUTE)
+    for name, target in (("moves", "dead"), ("keeps", None)):
+        queue = client.queue(name).create(attempts_max=1, retention=MINUTE, dead_letter_queue=target)
+        queue.send(1)
+        queue.receive_batch()[0].nack()
+    client.queue("videos").create(lease=3600).send(1)
+    stage.held["videos"] = client.queue("videos").receive_batch()
+    client.queue("paused").create(paused=True)
+    for name, message in (("paused", {}), ("eta", {"delay_ms": 3_600_000})):
+        plan = {"queue": name, "every_ms": 60_000, "overlap": "skip", "message": {"body": "x", **message}}
+        client.request("PUT", f"/v1/schedules/{name}", plan)
+    client.queue("recreated").create(retention=MINUTE).send(1)
+    stage.advance(20 * MINUTE)
+    client.queue("recreated").delete()
+    client.queue("recreated").create()
+    assert stage.problems().keys() == {("paused", "queue-waits")}
+
+
+@pytest.mark.parametrize(
+    ("timeout", "given", "expected_s"), [(60, {}, 0), (7200, {}, 7260), (7200, {"lease_warning": 600}, 600)]
+)
+def test_long_task_timeout_raises_the_lease_warning(timeout, given, expected_s):
+    app = App(queues={"q": given})
+
+    @app.task(name="encode", queue="q", timeout=timeout)
+    async def encode() -> None:
+        pass
+
+    with InMemoryCluster(app, worker=False) as client:
+        assert client.queue("q").info()["settings"]["lease_warning_ms"] == 1000 * expected_s
