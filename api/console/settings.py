@@ -19,8 +19,8 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
-from trimaran.api.responses import QueueOut, QueuePutOut
-from trimaran.storage.levels import COUNT_ONLY_READY_LEVEL, QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL
+from trimaran.api.responses import LossOut, QueueOut, QueuePutOut
+from trimaran.storage.levels import COUNT_ONLY_READY_LEVEL, QUEUE_PAUSE_LEVEL, UNUSED_QUEUES_LEVEL, WORK_WARNINGS_LEVEL
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
 
@@ -30,6 +30,7 @@ _LEVELS = {
     "paused": QUEUE_PAUSE_LEVEL,
     "delete_unused_after_ms": UNUSED_QUEUES_LEVEL,
     "count_only_ready": COUNT_ONLY_READY_LEVEL,
+    **dict.fromkeys(("lease_warning_ms", "loss_warning"), WORK_WARNINGS_LEVEL),
 }
 
 
@@ -96,20 +97,23 @@ async def post(visit: Visit) -> web.Response:
         return await _show_form(visit, queue)
     try:
         differences = _differences(queue, fields.join_parts(visit.form))
-        saved = await _save(visit, name, differences) if do == "save" else None
+        new = {each.name: fields.value_of(each.name, each.new) for each in differences}
+        loss = ""
+        if do != "save" or "unreviewed" in visit.form:  # An undo that drops messages is reviewed first.
+            loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
+        saved = await _save(visit, name, differences, new) if do == "save" and not loss else None
     except Problem as problem:
         if problem.slug == _CHANGED:
             queue = await visit.get(path_of(name), returns=QueueOut)  # base the next review on the current settings
         return await _show_form(visit, queue, problem)
     return await visit.render(
-        "settings_diff.html", queue=queue, differences=differences, meanings=_meanings(), saved=saved
+        "settings_diff.html", queue=queue, differences=differences, meanings=_meanings(), saved=saved, loss=loss
     )
 
 
-async def _save(visit: Visit, name: str, differences: list[Difference]) -> QueuePutOut:
+async def _save(visit: Visit, name: str, differences: list[Difference], new: dict[str, Any]) -> QueuePutOut:
     """Set the new values if the old ones are still current, in one atomic step. Raises `Problem`."""
     old = {each.name: fields.value_of(each.name, each.old) for each in differences}
-    new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     try:
         return await visit.call("PATCH", path_of(name), new | {"instead_of": old}, returns=QueuePutOut)
     except Problem as problem:
@@ -146,7 +150,9 @@ def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
 
 
 def _texts(settings: dict[str, Any]) -> dict[str, str]:
-    return fields.texts_of({name: fields.canonical(name, value) for name, value in settings.items()})
+    return fields.texts_of(
+        {name: fields.canonical(name, value) for name, value in (fields.DEFAULTS | settings).items()}
+    )
 
 
 async def _destroy(visit: Visit, name: str) -> web.Response:

@@ -15,13 +15,15 @@ from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
-from trimaran.api.http.request import MESSAGE_ID_MAX, integer, queue_name, read, read_bytes, respond
+from trimaran.api.http.request import MESSAGE_ID_MAX, choice, integer, queue_name, read, read_bytes, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.input.losses import Loss
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
+from trimaran.api.native.losses import loss_of
 from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
-from trimaran.storage.levels import PATTERN_KINDS_LEVEL
+from trimaran.storage.levels import PATTERN_KINDS_LEVEL, WORK_WARNINGS_LEVEL
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -126,6 +128,13 @@ class QueuePutOut(msgspec.Struct):
     warnings: Annotated[list[str], describe("Settings that are valid, but probably a mistake.")] | UnsetType = UNSET
 
 
+class LossOut(msgspec.Struct):
+    """The messages that a change would drop."""
+
+    messages_dropped: Annotated[Count, describe("An upper bound.")]
+    description: Annotated[str, describe("The counts by cause, in words; empty if no message is dropped.")]
+
+
 class PurgedOut(msgspec.Struct):
     """The number of messages that were deleted."""
 
@@ -134,6 +143,7 @@ class PurgedOut(msgspec.Struct):
 
 CHANGE_TRIES_MAX = 10
 """Maximum attempts at changing settings while other requests change the same queue."""
+_FIT = {"current": None, "unlimited": True, "limited": False}
 
 
 async def put_queue(request: web.Request) -> web.Response:
@@ -150,17 +160,18 @@ async def put_queue(request: web.Request) -> web.Response:
         if router_of(request).level_for(name) < PATTERN_KINDS_LEVEL:
             raise forbidden(request[GRANT], need)
         put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])
+    loss = None if put.only_new else await loss_of(request, name, settings)
     try:
         outcome = (await submit(request, put)).outcome
     except Problem as problem:
         if only_new or problem.slug != QUEUE_EXISTS.replace("_", "-"):
             raise
         out = await _change_settings(request, name, {}, {})
-        if out.settings != _settings(settings):
+        if out.settings != _settings(settings, _level(request)):
             warning = "the request has no body, so the queue keeps its settings; send {} to reset them"
             out.warnings = [warning] if out.warnings is UNSET else [warning, *out.warnings]
         return respond(request, out)
-    return respond(request, _put_out(name, settings, outcome), 201 if outcome.created else 200)
+    return respond(request, _put_out(request, name, settings, outcome, loss), 201 if outcome.created else 200)
 
 
 async def change_queue(request: web.Request) -> web.Response:
@@ -170,6 +181,17 @@ async def change_queue(request: web.Request) -> web.Response:
     given = _given(change)
     expected = _given(given.pop("instead_of", SomeSettings()))
     return respond(request, await _change_settings(request, name, given, expected))
+
+
+async def check_loss(request: web.Request) -> web.Response:
+    """Count the messages that a PATCH with these settings would drop, and change nothing."""
+    name = queue_name(request)
+    given = _given(await read(request, SomeSettings))
+    fit = _FIT[choice(request, "dead_letter_queue", *_FIT)]
+    info = (await submit(request, GetQueue(name))).outcome
+    settings = msgspec.structs.replace(info.settings, **given)
+    check_settings(name, settings)
+    return respond(request, LossOut(*await loss_of(request, name, settings, info, fit) or Loss(0, "")))
 
 
 async def pause_queue(request: web.Request) -> web.Response:
@@ -196,13 +218,14 @@ async def _change_settings(
         put = PutQueue(
             name, settings, instead_of=before, by_program=by_program, declared=[*given] if by_program else []
         )
+        loss = await loss_of(request, name, settings, info)
         try:
             outcome = (await submit(request, put)).outcome
         except Problem as problem:
             if problem.slug != SETTINGS_CHANGED.replace("_", "-") or before != info.settings:
                 raise
             continue
-        return _put_out(name, settings, outcome)
+        return _put_out(request, name, settings, outcome, loss)
     raise refused(Refused(SETTINGS_CHANGED))
 
 
@@ -226,9 +249,13 @@ def check_settings(name: str, settings: QueueSettings) -> None:
         raise invalid(f"$.{field}", why, remedy)
 
 
-def _put_out(name: str, settings: QueueSettings, outcome: QueuePut) -> QueuePutOut:
-    out = QueuePutOut(name, _settings(settings), outcome.changed)
+def _put_out(
+    request: web.Request, name: str, settings: QueueSettings, outcome: QueuePut, loss: Loss | None
+) -> QueuePutOut:
+    out = QueuePutOut(name, _settings(settings, _level(request)), outcome.changed)
     warnings = [each.as_warning() for each in attribute_problems(name, settings)]
+    if loss is not None and outcome.changed:
+        warnings.append(f"this change {loss.description}")
     if outcome.dead_letter_queue_missing:
         missing = settings.dead_letter_queue
         stays = f"there is no queue {missing} yet; until it is created, dead letters stay in this queue"
@@ -244,13 +271,14 @@ async def list_queues(request: web.Request) -> web.Response:
     """List queues by name, with settings and counts."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (outcome, _), headers = await query(request, ListQueues(request.query.get("after", ""), limit, oldest=True))
-    return respond(request, QueuesOut([_queue(info) for info in outcome.queues]), headers=headers)
+    level = _level(request)
+    return respond(request, QueuesOut([_queue(info, level) for info in outcome.queues]), headers=headers)
 
 
 async def get_queue(request: web.Request) -> web.Response:
     """Get a queue's settings and counts."""
     (outcome, _), headers = await query(request, GetQueue(queue_name(request)))
-    return respond(request, _queue(outcome), headers=headers)
+    return respond(request, _queue(outcome, _level(request)), headers=headers)
 
 
 async def delete_queue(request: web.Request) -> web.Response:
@@ -267,10 +295,10 @@ async def purge_queue(request: web.Request) -> web.Response:
     return respond(request, PurgedOut(outcome.count))
 
 
-def _queue(info: QueueInfo) -> QueueOut:
+def _queue(info: QueueInfo, level: int) -> QueueOut:
     return QueueOut(
         queue=info.queue,
-        settings=_settings(info.settings),
+        settings=_settings(info.settings, level),
         created=timestamp(info.created_ms),
         ready=info.ready,
         leased=info.leased,
@@ -297,9 +325,16 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
     )
 
 
-def _settings(settings: QueueSettings) -> dict[str, Any]:
-    """Return all settings, including those with default values."""
-    return {field: getattr(settings, field) for field in QueueSettings.__struct_fields__}
+def _level(request: web.Request) -> int:
+    return router_of(request).level_for("")
+
+
+def _settings(settings: QueueSettings, level: int) -> dict[str, Any]:
+    """Return all settings, including those with default values. A client may send them back to an older node."""
+    out = msgspec.structs.asdict(settings)
+    if level < WORK_WARNINGS_LEVEL and settings.loss_warning and not settings.lease_warning_ms:
+        del out["lease_warning_ms"], out["loss_warning"]
+    return out
 
 
 _LAST_ID = in_query(
@@ -307,11 +342,17 @@ _LAST_ID = in_query(
     {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX},
     "Fail unless this is still the queue's last_id. This protects messages that arrived after you read the queue.",
 )
+_PLANNED = in_query(
+    "dead_letter_queue",
+    {"enum": [*_FIT], "default": "current"},
+    "Whether the dead-letter queue will have a size limit, if you are about to create or change it too.",
+)
 _DECLARES = (KEY, OWNER)
 ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
     Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), _DECLARES),
     Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, _DECLARES),
+    Route("POST", "/v1/queues/{queue}/loss/check", check_loss, Right.LOOK, SomeSettings, {200: LossOut}, [_PLANNED]),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
     Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),

@@ -419,7 +419,7 @@ EXAMPLES: tuple[Example, ...] = (
     Example("DELETE /v1/queues/hooks/push", status=204),
     # --- checks -------------------------------------------------------------------------------------------------------
     Example("POST /v1/queues/hooks/check", {"lease_ms": 60_000}, 204),
-    Example("POST /v1/queues/hooks/loss/check", {"retention_ms": 3_600_000}, response={"messages_dropped": 0}),
+    Example("POST /v1/queues/hooks/loss/check", {"retention_ms": 3_600_000}),
     Example("POST /v1/queues/hooks/push/check", {"url": PUSH_URL}, response={"differences": ["url"]}),
     Example("POST /v1/topics/news/check", {"fifo": True}, 204),
     Example("POST /v1/topics/news/subscriptions/all/check", {"queue": "hooks"}, 204),

@@ -109,7 +109,7 @@ def _title(route: Route) -> str:
 def _roles(route: Route) -> str:
     if special := _ROLES.get(f"{route.method} {route.path}"):
         return special
-    if route.path.endswith("/check"):
+    if route.handler.__module__.endswith(".checks"):
         return "those of the PUT, or any with `read_only=true`"
     if route.right is Right.OPEN:
         return "no key is needed"

@@ -218,7 +218,7 @@ async def test_role_allows_the_routes_of_its_rights_on_its_queues(node: Gateway,
     make_key(node, mine, SECRET, role, *(["*"] if role == "admin" else ["default", "j*s"]))
     for (method, path), right in RIGHTS.items():
         if path.endswith("/check"):  # without `read_only`, a check needs the right of its PUT
-            right = RIGHTS["PUT", path.removesuffix("/check")]
+            right = RIGHTS.get(("PUT", path.removesuffix("/check")), right)
         for queue in ("jobs", "other"):
             may = right is Right.OPEN or right in ROLES[role]
             may = may and (

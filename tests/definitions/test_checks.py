@@ -153,6 +153,7 @@ async def test_diff_and_export_work_with_a_read_only_key_and_reveal_no_credentia
     )
     await operator.apply(text)
     await operator.send("a", 1)
+    operator.node.client.pass_time(60_000)
     make_key(operator.node, "A" * 20, "secret", "admin")
     make_key(operator.node, "R" * 20, "secret", role)
     make_key(operator.node, "N" * 20, "secret", role, "other")

@@ -8,7 +8,7 @@ from typing import Annotated, Any, cast
 from cyclopts import App, Parameter
 
 from trimaran.api.input.queue_settings import NotAnIntegerError, field_name, parse_queue_setting
-from trimaran.api.responses import PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
+from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import (
     DEFAULT_URL,
@@ -25,6 +25,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
+from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Confirmed = Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")]
@@ -78,6 +79,7 @@ def create(
     set_: Annotated[
         tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
     ] = (),
+    yes: Yes = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
@@ -100,13 +102,16 @@ def create(
     except Refused as refused:
         if refused.slug != "queue-exists":
             raise
-        response = _update_existing(client, queue, settings, may_change=all(value is None for value in given.values()))
+        may_change = all(value is None for value in given.values())
+        response = _update_existing(client, queue, settings, may_change=may_change, yes=yes)
     print_json(response) if json else print_line(f"queue {printable(queue)} is ready")
     _warn(response)
     return Exit.DONE
 
 
-def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, may_change: bool) -> QueuePutOut:
+def _update_existing(
+    client: Client, queue: str, settings: dict[str, Any], *, may_change: bool, yes: bool
+) -> QueuePutOut:
     """Give an existing queue these settings, and return it. Raises `CommandError` if that needs a forbidden change."""
     existing = client.request("GET", path_of("queue", queue), returns=QueueOut)
     differing = [name for name, value in settings.items() if existing["settings"].get(name) != value]
@@ -118,7 +123,7 @@ def _update_existing(client: Client, queue: str, settings: dict[str, Any], *, ma
             f"queue {printable(queue)} exists, with other settings: nothing was changed\n"
             f"Change them with: trimaran queues set {printable(queue)} {printable(wanted)}"
         )
-    updated = client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
+    updated = _change(client, queue, settings, yes=yes)
     if updated["changed"]:
         print_stderr(f"queue {printable(queue)} existed; changed: {printable(', '.join(differing))}")
     return cast("QueuePutOut", {**existing, **updated})
@@ -130,19 +135,18 @@ def set_settings(
     settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE, such as 30s, 10MiB, true, or JSON.")],
     /,
     *,
+    yes: Yes = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> int:
-    """Change some settings of a queue, and keep the others.
+    """Change some settings of a queue, and keep the others. In a terminal, asks if that drops messages.
 
     ```
     trimaran queues set orders attempts_max=5
     trimaran queues set orders lease=1m dead_letter_queue=dead
     ```
     """
-    response = Client(url).request(
-        "PATCH", path_of("queue", queue), dict(_setting(text) for text in settings), returns=QueuePutOut
-    )
+    response = _change(Client(url), queue, dict(_setting(text) for text in settings), yes=yes)
     if json:
         print_json(response)
     else:
@@ -248,6 +252,19 @@ def _setting(text: str) -> tuple[str, Any]:
 def _confirm(yes: bool, what: str) -> None:
     if not yes:
         raise UsageError(f"{what}: add --yes to confirm")
+
+
+def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:
+    """Change settings. A person confirms a loss of messages first; a script gets the response's warning."""
+    if is_interactive() and not yes:
+        try:
+            loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
+        except Refused as refused:
+            if refused.status not in (403, 404):  # A node before 0.5.0 lacks the route.
+                raise
+        else:
+            confirm(f"This {printable(loss['description'])}.", yes=not loss["messages_dropped"])
+    return client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
 
 
 def _warn(response: QueuePutOut) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
+from trimaran.api.input.losses import Loss
 from trimaran.cli.definitions.consumers import Workflows
 from trimaran.cli.definitions.resources import Fields, Resource, is_same
 from trimaran.cli.definitions.writer import assignment
@@ -16,13 +17,6 @@ class Request(NamedTuple):
     method: str
     body: Fields | None = None
     suffix: str = ""
-
-
-class Loss(NamedTuple):
-    """The number of messages that a change drops, or an upper bound for it."""
-
-    messages: int
-    description: str
 
 
 @dataclass

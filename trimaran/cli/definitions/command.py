@@ -9,11 +9,12 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.api.input.losses import counted
 from trimaran.cli.definitions.connection import RetryingClient
 from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.execution import execute
 from trimaran.cli.definitions.export import exported, omissions
-from trimaran.cli.definitions.losses import counted, messages
+from trimaran.cli.definitions.losses import messages
 from trimaran.cli.definitions.plan import NO_FLAGS, Flags, Plan
 from trimaran.cli.definitions.reader import ERRORS_SHOWN_MAX, DefinitionsFile
 from trimaran.cli.definitions.report import print_plan

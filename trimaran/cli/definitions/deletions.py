@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 
-from trimaran.cli.definitions.changes import Change, Loss, Request
+from trimaran.api.input.losses import Loss, counted
+from trimaran.cli.definitions.changes import Change, Request
 from trimaran.cli.definitions.connection import Progress
 from trimaran.cli.definitions.consumers import unfinished_workflows, waiting_receives, workflows_with_steps
-from trimaran.cli.definitions.losses import counted, loss_by_deletion, loss_without_target
+from trimaran.cli.definitions.losses import loss_by_deletion, loss_without_target
 from trimaran.cli.definitions.resources import Fields, Resource
 from trimaran.cli.definitions.state import ClusterState
 from trimaran.cli.definitions.writer import dotted

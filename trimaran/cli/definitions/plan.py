@@ -10,11 +10,12 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.api.input.losses import counted
 from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
 from trimaran.cli.definitions.connection import OldNodeError, Progress, as_body
 from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.deletions import Deletions
-from trimaran.cli.definitions.losses import counted, loss_by_update, messages
+from trimaran.cli.definitions.losses import loss_by_update, messages
 from trimaran.cli.definitions.owners import Owner, fields_of, settings_of
 from trimaran.cli.definitions.push import plan_target
 from trimaran.cli.definitions.quotas import excesses

@@ -1,0 +1,66 @@
+"""Counts the messages that new queue settings would drop. `docs/use/message-lifetime.md` has the rules.
+
+A node does this for every front end (`api.native.losses`). `trimaran apply` does it itself for a node before 0.5.0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, NamedTuple
+
+NextOlder = Callable[[int, int], Awaitable[int]]
+"""Takes a message id and an age in milliseconds. Returns the next message's id if it has that age, and otherwise 0."""
+
+
+class Loss(NamedTuple):
+    """The number of messages that a change drops, or an upper bound for it."""
+
+    messages: int
+    description: str
+
+
+async def loss_by_settings(
+    queue: Mapping[str, Any], new: Mapping[str, Any], next_older: NextOlder, *, dead_letters_fit: bool
+) -> Loss | None:
+    """Return the loss if a queue, as the API describes it, gets the `new` settings.
+
+    dead_letters_fit: whether the dead-letter queue exists and has no limit.
+    """
+    old = queue["settings"]
+    changed = {name for name in old if new[name] != old[name]}
+    if not (stored := stored_count(queue)):
+        return None
+    causes: dict[str, int] = {}
+    is_shorter = new["retention_ms"] < old["retention_ms"]
+    if (is_shorter or "on_expiry" in changed) if new["on_expiry"] == "drop" else (is_shorter and not dead_letters_fit):
+        older = await _count_older(next_older, queue["last_id"], new["retention_ms"])
+        causes["older than the retention"] = min(stored, older)
+    if new["overflow"] == "drop_oldest" and changed & {"overflow", "messages_max", "bytes_max", "count_only_ready"}:
+        excess = max(0, stored - new["messages_max"]) if new["messages_max"] else 0
+        causes["above the limit, at the next send"] = stored if 0 < new["bytes_max"] < queue["bytes"] else excess
+    if 0 < new["delete_unused_after_ms"] < (old["delete_unused_after_ms"] or float("inf")):
+        causes["if the queue stays unused"] = stored
+    described = [f"up to {counted(count, 'message')} {cause}" for cause, count in causes.items() if count]
+    return Loss(min(stored, sum(causes.values())), f"drops {', and '.join(described)}") if described else None
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a number with a noun, in the singular or the plural."""
+    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def stored_count(queue: Mapping[str, Any]) -> int:
+    """Return the number of a queue's messages in all states."""
+    return sum(queue[state] for state in ("ready", "leased", "delayed", "dead"))
+
+
+async def _count_older(next_older: NextOlder, last_id: int, age_ms: int) -> int:
+    """Count the ids from the first to the last message of that age. Ids rise with time, so a bisection finds them."""
+    if not (first := await next_older(0, age_ms)):
+        return 0
+    low = first
+    high = last_id
+    while low < high:
+        middle = (low + high) // 2
+        low, high = (found, high) if (found := await next_older(middle, age_ms)) else (low, middle)
+    return low - first + 1

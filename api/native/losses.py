@@ -1,0 +1,51 @@
+"""Reads from the cluster the facts that decide how many messages a change of settings drops."""
+
+from __future__ import annotations
+
+import time
+
+from aiohttp import web
+from msgspec.structs import asdict
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.submit import router_of
+from trimaran.api.http.request import SETTINGS
+from trimaran.api.input.losses import Loss, loss_by_settings
+from trimaran.storage.operations.command import Returns
+from trimaran.storage.operations.entry import OutcomeT
+from trimaran.storage.operations.messages import Browse
+from trimaran.storage.operations.queues import GetQueue, QueueInfo
+from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.rights import Right
+from trimaran.storage.settings import QueueSettings
+
+
+async def loss_of(
+    request: web.Request, name: str, new: QueueSettings, queue: QueueInfo | None = None, fit: bool | None = None
+) -> Loss | None:
+    """Return the loss if a queue gets these settings. Only counts are revealed, so the key need not read messages.
+
+    queue: the queue, if the caller has just read it.
+    fit: whether the dead-letter queue exists and has no limit; None to look that up.
+    """
+    router = router_of(request)
+
+    async def ask(about: str, query: Returns[OutcomeT]) -> OutcomeT | None:
+        if not request[GRANT].may(Right.LOOK, about):
+            return None
+        reply = await router.submit(query, timeout_ms=request.config_dict[SETTINGS].request_timeout_ms)
+        return None if isinstance(reply.outcome, Refused) else reply.outcome
+
+    async def next_older(after: int, age_ms: int) -> int:
+        if (page := await ask(name, Browse(name, after, 1))) is None:
+            return after + 1  # A message that cannot be read may be old.
+        cutoff_ms = (router.date_ms_for(name) or 1000 * time.time()) - age_ms
+        return next((each.message_id for each in page.messages if each.sent_ms <= cutoff_ms), 0)
+
+    if (queue := queue or await ask(name, GetQueue(name))) is None:
+        return None
+    if fit is None and new.on_expiry == "dead_letter" and new.dead_letter_queue:
+        target = await ask(new.dead_letter_queue, GetQueue(new.dead_letter_queue))
+        fit = target is not None and not (target.settings.messages_max or target.settings.bytes_max)
+    described = asdict(queue) | {"settings": asdict(queue.settings)}
+    return await loss_by_settings(described, asdict(new), next_older, dead_letters_fit=bool(fit))
