@@ -23,6 +23,7 @@ from trimaran.api.aws import endpoint
 from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.console.pages import OPEN, add_console
 from trimaran.api.gateway.batcher import Batcher
+from trimaran.api.gateway.consumers import CONSUMERS, Consumers
 from trimaran.api.gateway.context import CLIENT, CONTEXT, GatewayContext
 from trimaran.api.hot_path.connection import HotConnection, shortcut_for
 from trimaran.api.hot_path.shapes import Shortcuts
@@ -76,6 +77,7 @@ def application(
     app[AUDIT] = audit = Audit(client)
     app.on_cleanup.append(lambda _: audit.flush())
     app[DRAIN] = Drain()
+    app[CONSUMERS] = Consumers()
     app[KEYS] = keys = _key_cache(client, settings)
     app.on_cleanup.append(lambda _: keys.uses.close())
     app[SETTINGS] = settings
@@ -128,6 +130,7 @@ class HttpServer:
         self._drain = app[DRAIN]
         self.meter = app[METER]
         self.tables = app[TABLES]
+        self.consumers = app[CONSUMERS]
         self.keys = app[KEYS]
         self.issuers = app[ISSUERS]
         self._streams = app[STREAMS]

@@ -20,8 +20,8 @@ from trimaran.api.native import (
 )
 from trimaran.api.native.admin import access_keys, backup, cluster, encryption, members, upgrade
 from trimaran.api.native.admin.shards import routes as shards
-from trimaran.api.native.messages import inspection, publish, receive, send, settle, simple, transactions
-from trimaran.api.native.overview import audit, browse, flow, holders, problems, search
+from trimaran.api.native.messages import inspection, publish, receive, release, send, settle, simple, transactions
+from trimaran.api.native.overview import audit, browse, consumers, flow, holders, problems, search
 from trimaran.api.native.workflows import results, state, upload
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
@@ -41,6 +41,7 @@ ROUTES: tuple[Route, ...] = (
     *state.ROUTES,
     *redrive.ROUTES,
     *retries.ROUTES,
+    *release.ROUTES,
     *publish.ROUTES,
     *topics.ROUTES,
     *schedules.ROUTES,
@@ -54,6 +55,7 @@ ROUTES: tuple[Route, ...] = (
     *search.ROUTES,
     *flow.ROUTES,
     *holders.ROUTES,
+    *consumers.ROUTES,
     *browse.ROUTES,
     *cluster.ROUTES,
     *members.ROUTES,

@@ -17,6 +17,7 @@ import msgspec
 import structlog
 
 from trimaran.cluster.audit import AuditLog
+from trimaran.cluster.consumers import ConsumersRelay
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.connection import Connection
@@ -36,6 +37,8 @@ from trimaran.cluster.network.wire import (
     BackupHoldRequest,
     BackupLogRequest,
     BackupSnapshotRequest,
+    ConsumersReport,
+    ConsumersRequest,
     ControlRequest,
     ControlResponse,
     DigestRequest,
@@ -154,6 +157,7 @@ class Gateways:
         """The name of each gateway, and the metrics that it last reported."""
         self._local_reads: deque[tuple[Connection, LocalReadRequest]] = deque()
         self._digests = _Digests(lifecycle, tick_soon)
+        self._consumers = ConsumersRelay()
         self._checks: SelfChecks | None = None
         self._last: Report | None = None
         self._last_s = 0.0
@@ -279,6 +283,10 @@ class Gateways:
                 _respond(gateway, self._resources(request.number))
             case PresenceUpdate():
                 self._presence.update(gateway, request)
+            case ConsumersRequest():
+                self._consumers.ask(gateway, request, self._connected)
+            case ConsumersReport():
+                self._consumers.add(gateway, request)
             case GatewayHeartbeat() if request.number in self._heartbeats_left:
                 self._heartbeats_left[request.number] = MISSED_HEARTBEATS
             case PublishChecks():

@@ -43,6 +43,7 @@ from trimaran.api.aws.shapes import Shape
 from trimaran.api.aws.sns import actions as sns
 from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.aws.sqs import actions as sqs
+from trimaran.api.gateway.consumers import process_of
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.gateway.tracing import X_RAY_ATTRIBUTE, X_RAY_HEADER, w3c_trace_of
@@ -265,7 +266,7 @@ def call_factory(request: web.Request, grant: Grant, service: str, action: str) 
     settings = app[SETTINGS]
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
     errors = access_errors(service, action)
-    submitter = Submitter(app, grant, errors)
+    submitter = Submitter(app, grant, errors, process_of(request, grant))
     for_caller = partial(
         Call,
         require=submitter.require,

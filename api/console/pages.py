@@ -7,6 +7,7 @@ from aiohttp import web
 from trimaran.api.console import (
     audit_log,
     cluster,
+    consumers,
     dead_letters,
     first_steps,
     keys,
@@ -34,6 +35,7 @@ PAGES: tuple[Page, ...] = (
     *overview.PAGES,
     *queues.PAGES,
     *queue.PAGES,
+    *consumers.PAGES,
     *settings.PAGES,
     *push.PAGES,
     *send.PAGES,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -17,10 +17,12 @@ from aiohttp import web
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.consumers import find_consumers
 from trimaran.api.native.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
+from trimaran.storage.rights import Right
 
 PAGE = 100
 SPARK_EVERY = 3
@@ -65,6 +67,8 @@ async def show(visit: Visit) -> web.Response:
     rates = None
     with suppress(ClusterError):  # without the history, show the queues without rates
         rates = await history.rates(flow.now_s(), list(shown))
+    readable = [queue.queue for queue in shown.values() if visit.may(Right.READ, queue.queue)]
+    consumers, incomplete = await find_consumers(visit.request, readable, [])
 
     def query(**changed: object) -> str:
         chosen = {"name": name, "only": only, "sort": sort, "down": int(is_descending), "page": page} | changed
@@ -74,6 +78,9 @@ async def show(visit: Visit) -> web.Response:
         "queues.html",
         shown=shown.values(),
         queues=queues,
+        # A name counts once, because a worker and its supervisor both subscribe under it.
+        consumers=Counter(queue for queue, _ in {(queue, name or process) for queue, name, process in consumers}),
+        incomplete=incomplete,
         rates={} if rates is None else {queue.queue: rates.get(series, Rates()) for series, queue in shown.items()},
         sparks={} if rates is None else await _sparks(history, shown),
         found=len(found),

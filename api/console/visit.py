@@ -256,6 +256,7 @@ CONFIRMATIONS = {
     "later": "Message delayed.",
     "changed": "Message updated.",
     "cancelled": "Message deleted.",
+    "released": "Message released. Restart its former holder, which may still run, and may receive it again.",
     "sent": "Sent. This is the new message.",
     "retried": "The dead letter is back in its source queue, with its attempts reset.",
     "created": "Queue created.",

@@ -11,6 +11,7 @@ from aiohttp import web
 
 from trimaran.api.access.audit import CHANGE
 from trimaran.api.access.authentication import ACCESS_PROBLEMS, GRANT
+from trimaran.api.gateway.consumers import process_of
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.http.decoder import INLINE_BYTES
@@ -47,7 +48,7 @@ class Submit(Protocol):
 
 def submitter_of(request: web.Request) -> Submitter:
     """Return the submitter for the client of an authenticated request."""
-    return Submitter(request.app, request[GRANT], ACCESS_PROBLEMS)
+    return Submitter(request.app, request[GRANT], ACCESS_PROBLEMS, process_of(request, request[GRANT]))
 
 
 def submit_with(

@@ -21,21 +21,24 @@ from trimaran.api.access.audit import CHANGE, with_details
 from trimaran.api.access.declarations import DECLARATIONS
 from trimaran.api.access.key_cache import KEYS, UnknownKeysError
 from trimaran.api.access.rights import AccessErrors, Grant
+from trimaran.api.gateway.consumers import CONSUMERS
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.late_deliveries import LEASE_S_MIN, replace_if_expired
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation, reserve_for_reply
 from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
+from trimaran.cluster.network.wire import ClientProcess
 from trimaran.storage.levels import SEND_KEYS_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Keyed, Operation, OutcomeT
-from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send, SendKey
+from trimaran.storage.operations.settle import Extend
 from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 from trimaran.storage.rights import Need, Right
@@ -61,9 +64,15 @@ class IdempotencyKey(Protocol):
 class Submitter:
     """Submits operations for an authenticated client. It holds no reference to the request or its connection."""
 
-    __slots__ = ("_app", "_errors", "_grant", "_keys", "_timeout_ms", "client")
+    __slots__ = ("_app", "_consumers", "_errors", "_grant", "_keys", "_process", "_timeout_ms", "client")
 
-    def __init__(self, app: web.Application, grant: Grant, errors: AccessErrors) -> None:
+    def __init__(
+        self, app: web.Application, grant: Grant, errors: AccessErrors, process: ClientProcess | None = None
+    ) -> None:
+        """`process` is recorded as the holder of the leases that this submitter receives or extends."""
+        self._process = process
+        if process is not None:
+            self._consumers = app[CONSUMERS]
         self._app = app
         self._grant = grant
         self._errors = errors
@@ -75,7 +84,7 @@ class Submitter:
         """Return a submitter for further operations of a request that has been counted for rate quotas."""
         if self._grant.throttle is None:
             return self
-        return Submitter(self._app, self._grant.without_throttle(), self._errors)
+        return Submitter(self._app, self._grant.without_throttle(), self._errors, self._process)
 
     def require(self, need: Need) -> None:
         """Raise the protocol's error unless the client has this right. Call it before decoding a request's body."""
@@ -181,10 +190,19 @@ class Submitter:
         if grant.key is not None:
             self._keys.uses.note(grant.key.id)
         submitted_s = time.time() if type(plain) is Receive else None
+        activity = None
+        if self._process is not None:
+            if submitted_s is not None and type(plain) is Receive:
+                activity = self._consumers[plain.queue, plain.consumer, self._process]
+                activity.polled_s = submitted_s
+            elif type(plain) is Extend:
+                self._consumers.note_extension(plain, self._process)
         reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)
         if submitted_s is not None and time.time() - submitted_s > LEASE_S_MIN:
             reply = await replace_if_expired(client, operation, reply, submitted_s, self._timeout_ms)
-        if type(reply.outcome) is Refused:
+        if activity is not None and type(received := reply.outcome) is Received and received.deliveries:
+            activity.deliveries.append((received.token, (), 0, 0))
+        elif type(reply.outcome) is Refused:
             if key is not None and key.is_optional and reply.outcome.code in _KEY_NOT_STORED:
                 return await self._execute(reservation, plain, block, None, as_error)
             if as_error is not None:

@@ -20,7 +20,7 @@ SHORTCUTS_MAX = 4096
 HEAD_BYTES_MAX = 4096
 FIXED_HEADERS = (
     "Accept|Authorization|Connection|Content-Type|Host|Origin|Proxy-Connection|Sec-Fetch-Site|User-Agent|"
-    "X-Amz-Target|X-Amz-User-Agent|X-Forwarded-Host|X-Forwarded-Proto"
+    "Trimaran-Process|X-Amz-Target|X-Amz-User-Agent|X-Forwarded-Host|X-Forwarded-Proto"
 )
 """The headers whose values belong to the shape. A shortcut must read any other value that matters from each request."""
 _BEFORE_SIGNATURE = r"[Aa]uthorization: AWS4-[ -~]*, ?Signature=(?=[0-9a-f]{64}\r)"

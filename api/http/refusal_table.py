@@ -134,7 +134,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.MESSAGE_LEASED: (
         409,
         "The message is leased",
-        "Wait until it is nacked or its lease expires. GET …/why shows the expiry time and the consumer.",
+        "Wait until its lease ends. If its consumer hangs, take it back: trimaran message release QUEUE ID.",
     ),
     refusals.FILTER_NOT_ALLOWED: (
         409,
@@ -207,7 +207,8 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.NOT_A_DEAD_LETTER: (
         409,
         "The message is not a dead letter",
-        "It was never dead-lettered, or was already retried. To deliver a delayed message now, set its delay to 0.",
+        "It was never dead-lettered, or was already retried. To deliver a delayed message now, set its delay to 0. "
+        "To take a leased one from its consumer: trimaran message release QUEUE ID.",
     ),
     refusals.RETRY_FORBIDDEN: (
         403,

@@ -34,6 +34,7 @@ from trimaran.api.stream.websocket import (
     encode_message,
     violation,
 )
+from trimaran.cluster.network.wire import ClientProcess
 from trimaran.cluster.runtime.time_slices import time_slice
 
 REQUEST_OVERHEAD_BYTES = 2048
@@ -55,6 +56,8 @@ class Channel(asyncio.Protocol, ABC):
     `is_congested` is set while the client reads more slowly than the gateway writes, and `is_stalled` if that lasts.
     `is_unresponsive` is set from the time at which a silent client lets a lease run out until it is heard from again.
     """
+
+    process = ClientProcess()
 
     def __init__(self, encoding: Encoding, reservation: Reservation, settings: HttpSettings) -> None:
         self.encoding = encoding

@@ -15,7 +15,9 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+from array import array
 from collections import Counter, OrderedDict
+from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
 from typing import Any, NamedTuple
@@ -171,6 +173,7 @@ class Pool:
         """Add a member."""
         self._members.add(subscription)
         self._pools.count(1)
+        subscription.activity.subscriptions += 1
         subscription.pool = self
         subscription.change_credit(0)
 
@@ -179,6 +182,7 @@ class Pool:
         self.offer(subscription, 0)
         self._members.remove(subscription)
         self._pools.count(-1)
+        subscription.activity.subscriptions -= 1
         subscription.pool = None
         if not self._members:
             del self._pools.by_key[self._key]
@@ -340,6 +344,7 @@ class Pool:
         passed_over = list[StreamSubscription]()
         respond_by_s = now_s + self._respond_within_s
         lease = lease_fields(self._caller.client, self._source.receive, outcome)
+        ids = _ids_of(outcome) if start or len(self._members) > 1 else ()
         while turns and dealt < len(messages):
             if not left_in_round:
                 share = max(1, (len(messages) - dealt) // len(turns))
@@ -357,6 +362,7 @@ class Pool:
                 continue
             end = dealt + min(share, member.offered)
             own = messages[dealt : end if sizes is None else _piece_end(sizes, dealt, end)]
+            member.activity.deliveries.append((outcome.token, ids, dealt, len(own)))
             dealt += len(own)
             member.credit -= len(own)
             member.offered -= len(own)
@@ -379,6 +385,11 @@ class Pool:
         for member in list(self._members):
             self.remove(member)
             self._pools.join(member, self._source, may_share=False)
+
+
+def _ids_of(received: Received) -> Sequence[int]:
+    runs = [range(each.message_id, each.message_id + each.count) for each in received.deliveries]
+    return runs[0] if len(runs) == 1 else array("Q", [each for run in runs for each in run])
 
 
 def _size_of(message: msgspec.Raw | dict[str, Any]) -> int:

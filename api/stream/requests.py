@@ -6,7 +6,9 @@ import time
 from functools import partial
 from typing import Any
 
+from trimaran.api.access.authentication import ACCESS_PROBLEMS
 from trimaran.api.gateway.submit import submit_with
+from trimaran.api.gateway.submitter import Submitter
 from trimaran.api.gateway.tracing import trace_attributes
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.idempotency import KeyScope, RequestKey
@@ -73,7 +75,7 @@ async def respond(
             await time_slice.wait_for_next()
         if not caller.is_current():
             await caller.refresh()
-        work = _execute(caller, channel.encoding.form, kind, name, body, options)
+        work = _execute(caller, channel, kind, name, body, options)
         document = await caller.traced(kind.route, work, options.traceparent, options.tracestate)
     except Exception as error:
         channel.write("error", frame_id, caller.refuse(kind.route, error, started_s))
@@ -86,11 +88,12 @@ async def respond(
 
 
 async def _execute(
-    caller: Caller, form: str, kind: _Kind, name: str, body: bytes, options: frames.RequestOptions
+    caller: Caller, channel: Channel, kind: _Kind, name: str, body: bytes, options: frames.RequestOptions
 ) -> object:
     kind.check_name(caller, name)
     if len(body) > (limit := min(caller.request_bytes_max, kind.in_json.encoded_bytes_max)):
         raise too_large(limit)
+    form = channel.encoding.form
     wanted = kind.in_json if form == JSON else kind.packed
     if len(body) <= INLINE_BYTES:
         params = parse(body, wanted, form)
@@ -117,7 +120,8 @@ async def _execute(
     if kind.in_json is results.CompleteStepIn:
         await results.complete(submit, name, params)
         return {}
-    return await settle.extend(submit, name, params, caller.client)
+    holder = Submitter(caller.app, caller.grant, ACCESS_PROBLEMS, channel.process)
+    return await settle.extend(partial(submit_with, holder, caller.reservation, keyed), name, params, caller.client)
 
 
 def read_options(

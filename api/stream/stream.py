@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from trimaran.api.access.authentication import no_key, sign_in
 from trimaran.api.access.rights import AccessKey, Grant
+from trimaran.api.gateway.consumers import CONSUMERS, process_of
 from trimaran.api.gateway.submit import submit_with
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, to_problem
@@ -60,6 +61,7 @@ class Stream(OpenStream):
 
     def _authenticate(self, request: web.Request, grant: Grant) -> None:
         self.shared = self._streams.shared_by(request, grant)
+        self.process = process_of(request, grant)
         if grant.key is not None and grant.key.temporary is not None:
             self.expires_s = grant.key.temporary.expires_s
         else:
@@ -208,6 +210,7 @@ class Stream(OpenStream):
                 if settings.fifo and not receive.one_per_group:
                     receive = replace(receive, bytes_max=PIECE_BYTES)
                 source = Source(receive, form == MSGPACK, params.body_json, found.created_ms, lease_s)
+                subscription.activity = caller.app[CONSUMERS][queue, receive.consumer, self.process]
                 pools.join(subscription, source, may_share=not settings.groups)
         finally:
             self.end_request(body_bytes)

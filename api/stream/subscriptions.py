@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from trimaran.api.gateway.consumers import Activity
 from trimaran.api.stream.channel import Channel
 from trimaran.api.stream.frames import CREDIT_MAX, SUBSCRIPTIONS_MAX
 from trimaran.cluster.presence import Announcer, Consumer
@@ -40,9 +41,11 @@ class StreamSubscription:
     """One subscription of a stream. It has no `pool` until its queue has been found."""
 
     __slots__ = (
-        *("_registry", "channel", "credit", "id", "offered", "pool"),
+        *("_registry", "activity", "channel", "credit", "id", "offered", "pool"),
         *("_announcer", "_is_announced", "consumer", "return_after_ms"),
     )
+    activity: Activity
+    """Set before it joins a pool."""
 
     def __init__(
         self,

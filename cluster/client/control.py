@@ -26,6 +26,9 @@ from trimaran.cluster.network.wire import (
     CONTROL_REQUEST,
     AuditRequest,
     AuditResponse,
+    ConsumersReport,
+    ConsumersRequest,
+    ConsumersResponse,
     ControlRequest,
     ControlResponse,
     DigestRequest,
@@ -341,6 +344,16 @@ class ControlClient:
         response = await self._request(lambda number: MetricsRequest(number, name, own), timeout_ms)
         assert isinstance(response, MetricsResponse)
         return response
+
+    async def consumer_reports(
+        self, request: ConsumersRequest, *, timeout_ms: int
+    ) -> list[tuple[str, ConsumersReport | None]]:
+        """Ask all other gateways about their consumers. Without this node's replica, there are no reports."""
+        try:
+            response = await self._request(lambda number: msgspec.structs.replace(request, number=number), timeout_ms)
+        except ClusterError:
+            return [(self._node, None)]
+        return response.reports if isinstance(response, ConsumersResponse) else []  # the in-memory cluster has no relay
 
     async def replica_metrics(self, name: str, *, timeout_ms: int) -> ShardMetrics:
         """Return the metrics of a replica of this data shard, or of one that is copying it. Raises `ClusterError`."""

@@ -24,6 +24,7 @@ from trimaran.cluster.network.redial import keep_dialling
 from trimaran.cluster.network.sockets import dial
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import (
+    CONTROL_REQUEST,
     CONTROL_RESPONSE,
     HELLO,
     OUTCOMES,
@@ -32,6 +33,8 @@ from trimaran.cluster.network.wire import (
     REMOVED,
     REPORT,
     VERSION,
+    ConsumersReport,
+    ConsumersRequest,
     ControlResponse,
     Hello,
     MemberReport,
@@ -125,6 +128,9 @@ class Links:
         """Whether the links belong to a backup process. Set this before `start`."""
         self.announcer = Announcer()
         """Informs the replicas of the subscribed consumers. The links of all shards share one."""
+        self.report_consumers: Callable[[ConsumersRequest], ConsumersReport]
+        self.report_consumers = lambda request: ConsumersReport(request.number, [], {})
+        """Answers a `ConsumersRequest`. A process that serves clients replaces it."""
         self.own = Link()
         self._addresses = {node: own}
         self._links = {node: self.own}
@@ -273,6 +279,9 @@ class Links:
                 self._on_outcomes(payload, connection)
             elif kind == CONTROL_RESPONSE:
                 self._on_response(control_response_decoder.decode(payload))
+            elif kind == CONTROL_REQUEST:
+                request = msgspec.msgpack.decode(payload, type=ConsumersRequest)
+                connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(self.report_consumers(request)))
             elif kind == REPORT:
                 link.report = report_decoder.decode(payload)
                 link.commit_s = link.report.commit_s

@@ -441,6 +441,43 @@ class PresenceUpdate(msgspec.Struct, array_like=True, frozen=True, tag=150):
     left: list[tuple[str, str]]
 
 
+class ClientProcess(msgspec.Struct, array_like=True, frozen=True, order=True, cache_hash=True, gc=False):
+    """A client's host and process id as it states them, its address, and its access key."""
+
+    host: str = ""
+    pid: int = 0
+    address: str = ""
+    key: str = ""
+
+
+LiveConsumer = tuple[str, str, ClientProcess]
+"""A queue, a consumer's name, and its process."""
+
+
+class ConsumersRequest(msgspec.Struct, array_like=True, frozen=True, tag=151):
+    """Asks the gateways for the consumers of `queues`, and for the holders of `leases`: message ids by token."""
+
+    number: int
+    queues: set[str]
+    leases: dict[int, set[int]]
+
+
+class ConsumersReport(msgspec.Struct, array_like=True, frozen=True, tag=152):
+    """A gateway's reply to a relayed `ConsumersRequest`. The keys of `holders` are a token and a message id."""
+
+    number: int
+    consumers: list[LiveConsumer]
+    holders: dict[tuple[int, int], ClientProcess]
+    is_complete: bool = True
+
+
+class ConsumersResponse(msgspec.Struct, array_like=True, frozen=True, tag=151):
+    """The node of each gateway that was asked, and its report if that arrived in time."""
+
+    number: int
+    reports: list[tuple[str, ConsumersReport | None]]
+
+
 class BackupSnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=20):
     """Requests snapshot data for a backup. Response: `BackupSnapshotResponse`s.
 
@@ -533,6 +570,8 @@ ControlRequest = (
     | ResourcesRequest
     | HandoverRequest
     | PresenceUpdate
+    | ConsumersRequest
+    | ConsumersReport
     | BackupRequest
 )
 ControlResponse = (
@@ -545,6 +584,7 @@ ControlResponse = (
     | ResyncResponse
     | KeyUsageResponse
     | ResourcesResponse
+    | ConsumersResponse
     | BackupResponse
 )
 control_request_decoder: msgspec.msgpack.Decoder[ControlRequest] = msgspec.msgpack.Decoder(ControlRequest)

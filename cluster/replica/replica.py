@@ -54,7 +54,7 @@ from trimaran.storage.lookup import read_key_record
 from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import ENTRY_HEADER, decode_items
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.search import BrowseByState
+from trimaran.storage.operations.search import BrowseByState, ListLeases
 from trimaran.storage.placement import read_shard_map
 from trimaran.storage.queries.access_keys import access_changed_index
 from trimaran.storage.queries.answer import answer
@@ -250,9 +250,9 @@ class Replica:
 
     def read_local(self, request: LocalReadRequest) -> LocalReadResponse:
         """Answer a query from the locally applied state, on leader or follower. This is cheap, but may be stale."""
-        # `BrowseByState` skips the level check, so that the console can list messages during an upgrade. That is safe,
+        # These queries skip the level check, so that the console can list messages during an upgrade. That is safe,
         # because the local gateway runs the same release as this replica.
-        refusal = None if type(request.query) is BrowseByState else self._levels.check(request.query)
+        refusal = None if type(request.query) in (BrowseByState, ListLeases) else self._levels.check(request.query)
         if self._health.cause is not None:
             refusal = Refused(REPLICA_DAMAGED)
         if refusal is not None:

@@ -22,7 +22,10 @@ from trimaran.storage.operations.search import (
     FoundMessage,
     Holder,
     HolderList,
+    LeasedMessage,
+    LeaseList,
     ListHolders,
+    ListLeases,
     ListWaiting,
     MessagesFound,
     SearchContent,
@@ -67,6 +70,9 @@ def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
         case ListHolders():
             queue = find_queue(state, query.queue)
             return Refused(QUEUE_NOT_FOUND) if queue is None else _holders(state, queue)
+        case ListLeases():
+            queue = find_queue(state, query.queue)
+            return Refused(QUEUE_NOT_FOUND) if queue is None else _leases(state, queue, query)
         case ListWaiting():  # the leader fills in the list
             return Refused(QUEUE_NOT_FOUND) if find_queue(state, query.queue) is None else WaitingList([], 0)
         case FindAbandonedLeases():
@@ -174,21 +180,41 @@ def _held_by(state: State, query: SearchMessages) -> Iterator[FoundMessage]:
 
 def _holders(state: State, queue: records.Queue) -> HolderList:
     holders: dict[str, Holder] = {}
-    left = queue.leased
-    for chunk_id, segment in islice(_timed_segments(state, queue), HOLDER_SEGMENTS if queue.leased else 0):
-        if segment.token > 0:
-            found = Holder(segment.consumer, 0, chunk_id + segment.first, segment.last_ms, segment.due_ms)
-            holder = holders.setdefault(found.consumer, found)
-            holder.leased += segment.count
-            holder.until_ms = min(holder.until_ms, found.until_ms)
-            if found.since_ms < holder.since_ms:
-                holder.message_id = found.message_id
-                holder.since_ms = found.since_ms
-            left -= segment.count
-            if not left:
-                break  # all leases are counted, so skip the timers that follow
+    for first, segment in _leased_segments(state, queue):
+        found = Holder(segment.consumer, 0, first, segment.last_ms, segment.due_ms)
+        holder = holders.setdefault(found.consumer, found)
+        holder.leased += segment.count
+        holder.until_ms = min(holder.until_ms, found.until_ms)
+        if found.since_ms < holder.since_ms:
+            holder.message_id = found.message_id
+            holder.since_ms = found.since_ms
     listed = sorted(holders.values(), key=lambda holder: holder.since_ms)[:HOLDERS_MAX]
     return HolderList(listed, queue.leased - sum(holder.leased for holder in listed))
+
+
+def _leases(state: State, queue: records.Queue, query: ListLeases) -> LeaseList:
+    found: Iterable[tuple[int, records.Segment]] = ()
+    if query.message_id is None:
+        oldest = sorted(_leased_segments(state, queue), key=lambda each: each[1].last_ms)
+        found = ((first + at, segment) for first, segment in oldest for at in range(segment.count))
+    elif 0 <= query.message_id < ID_END and (message := find_message(state, queue, query.message_id)):
+        found = [(query.message_id, message[2])] if message[2].token > 0 else []
+    messages = [
+        LeasedMessage(queue.name, message_id, segment.token, segment.consumer, segment.last_ms, segment.last_ms)
+        for message_id, segment in islice(found, max(query.limit, 0))
+    ]
+    return LeaseList(messages, queue.leased - len(messages))
+
+
+def _leased_segments(state: State, queue: records.Queue) -> Iterator[tuple[int, records.Segment]]:
+    """Yield the leased segments that a bounded scan finds, each with the id of its first message."""
+    left = queue.leased
+    for chunk_id, segment in islice(_timed_segments(state, queue), HOLDER_SEGMENTS if left else 0):
+        if segment.token > 0:
+            yield chunk_id + segment.first, segment
+            left -= segment.count
+            if not left:
+                return  # all leases are found, so skip the timers that follow
 
 
 def _timed_segments(state: State, queue: records.Queue) -> Iterator[tuple[int, records.Segment]]:

@@ -250,6 +250,9 @@ class FakeClient(ShardRouter, ShardClient):
     async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
         return self.audit.latest(limit), self.silent
 
+    async def consumer_reports(self, request: object, *, timeout_ms: int) -> list:
+        return [(node, None) for node in self.silent]
+
     def report_key_uses(self, used_ms: dict[str, int]) -> None:
         self.key_uses.add(used_ms)
 

@@ -8,7 +8,7 @@ from tests.chaos.fault import wait_for
 from tests.lifetime.applications import Application
 from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S
 from tests.lifetime.violation import Violation
-from trimaran.storage.levels import END_LEASES_LEVEL
+from trimaran.storage.levels import END_LEASES_LEVEL, LIVE_CONSUMERS_LEVEL
 
 CONSUMERS = 4
 GRACE_S = 0.2
@@ -25,6 +25,8 @@ class Competing(Application):
         held = {number for number, message in queue.model.messages.items() if message.receipt}
         batches = await asyncio.gather(*(queue.receive(may_subscribe=False, count=2) for _ in range(CONSUMERS)))
         await queue.ack(sorted(held.difference(*batches)))
+        if batches[0] and self.client.site.level >= LIVE_CONSUMERS_LEVEL:
+            await queue.release(batches[0][0])
 
 
 class Returning(Application):

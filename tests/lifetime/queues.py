@@ -8,6 +8,7 @@ from tests.lifetime.client import Client, decode, encode
 from tests.lifetime.clocks import DAY_S
 from tests.lifetime.contents import Content, native_content
 from tests.lifetime.model import Message, QueueModel
+from tests.lifetime.violation import Violation
 from trimaran.storage.levels import CALENDAR_LEVEL
 
 HOUR_S = 3600
@@ -112,6 +113,20 @@ class Queue:
         for each in extended:
             self.model.messages[each].leased_until_s = began_s + lease_s
         return extended
+
+    async def release(self, message_id: int) -> None:
+        """Take a message from its holder, as an operator does."""
+        path = f"{self.path}/messages/{message_id}"
+        found = await self.client.request("GET", path, allowed=(404, 410))
+        if isinstance(found, int) or found["state"] != "leased":
+            return
+        message = self.model.messages[message_id]
+        receipt, message.receipt, message.leased_until_s = message.receipt, "", 0.0
+        lease = {"last_delivered": found["last_delivered"]}
+        await self.client.request("POST", f"{path}/release", lease, allowed=(409,))
+        extended = await self.client.request("POST", f"{self.path}/extend", {"receipts": [receipt], "lease_ms": 1000})
+        if extended["results"][0]["status"] == "extended":
+            raise Violation(f"queue {self.name}: the lease of message {message_id} was extended after its release")
 
     async def cancel(self, message_id: int) -> None:
         status = await self.client.request("DELETE", f"{self.path}/messages/{message_id}", allowed=(404, 409, 410))

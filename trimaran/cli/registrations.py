@@ -1,14 +1,26 @@
-"""`trimaran producers` and `trimaran consumers`: list and register them."""
+"""`trimaran producers` and `trimaran consumers`: list and register them, and list the live consumers."""
 
 from __future__ import annotations
 
+import sys
 from typing import Annotated
+from urllib.parse import urlencode
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import RegistrationOut, RegistrationPutOut
+from trimaran.api.responses import LiveConsumersOut, RegistrationOut, RegistrationPutOut
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, print_table, printable
+from trimaran.cli.terminal.output import (
+    DEFAULT_URL,
+    Exit,
+    Json,
+    Url,
+    print_json,
+    print_line,
+    print_stderr,
+    print_table,
+    printable,
+)
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
 Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
@@ -32,13 +44,14 @@ def _commands(kind: str) -> App:
         found = Client(url).pages(f"/v1/{kind}s", "id", returns=RegistrationOut)
         if json:
             print_json({f"{kind}s": found})
-        elif not found:
-            print_line(
-                f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID"
-            )
-        else:
-            columns = ["id", "name", "type", "registered", "seen", *(["waiting"] if kind == "consumer" else [])]
-            print_table(columns, ([each.get(column) for column in columns] for each in found), numbers=("waiting",))
+            return Exit.DONE
+        columns = ["id", "name", "type", "registered", "seen", *(["waiting"] if kind == "consumer" else [])]
+        empty = f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID"
+        print_table(
+            columns, ([each.get(name) for name in columns] for each in found), numbers=("waiting",), empty=empty
+        )
+        if kind == "consumer" and sys.stderr.isatty():
+            print_stderr("To see the running consumers and their messages: trimaran consumers live")
         return Exit.DONE
 
     def register(
@@ -70,3 +83,26 @@ def _commands(kind: str) -> App:
 
 producers = _commands("producer")
 consumers = _commands("consumer")
+
+
+@consumers.command
+def live(
+    queue: Annotated[str, Parameter(help="Only this queue.")] = "", /, *, url: Url = DEFAULT_URL, json: Json = False
+) -> int:
+    """List the running consumers and workers, each with the message that it has held longest."""
+    path = f"/v1/live-consumers?{urlencode({'queue': queue})}" if queue else "/v1/live-consumers"
+    found = Client(url).request("GET", path, returns=LiveConsumersOut)
+    if json:
+        print_json(found)
+        return Exit.DONE
+    columns = ("queue", "consumer", "host", "pid", "address", "key")
+    rows = []
+    for each in found["consumers"]:
+        oldest = next(((str(held["message_id"]), held["since"]) for held in each["messages"]), ("", ""))
+        rows.append([*(str(each.get(name) or "") for name in columns), len(each["messages"]), *oldest])
+    print_table([*columns, "holds", "oldest", "since"], rows, numbers=("holds",), empty="No live consumer was found.")
+    if found["incomplete"]:
+        print_stderr(f"consumers on {', '.join(found['incomplete'])} may be missing: down, busy, or not yet upgraded")
+    if found["more"]:
+        print_stderr(f"{found['more']} leased messages were not inspected")
+    return Exit.DONE

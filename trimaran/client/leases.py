@@ -156,4 +156,4 @@ class Leases:
                 message.lease_deadline_s = max(message.lease_deadline_s, sent_s + lease_ms / 1000)
             elif message.is_held:
                 # A message that is no longer held was settled in the meantime.
-                message.mark_lost("the message was cancelled or its lease expired")
+                message.mark_lost("the message was cancelled or released, or its lease expired")

@@ -27,7 +27,7 @@ from trimaran.client.transport.attempts import (
     RetryableError,
     TransportUnusableError,
 )
-from trimaran.client.transport.settings import Settings
+from trimaran.client.transport.settings import Settings, process_header
 from trimaran.client.transport.temporary_keys import KEY_EXPIRED, IssuedKey, TemporaryKeys
 
 if TYPE_CHECKING:
@@ -152,6 +152,8 @@ class Nodes:
             headers["If-None-Match"] = "*"
         if options.get("by_program"):
             headers["Trimaran-Owner"] = "program"
+        if path.endswith(("/receive", "/extend")):
+            headers |= process_header()
         try:
             data = None if document is None else self._codec.encode(document)
         except ENCODING_ERRORS as error:

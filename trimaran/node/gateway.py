@@ -112,6 +112,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     configure_collector()
     reuse_memory()
     address = Address.parse(config.http)
+    client.shard_0.links.report_consumers = server.consumers.report
     await server.start(address.host, address.port)
     tasks = [forever(collect_all_when_idle(lambda: client.submitted)), forever(track_start_times(client))]
     tasks += [forever(collect_periodically()), forever(_send_heartbeats(client, gateway.number))]

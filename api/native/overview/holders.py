@@ -11,6 +11,7 @@ from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import queue_name, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.overview.consumers import live_consumers
 from trimaran.api.openapi.route import CONSISTENCY, Route
 from trimaran.storage.operations.search import ListHolders, ListWaiting
 from trimaran.storage.rights import Right
@@ -24,6 +25,7 @@ class HolderOut(msgspec.Struct):
     message_id: Annotated[Id, describe("The message with its oldest lease.")]
     since: Annotated[Time, describe("When that message was received.")]
     until: Annotated[Time, describe("When its next lease expires.")]
+    address: Annotated[str, describe("The address of the client with the oldest lease; empty if unknown.")]
 
 
 class HoldersOut(msgspec.Struct):
@@ -60,10 +62,13 @@ async def list_waiting(request: web.Request) -> web.Response:
 async def list_holders(request: web.Request) -> web.Response:
     """List the consumers that hold leases on messages of a queue."""
     (found, _), headers = await query(request, ListHolders(queue_name(request)))
-    holders = [
-        HolderOut(each.consumer, each.leased, each.message_id, timestamp(each.since_ms), timestamp(each.until_ms))
-        for each in found.holders
-    ]
+    live = await live_consumers(request, {queue_name(request): sum(each.leased for each in found.holders)})
+    addresses = {held.message_id: each.address for each in live.consumers for held in each.messages}
+    holders = []
+    for each in found.holders:
+        times = timestamp(each.since_ms), timestamp(each.until_ms)
+        address = addresses.get(each.message_id, "")
+        holders.append(HolderOut(each.consumer, each.leased, each.message_id, *times, address))
     return respond(request, HoldersOut(holders, found.more), headers=headers)
 
 

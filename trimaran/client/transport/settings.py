@@ -3,6 +3,7 @@
 import base64
 import os
 import re
+import socket
 import ssl
 from urllib.parse import urlsplit
 
@@ -57,6 +58,11 @@ class Settings:
         if self.loaded_tls is None:
             self.loaded_tls = context_trusting(self.ca_file)
         return self.loaded_tls
+
+
+def process_header() -> dict[str, str]:
+    """Return the header that identifies this process in the list of live consumers. A fork changes it."""
+    return {"Trimaran-Process": f"{os.getpid()}@{re.sub('[^!-~]', '?', socket.gethostname())[:64]}"}
 
 
 def basic(access_key: str) -> str:

@@ -17,6 +17,7 @@ from trimaran.client.errors import AccessDenied, APIError, without_password
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S, RetryableError, TransportUnusableError, failure
 from trimaran.client.transport.forks import not_inherited
 from trimaran.client.transport.http import HttpTransport
+from trimaran.client.transport.settings import process_header
 from trimaran.client.transport.temporary_keys import KEY_EXPIRED, IssuedKey, TemporaryKeys
 
 SUBPROTOCOL = "trimaran.v1.msgpack"
@@ -197,7 +198,7 @@ class Stream:
         session = aiohttp.ClientSession(
             connector=http.session.connector,
             connector_owner=False,
-            headers=http.session.headers,
+            headers={**http.session.headers, **process_header()},
             timeout=http.session.timeout,
             trace_configs=[hooks],
         )

@@ -1,0 +1,26 @@
+"""The live consumers of all queues, and the Release button of any page."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from trimaran.api.console.forms import read_number
+from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.responses import LiveConsumersOut
+
+
+async def show(visit: Visit) -> web.Response:
+    """List the consumers, oldest lease first."""
+    return await visit.render(
+        "consumers.html", live=await visit.read_local("/v1/live-consumers", returns=LiveConsumersOut)
+    )
+
+
+async def release(visit: Visit) -> web.Response:
+    """End the lease that the page has shown."""
+    path = path_of(visit.form.get("queue", ""), "messages", read_number(visit.form, "id"), "release")
+    await visit.call("POST", path, {"last_delivered": visit.form.get("last_delivered", "")})
+    return visit.redirect(visit.request.path, "released")
+
+
+PAGES = (Page("/console/consumers", show, release),)

@@ -1,0 +1,42 @@
+"""The route with which an operator takes a message from its holder."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from aiohttp import web
+
+from trimaran.api.gateway.submit import submit
+from trimaran.api.http.fields import Time, describe
+from trimaran.api.http.problem import SERVER, Problem
+from trimaran.api.http.request import RequestBody, path_number, queue_name, read
+from trimaran.api.http.times import read_time
+from trimaran.api.openapi.route import KEY, Route
+from trimaran.storage.operations.search import ListLeases
+from trimaran.storage.operations.settle import Claim, Nack
+from trimaran.storage.rights import Right
+
+
+class ReleaseIn(RequestBody):
+    """The lease to end."""
+
+    last_delivered: Annotated[Time, describe("This field of the message. A later delivery keeps its lease.")]
+
+
+async def release_message(request: web.Request) -> web.Response:
+    """Take a message from its holder, whose receipt becomes stale. The delivery does not count as an attempt."""
+    queue = queue_name(request)
+    message_id = path_number(request, "message_id", "Use the message_id that the send returned.")
+    last_ms = read_time((await read(request, ReleaseIn)).last_delivered, "$.last_delivered")
+    found = (await submit(request, ListLeases(queue, 1, message_id))).outcome
+    # The token 0 is always stale. The nack is submitted anyway, so that a retry gets the outcome of its first attempt.
+    token = next((each.token for each in found.messages if each.last_ms == last_ms), 0)
+    nack = Nack(queue, [Claim(token, message_id, 1)], 0, "released by an operator", unseen=True)
+    if (await submit(request, nack, is_counted=True)).outcome.stale:
+        detail = "The message is not leased, or it has been delivered again. Nothing was changed."
+        raise Problem(409, "lease-ended", "The lease has already ended", detail, remedy="Look at the message again.")
+    return web.Response(status=204, headers={"Server": SERVER})
+
+
+_PATH = "/v1/queues/{queue}/messages/{message_id}/release"
+ROUTES = (Route("POST", _PATH, release_message, Right.MANAGE, ReleaseIn, {204: None}, [KEY]),)

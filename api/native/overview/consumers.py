@@ -1,0 +1,121 @@
+"""The live consumers of all queues: the stored leases, joined with the gateways' records (`api.gateway.consumers`)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from contextlib import suppress
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+
+from trimaran.api.access.authentication import GRANT
+from trimaran.api.gateway.consumers import CONSUMERS
+from trimaran.api.gateway.submit import query, router_of
+from trimaran.api.http.fields import Count, Id, Time, describe
+from trimaran.api.http.request import check_existing_name, respond
+from trimaran.api.http.times import timestamp
+from trimaran.api.native.overview.batches import in_batches
+from trimaran.api.native.overview.queue_table import read_local, visible_queues
+from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.network.wire import ClientProcess, ConsumersRequest, LiveConsumer
+from trimaran.storage.levels import LIVE_CONSUMERS_LEVEL
+from trimaran.storage.operations.search import LeasedMessage, ListHolders, ListLeases
+from trimaran.storage.rights import Right
+
+LEASES_MAX = 2000
+"""The leased messages in one listing. They are divided evenly among at most `LEASING_QUEUES_MAX` queues."""
+LEASING_QUEUES_MAX = 200
+TIMEOUT_MS = 1000
+
+
+class HeldMessageOut(msgspec.Struct):
+    """A leased message."""
+
+    message_id: Id
+    since: Annotated[Time, describe("When it was received.")]
+    last_delivered: Annotated[Time, describe("The value with which to release it.")]
+
+
+class LiveConsumerOut(msgspec.Struct):
+    """A process that consumes from a queue. Unknown fields are empty or 0."""
+
+    queue: str
+    consumer: str
+    host: Annotated[str, describe("From the client's header `Trimaran-Process: PID@HOST`. It is not verified.")]
+    pid: Count
+    address: Annotated[str, describe("The address of the client, or of its proxy.")]
+    key: Annotated[str, describe("The id of its access key.")]
+    messages: Annotated[list[HeldMessageOut], describe("Oldest lease first.")]
+
+
+class LiveConsumersOut(msgspec.Struct):
+    """The consumers with leases, oldest lease first, and then the idle ones."""
+
+    consumers: list[LiveConsumerOut]
+    more: Annotated[Count, describe("The number of leased messages that were not inspected.")]
+    incomplete: Annotated[list[str], describe("The nodes that did not report all their consumers.")]
+
+
+async def find_consumers(
+    request: web.Request, queues: list[str], leases: list[LeasedMessage]
+) -> tuple[dict[LiveConsumer, list[LeasedMessage]], list[str]]:
+    """Return the consumers of `queues`, each with its part of `leases`, and the nodes that did not report all."""
+    question = ConsumersRequest(0, set(queues), defaultdict(set))
+    for lease in leases:
+        question.leases[lease.token].add(lease.message_id)
+    status = router_of(request).status()
+    reports = await router_of(request).shard_0.consumer_reports(question, timeout_ms=TIMEOUT_MS)
+    reports.append((status.node, request.app[CONSUMERS].report(question)))
+    incomplete = {node.name for node in status.nodes} - {node for node, _ in reports}
+    incomplete |= {node for node, report in reports if not (report and report.is_complete)}
+    holders = {lease: process for _, report in reports if report for lease, process in report.holders.items()}
+    found: dict[LiveConsumer, list[LeasedMessage]] = {}
+    for lease in sorted(leases, key=lambda each: each.since_ms):
+        process = holders.get((lease.token, lease.message_id), ClientProcess())
+        found.setdefault((lease.queue, lease.consumer, process), []).append(lease)
+    for consumer in sorted(each for _, report in reports if report for each in report.consumers):
+        found.setdefault(consumer, [])
+    return found, sorted(incomplete)
+
+
+async def list_live_consumers(request: web.Request) -> web.Response:
+    """List the consumers that hold leases, are subscribed, or have polled in the last 30 s, on all nodes."""
+    if (name := request.query.get("queue")) is not None:
+        check_existing_name(name, "queue")
+        (found, _), _ = await query(request, ListHolders(name))
+        leased = {name: found.more + sum(each.leased for each in found.holders)}
+    else:
+        batches = in_batches((await visible_queues(request)).all)
+        may = request[GRANT].may
+        leased = {each.queue: each.leased async for batch in batches for each in batch if may(Right.READ, each.queue)}
+    return respond(request, await live_consumers(request, leased))
+
+
+async def live_consumers(request: web.Request, leased: dict[str, int]) -> LiveConsumersOut:
+    """List the consumers of queues that the key may read, given the number of leased messages in each."""
+    router = router_of(request)
+    # During an upgrade, the replica that answers for a data shard may be on a node that does not know the query.
+    can_list = router.status().level >= LIVE_CONSUMERS_LEVEL or not router.data_shards
+    inspected = [name for name, count in leased.items() if count and can_list][:LEASING_QUEUES_MAX]
+    leases = []
+    for name in inspected:
+        with suppress(ClusterError):  # the queue was deleted, or its shard is down
+            page = await read_local(request, ListLeases(name, LEASES_MAX // len(inspected)))
+            leases += page.messages
+            leased[name] = page.more
+    found, incomplete = await find_consumers(request, list(leased), leases)
+    consumers = []
+    for (queue, name, process), held in found.items():
+        messages = [HeldMessageOut(each.message_id, timestamp(each.since_ms), timestamp(each.last_ms)) for each in held]
+        consumers.append(
+            LiveConsumerOut(queue, name, process.host, process.pid, process.address, process.key, messages)
+        )
+    return LiveConsumersOut(consumers, sum(leased.values()), incomplete)
+
+
+_PARAMETERS = [in_query("queue", {"type": "string"}, "Only the consumers of this queue."), CONSISTENCY]
+ROUTES = (
+    Route("GET", "/v1/live-consumers", list_live_consumers, Right.READ, None, {200: LiveConsumersOut}, _PARAMETERS),
+)
