@@ -8,7 +8,8 @@ from cyclopts import Parameter
 
 from trimaran.api.responses import ProblemsOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, print_json, print_line, printable
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import Exit, print_json, print_line, printable
 
 Strict = Annotated[bool, Parameter(help="Also exit with 1 for old leases, skipping schedules and lost messages.")]
 

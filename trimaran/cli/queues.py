@@ -10,13 +10,10 @@ from cyclopts import App, Parameter
 from trimaran.api.input.queue_settings import NotAnIntegerError, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     CommandError,
-    Duration,
     Exit,
-    Json,
-    Url,
     UsageError,
     print_fields,
     print_json,

@@ -9,13 +9,11 @@ from cyclopts import App, Parameter, validators
 
 from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut, Status
 from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     TSV,
     CommandError,
     Exit,
-    Json,
-    Url,
     UsageError,
     json_option,
     print_json,

@@ -10,17 +10,8 @@ from cyclopts import App, Parameter
 
 from trimaran.api.responses import LiveConsumersOut, RegistrationOut, RegistrationPutOut
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
-    Exit,
-    Json,
-    Url,
-    print_json,
-    print_line,
-    print_stderr,
-    print_table,
-    printable,
-)
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import Exit, print_json, print_line, print_stderr, print_table, printable
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
 Name = Annotated[str, Parameter(help="A display name. Default: the id.")]

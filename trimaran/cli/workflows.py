@@ -9,11 +9,9 @@ from cyclopts import App, Parameter
 
 from trimaran.api.responses import FailedStepOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut, WorkflowSummaryOut
 from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
-    DEFAULT_URL,
     Exit,
-    Json,
-    Url,
     UsageError,
     print_fields,
     print_json,

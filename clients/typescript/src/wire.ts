@@ -245,6 +245,8 @@ export interface components {
       delete_unused_after_ms?: number;
       paused?: boolean;
       count_only_ready?: boolean;
+      lease_warning_ms?: number;
+      loss_warning?: boolean;
     };
     TemporaryKey: {
       id: string;

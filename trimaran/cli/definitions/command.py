@@ -23,7 +23,8 @@ from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
 from trimaran.cli.definitions.writer import dotted, file_lines
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import DEFAULT_URL, Exit, Json, Url, UsageError, print_line, print_stderr, printable
+from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
 from trimaran.storage.roles import is_pattern
 

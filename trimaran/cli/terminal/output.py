@@ -13,10 +13,6 @@ from typing import Any, Literal
 from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import BYTE_ORDER_MARK
 from trimaran.api.input.values import format_duration
-from trimaran.cli.terminal.options import DEFAULT_URL as DEFAULT_URL
-from trimaran.cli.terminal.options import Duration as Duration
-from trimaran.cli.terminal.options import Json as Json
-from trimaran.cli.terminal.options import Url as Url
 from trimaran.cluster.runtime.journal import is_journal, with_priority
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
