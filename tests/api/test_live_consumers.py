@@ -163,3 +163,14 @@ def test_release_passes_the_message_of_a_hung_loop_to_another_consumer(capsys, s
             with pytest.raises(LeaseLost):
                 message.ack()
             break
+
+
+async def test_live_list_prefers_the_queues_with_the_oldest_leases(node, monkeypatch):
+    monkeypatch.setattr("trimaran.api.native.overview.consumers.LEASING_QUEUES_MAX", 1)
+    await ask(node, "PUT", "/v1/queues/webhooks", {})
+    for queue in ("webhooks", "jobs"):
+        await send(node, queue, "x")
+        await ask(node, "POST", f"/v1/queues/{queue}/receive", {})
+        node.client.pass_time(1000)
+    found = await ask(node, "GET", LIVE)
+    assert ([each["queue"] for each in found["consumers"] if each["messages"]], found["more"]) == (["webhooks"], 1)

@@ -123,3 +123,8 @@ async def test_receive_prints_bare_bodies_and_escapes_them_in_a_terminal(trimara
     assert (await trimaran("receive", "jobs", "--body", "--max", "2"))[1] == "b\nc\x1b\n"
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     assert (await trimaran("receive", "jobs", "--body"))[1] == "d\\x1b\n"
+
+
+async def test_mistyped_setting_gets_a_suggestion(trimaran):
+    code, _, error = await trimaran("queues", "set", "jobs", "leas=1m")
+    assert (code, "did you mean lease?" in error.lower()) == (1, True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json as json_module
+from difflib import get_close_matches
 from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
@@ -23,6 +24,7 @@ from trimaran.cli.terminal.output import (
     printable,
 )
 from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
+from trimaran.storage.settings import QueueSettings
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Confirmed = Annotated[bool, Parameter(alias="-y", help="Confirm the deletion.")]
@@ -239,6 +241,9 @@ def _setting(text: str) -> tuple[str, Any]:
         raise UsageError(f"--set {text!r} is not SETTING=VALUE")
     try:
         name = field_name(name, value)
+        if name not in (known := QueueSettings.__struct_fields__):  # The node decides, because it may be newer.
+            for similar in get_close_matches(name, [each.removesuffix("_ms") for each in known], 1):
+                print_stderr(f"trimaran: {printable(name)}: did you mean {similar}?")
         return name, parse_queue_setting(name, value)
     except NotAnIntegerError as error:  # exit code 1 instead of 2, for compatibility with 0.2.0
         raise CommandError(f"{printable(name)}: {error}") from None

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from contextlib import suppress
+from heapq import nlargest
 from typing import Annotated
 
 import msgspec
@@ -17,6 +19,7 @@ from trimaran.api.http.request import check_existing_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import read_local, visible_queues
+from trimaran.api.native.overview.stuck import visible_stuck_work
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import ClientProcess, ConsumersRequest, LiveConsumer
@@ -98,7 +101,10 @@ async def live_consumers(request: web.Request, leased: dict[str, int]) -> LiveCo
     router = router_of(request)
     # During an upgrade, the replica that answers for a data shard may be on a node that does not know the query.
     can_list = router.status().level >= LIVE_CONSUMERS_LEVEL or not router.data_shards
-    inspected = [name for name, count in leased.items() if count and can_list][:LEASING_QUEUES_MAX]
+    inspected = [name for name, count in leased.items() if count and can_list]
+    if len(inspected) > LEASING_QUEUES_MAX:
+        ages_ms = (await visible_stuck_work(request, time.time_ns() // 1_000_000)).lease_ages_ms
+        inspected = nlargest(LEASING_QUEUES_MAX, inspected, key=lambda name: ages_ms.get(name, 0))
     leases = []
     for name in inspected:
         with suppress(ClusterError):  # the queue was deleted, or its shard is down

@@ -210,7 +210,10 @@ export class Nodes {
 
 function encode({ method, path, body, headers: extra, idempotencyKey }: Call): Pick<Progress, "body" | "headers"> {
   const headers: Record<string, string> = { "user-agent": "trimaran-typescript", ...extra };
-  if (/\/(receive|extend)$/.test(path)) headers["trimaran-process"] = `${process.pid}@${encodeURI(hostname())}`;
+  // Deno would ask for a permission to read the host name.
+  if (/\/(receive|extend)$/.test(path) && !("Deno" in globalThis)) {
+    headers["trimaran-process"] = `${process.pid}@${encodeURI(hostname())}`;
+  }
   if (method !== "GET" && idempotencyKey !== null) {
     const key = idempotencyKey ?? randomUUID();
     headers["idempotency-key"] = /^[!-~]{0,255}$/.test(key) ? key : createHash("sha256").update(key).digest("hex");
