@@ -120,7 +120,7 @@ async def show(visit: Visit) -> web.Response:
         failed_response=responses[-1] if responses else None,
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
-        same_reason=reason_link(visit, message["dead"]) if message is not None and is_dead else {},
+        same_reason=reason_link(visit, message["dead"], message["body"]) if message and is_dead else {},
         has_priorities=message is not None and not (await read_settings(visit, queue)).groups,
         workflow=None if message is None else await workflow_of_step(visit, queue, message),
         queue=queue,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -20,6 +21,7 @@ from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.consumers import find_consumers
 from trimaran.api.native.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
+from trimaran.api.native.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.rights import Right
@@ -65,9 +67,13 @@ async def show(visit: Visit) -> web.Response:
     page = min(max(int(number) if number.isdecimal() and len(number) < 7 else 1, 1), max(1, -(-len(found) // PAGE)))
     shown = {queues.series[index]: queues.all[index] for index in found[(page - 1) * PAGE : page * PAGE]}
     rates = None
+    stuck = StuckWork()
     with suppress(ClusterError):  # without the history, show the queues without rates
         rates = await history.rates(flow.now_s(), list(shown))
-    readable = [queue.queue for queue in shown.values() if visit.may(Right.READ, queue.queue)]
+        with_losses = [queue for queue in shown.values() if queue.counts.expired or queue.counts.dropped]
+        stuck = await find_stuck_messages(visit.request, with_losses, time.time_ns() // 1_000_000)
+    names = {series: queue.queue for series, queue in shown.items()}
+    readable = [each for each in names.values() if visit.may(Right.READ, each)]
     consumers, incomplete = await find_consumers(visit.request, readable, [])
 
     def query(**changed: object) -> str:
@@ -81,7 +87,8 @@ async def show(visit: Visit) -> web.Response:
         # A name counts once, because a worker and its supervisor both subscribe under it.
         consumers=Counter(queue for queue, _ in {(queue, name or process) for queue, name, process in consumers}),
         incomplete=incomplete,
-        rates={} if rates is None else {queue.queue: rates.get(series, Rates()) for series, queue in shown.items()},
+        losing={found.queue for found in stuck.findings(queues.sources) if found.code == "messages-lost"},
+        rates={} if rates is None else {each: rates.get(series, Rates()) for series, each in names.items()},
         sparks={} if rates is None else await _sparks(history, shown),
         found=len(found),
         all=len(queues.all),

@@ -28,6 +28,18 @@ FLAGS = (
     "--hide-scrollbars",
     "--remote-debugging-port=0",
 )
+_LOCATE = """async (text, beside) => {
+    isFrozen = true;
+    const found = [...document.querySelectorAll("a, button, summary")].find((each) => each.checkVisibility()
+        && each.innerText.startsWith(text) && (each.closest("tr, li") ?? each).innerText.includes(beside));
+    if (!found) return null;
+    found.scrollIntoView({block: "center"});
+    await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
+    window.isOld = found.tagName !== "SUMMARY";
+    const box = found.getClientRects()[0];
+    return {x: box.x + 4, y: box.y + box.height / 2};
+}"""
+"""Scrolls to a control and returns a point in it. It waits for a frame, because a page ignores input until then."""
 
 
 class RefusedError(Exception):
@@ -86,6 +98,21 @@ class Tab:
             return False
 
         await eventually(holds, condition, TIMEOUT_S, state=lambda: self.errors)
+
+    async def click(self, text: str, beside: str = "") -> None:
+        """Click the first visible control whose text starts with `text`, and wait for the page that it opens.
+
+        Its table row or list item must contain `beside`. Live updates are paused, so that the control does not move.
+        """
+        found = await self.run(f"({_LOCATE})({text!r}, {beside!r})")
+        assert found, f"no {text!r} beside {beside!r} in:\n{await self.text()}"
+        for kind in ("mousePressed", "mouseReleased"):
+            await self.command("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **found)
+        await self.until("!window.isOld && document.readyState === 'complete'")
+
+    async def text(self, selector: str = "main") -> str:
+        """Return the visible text of an element, on one line."""
+        return " ".join((await self.run(f"document.querySelector({selector!r}).innerText")).split())
 
     async def press(self, *keys: str) -> None:
         """Press keys, one after the other: Tab, Enter, ArrowLeft, or a character."""

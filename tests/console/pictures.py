@@ -1,142 +1,115 @@
-"""Take the documentation's screenshots of a fictional shop during an incident: `make pictures`.
+"""Take the documentation's screenshots: `make pictures`. They show only what real clients and nodes have produced.
 
-The shop's last two hours run through the real rules and the real recorder, with a simulated clock.
+The shop's clients and its worker run for two hours of a stepped clock, on an in-memory node. The cluster's picture is
+of three node processes. The script runs in a UTS namespace, so that the clients do not report the machine's name.
 """
 
 from __future__ import annotations
 
 import asyncio
 import base64
-import json
+import logging
 import math
+import os
 import random
+import socket
 import sys
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, chdir, closing
+from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
+from types import ModuleType
 from typing import Any
 from unittest.mock import patch
 
 from tests import programs
-from tests.api.fake_client import Gateway
-from tests.api.keys import keyed_gateway
-from tests.cluster.network.certs import Authority
 from tests.console import browser
-from trimaran import __version__
-from trimaran.api.native.overview.flow_history import STEP_S, FlowHistory
+from tests.monitoring.incidents import Stage, staging
+from tests.processes.nodes import LONG_TIMEOUTS, Cluster
+from trimaran.api.gateway.context import CLIENT
+from trimaran.api.http.request import HttpSettings
+from trimaran.api.native.overview.flow import HISTORY
+from trimaran.api.native.overview.flow_history import STEP_S
 from trimaran.api.native.overview.flow_recorder import FlowRecorder
-from trimaran.cluster.diagnosis.problems import FindingTracker, find_problems
-from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
-from trimaran.cluster.network.wire import ScrubReport
-from trimaran.storage.levels import LEVEL_MAX
-from trimaran.storage.operations.backup import RecordBackup
+from trimaran.client.background import in_background
+from trimaran.client.client import AsyncClient
 
-DIRECTORY = Path(__file__).parents[2] / "docs" / "pictures"
+ROOT = Path(__file__).parents[2]
 PICTURES = {
-    "overview": ("?span=2h", "light"),
+    "consumers": ("/consumers", "light"),
     "queues": ("/queues?sort=ready&down=1", "light"),
+    "overview": ("?span=2h", "light"),
     "flow": ("/queues/orders/flow?span=2h", "dark"),
     "messages": ("/queues/payments-dead", "light"),
     "message": ("/queues/payments-dead/messages/1", "dark"),
     "dead-letters": ("/dead-letters/payments-dead", "light"),
-    "cluster": ("/cluster", "light"),
 }
-"""The page and theme of each screenshot."""
+"""The page and theme of each screenshot of the shop."""
+HOST = "shop-1"
 WIDTH = 1280
-MINUTE_MS = 60_000
-TRACEBACK = """Traceback (most recent call last):
-  File "/app/payments.py", line 41, in pay
-    bank.charge(order)
-  File "/app/bank.py", line 9, in charge
-    raise CardError(response.text)
-CardError: the card has expired"""
 
 
-async def ask(node: Gateway, method: str, path: str, document: object) -> Any:
-    """Send an API request and return the decoded response."""
-    async with node.http.request(method, path, json=document, raise_for_status=True) as answer:
-        return await answer.json()
+def load_shop() -> Any:
+    """Load the shop's tasks by a relative path, which their tracebacks then show."""
+    shop = sys.modules["shop"] = ModuleType("shop")
+    exec(compile(Path("shop.py").read_text(), "shop.py", "exec"), vars(shop))
+    return shop
 
 
-async def work(node: Gateway, queue: str, sent: int, taken: int) -> None:
-    """Send `sent` messages, and receive and ack `taken`."""
-    path = f"/v1/queues/{queue}"
-    await ask(node, "POST", f"{path}/messages", {"messages": [{"body": '{"item": "sloop", "oars": 2}'}] * sent})
+async def work(client: AsyncClient, name: str, sent: int, taken: int) -> None:
+    """Send `sent` messages, and receive and ack up to `taken`."""
+    queue = client.queue(name)
+    await queue.send_batch([{"item": "sloop", "oars": 2}] * sent)
     if taken:
-        held = (await ask(node, "POST", f"{path}/receive", {"max": taken}))["messages"]
-        await ask(node, "POST", f"{path}/ack", {"receipts": [message["receipt"] for message in held]})
+        await asyncio.gather(*(each.ack() for each in await queue.receive_batch(max_messages=taken, wait=0)))
 
 
-async def pay(node: Gateway) -> None:
-    """Send payments."""
-    for number in range(7000, 7012):
-        body = {"order": number, "amount": "149.00", "currency": "EUR"}
-        message = {"body": json.dumps(body), "key": f"order-{number}", "producer": "shop"}
-        await ask(node, "POST", "/v1/queues/payments/messages", message)
-
-
-async def fail_payments(node: Gateway) -> None:
-    """Nack the payments that are ready."""
-    for count, reason in (
-        (3, TRACEBACK),
-        (5, "TimeoutError('the bank did not answer in 10.2 s')"),
-        (4, "TimeoutError('the bank did not answer in 10.4 s')"),
-    ):
-        taken = await ask(node, "POST", "/v1/queues/payments/receive", {"max": count, "consumer": "payer-2"})
-        failed = {"receipts": [message["receipt"] for message in taken["messages"]], "reason": reason}
-        await ask(node, "POST", "/v1/queues/payments/nack", failed | {"delay_ms": MINUTE_MS})
-
-
-async def simulate(node: Gateway, recorder: FlowRecorder, end_s: int) -> None:
-    """Simulate the incident: order workers fail and catch up, thumbnail workers stop, and the bank times out."""
-    client, rng = node.client, random.Random(7)
-    client.now_ms = 1000 * end_s - 121 * MINUTE_MS
-    settings = {"attempts_max": 3, "dead_letter_queue": "payments-dead", "history_ms": 86_400_000}
-    for name in ("payments", "payments-dead", "orders", "mails", "thumbnails", "invoices"):
-        await ask(node, "PUT", f"/v1/queues/{name}", settings if name == "payments" else {})
-    while client.now_ms < 1000 * end_s:
-        client.pass_time(1000 * STEP_S)
-        ago = (1000 * end_s - client.now_ms) / MINUTE_MS
-        orders = round(100 + 15 * math.sin(ago / 9) + rng.uniform(-25, 25))
-        await work(node, "orders", orders, 10 if 30 < ago < 55 else rng.randint(150, 170))
-        await work(node, "thumbnails", rng.randint(8, 20), 0 if ago < 23 else 30)
-        await work(node, "mails", 150 if ago % 4 == 1 else 5, 18)
-        if ago == 14:
-            await pay(node)
-        if ago in (14, 12, 10):
-            await fail_payments(node)
-        await recorder.sample(client.now_ms // 1000, client.now_ms / 1000)
-    await client.submit(RecordBackup(client.now_ms - 18 * MINUTE_MS, 60 * MINUTE_MS), timeout_ms=1000)
-    for number in range(1, 4):
-        receive = {"max": 8, "consumer": f"packer-{number}", "lease_ms": 10 * MINUTE_MS}
-        await ask(node, "POST", "/v1/queues/orders/receive", receive)
-
-
-def lose_a_node(node: Gateway) -> None:
-    """Report the third node as unreachable."""
-    index, now_ms = node.client.store.last_index, node.client.now_ms
-    scrub = ScrubReport(ended_ms=now_ms - 95 * MINUTE_MS)
-    known: dict[str, Any] = {"held_index": index, "scrub": scrub, "release": __version__, "level_max": LEVEL_MAX}
-    nodes = [NodeStatus(f"n{each}", f"10.0.0.{each}:7800", True, **known) for each in (1, 2)]
-    nodes.append(NodeStatus("n3", "10.0.0.3:7800", False, held_index=index - 212))
-    shard = ShardStatus(0, "n2", 4, index, index)
-    node.client.status = lambda: Status("n1", nodes, [shard], level=LEVEL_MAX)  # type: ignore[method-assign]
-    node.client.found = FindingTracker(lambda: now_ms - 4 * MINUTE_MS).set_start_times(find_problems(nodes, shard))
+async def simulate(stage: Stage, client: AsyncClient, shop: Any) -> None:
+    """Order consumers slow down and catch up, thumbnail consumers stop, an export hangs, and payments fail."""
+    server = stage.client.node._server
+    recorder = FlowRecorder(server._runner.app[CLIENT], server._runner.app[HISTORY], server.tables)
+    rng = random.Random(7)
+    for name in ("payments-dead", "orders", "mails", "thumbnails"):
+        await client.queue(name).create()
+    for ago in range(121, 0, -1):
+        if ago == 19:
+            shop.export_invoices.enqueue()
+            stage.wait_for("invoices", leased=1)
+        if 3 <= ago <= 14:
+            order, amount = 7100 - 7 * ago, rng.randint(20, 200)
+            if ago % 4:
+                shop.charge_card.enqueue(order, amount, "CHF" if ago % 4 == 2 else "EUR")
+            else:
+                shop.refund.enqueue(order, amount)
+        step_s = 60 if ago > 16 else STEP_S  # only the sparklines need every sample
+        for _ in range(60 // step_s):
+            stage.wait_for("payments", ready=0, leased=0)
+            stage.step(step_s - time.time() % step_s + 0.1)
+            for name, sent_per_s, taken_per_s in (
+                ("orders", 5 + 0.7 * math.sin(ago / 9), 0.5 if 30 < ago <= 55 else 8),
+                ("thumbnails", 1, 0 if ago < 23 else 3),
+                ("mails", 2 if ago % 4 == 2 else 0.3, 1),
+            ):
+                sent = round(step_s * sent_per_s * rng.uniform(0.85, 1.15))
+                await work(client, name, sent, round(step_s * taken_per_s))
+            in_background(recorder.sample(int(time.time()), time.time()))
+    stage.held["orders"] = await client.queue("orders").receive_batch(max_messages=2)
+    stage.step(2)
 
 
 @asynccontextmanager
-async def shop() -> AsyncIterator[Gateway]:
-    """Yield the shop's node at the end of the two hours."""
-    with TemporaryDirectory(prefix="trimaran-") as place:
-        path, end_s = Path(place) / "flow.db", int(time.time())
-        async with keyed_gateway(flow_file=path) as node:
-            await simulate(node, FlowRecorder(node.client, FlowHistory(path), node.tables), end_s)
-            lose_a_node(node)
-            node.client.certificates = [Authority(Path(place) / "ca").tls("n1")]
-            with patch("time.time", lambda: end_s):  # independent of how long the simulation took
-                yield node
+async def running_shop(directory: Path) -> AsyncIterator[Stage]:
+    """Yield the shop at the end of the two hours."""
+    settings = partial(HttpSettings, flow_file=directory / "flow.db")
+    with chdir(Path(__file__).parent), patch.multiple("trimaran.testing.node", NAME="n1", HttpSettings=settings):
+        shop = load_shop()
+        with staging(shop.app) as stage, shop.ledger:
+            del shop.app.middleware[0]  # the test cluster's job log, which would appear in tracebacks
+            async with AsyncClient(stage.client.url) as client:
+                await simulate(stage, client, shop)
+                yield stage
 
 
 async def take(tab: browser.Tab, width: int) -> bytes:
@@ -148,19 +121,36 @@ async def take(tab: browser.Tab, width: int) -> bytes:
     )
 
 
+async def save(tab: browser.Tab, name: str) -> None:
+    """Save the open page's picture, unless it shows a path of this machine."""
+    text = await tab.text("body")
+    assert not any(path in text for path in (str(ROOT), sys.base_prefix, gettempdir())), text
+    (ROOT / "docs" / "pictures" / f"console-{name}.png").write_bytes(await take(tab, WIDTH))
+
+
 async def main() -> int:
     """Take all screenshots and return the exit code."""
     program = programs.find("chromium")
     if program is None:
         sys.stderr.write("pictures are taken with Chromium: run `make test-setup`\n")
         return 1
-    with closing(browser.Browser(program)) as opened:
-        async with shop() as node, opened.tab() as tab:
+    with closing(browser.Browser(program)) as opened, TemporaryDirectory(prefix="trimaran-") as directory:
+        async with running_shop(Path(directory)) as stage, opened.tab() as tab:
             for name, (path, theme) in PICTURES.items():
-                await tab.go(f"http://127.0.0.1:{node.port}/console{path}", theme=theme, width=WIDTH)
-                (DIRECTORY / f"console-{name}.png").write_bytes(await take(tab, WIDTH))
+                await tab.go(f"{stage.client.url}/console{path}", theme=theme, width=WIDTH)
+                await save(tab, name)
+        async with Cluster(Path(directory), extra=LONG_TIMEOUTS) as cluster, opened.tab() as tab:
+            leader = await cluster.leader()
+            cluster.nodes[max(cluster.nodes.keys() - {leader})].kill()
+            await tab.go(f"{cluster.nodes[leader].url}/console/cluster", width=WIDTH)
+            await tab.until("/is unreachable.* for [1-9]\\d* s/.test(document.body.innerText)")
+            await save(tab, "cluster")
     return 0
 
 
 if __name__ == "__main__":
+    if socket.gethostname() != HOST:
+        renamed = ("sh", "-c", f'hostname {HOST} && exec "$0" -m tests.console.pictures', sys.executable)
+        os.execvp("unshare", ("unshare", "--map-root-user", "--uts", *renamed))
+    logging.getLogger("trimaran").setLevel(logging.CRITICAL)  # the tasks are meant to fail
     sys.exit(asyncio.run(main()))

@@ -154,3 +154,19 @@ async def test_first_steps_work_as_written_and_are_ticked_off() -> None:
             value = await ask(visitor.node, "PUT" if "PUT" in flags else "POST", path, body.encode())
             receipt = value["messages"][0]["receipt"] if path.endswith("receive") else ""
             assert (await visitor.get("/first-steps")).text.count("✓") == number
+
+
+async def test_queue_whose_messages_all_expire_is_not_called_steady(
+    recorded: Recorded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = recorded.node
+    monkeypatch.setattr("time.time_ns", lambda: node.client.now_ms * 10**6)
+    await ask(node, "PATCH", "/v1/queues/jobs", {"retention_ms": 60_000})
+    for _ in range(16):
+        node.client.pass_time(0)
+        await recorded.step(sent=5)
+    for is_reported in (True, False):
+        await ask(node, "PATCH", "/v1/queues/jobs", {"loss_warning": is_reported})
+        for path in ("/queues", "/queues/jobs", "/queues/jobs/flow", "/queues/jobs/consumers"):
+            text = (await Visitor(node).get(path)).text
+            assert ("losing messages" in text, "steady" in text) == (is_reported, not is_reported), path

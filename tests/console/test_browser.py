@@ -29,6 +29,7 @@ PAGES = (
     "/queues/images/workflows/w",
     "/dead-letters",
     "/dead-letters/dead",
+    "/consumers",
     "/schedules",
     "/topics",
     "/topics/t?try=yes",

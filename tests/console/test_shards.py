@@ -7,6 +7,7 @@ import pytest
 
 from tests import programs
 from tests.api.keys import basic, keyed_gateway
+from tests.api.validated_requests import ask
 from tests.console.browser import AXE, Browser
 from tests.console.test_browser import faults
 from tests.console.test_pages import HOSTILE
@@ -132,3 +133,14 @@ async def test_cluster_page_shows_data_shards_and_a_healthy_ninth_node(monkeypat
 
 def test_node_that_a_data_shard_needs_is_not_safe_to_stop() -> None:
     assert stoppable_nodes(status(down="n5")) == {"n1", "n2", "n3", "n5", "n7", "n8", "n9"}
+
+
+async def test_header_of_a_sharded_cluster_fits_in_one_row(chromium: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with keyed_gateway() as node, chromium.tab() as tab:
+        key = await ask(node, "POST", "/v1/keys", {"roles": ["admin"]})
+        monkeypatch.setattr(node.client, "status", lambda: msgspec.structs.replace(status(), cluster="0123abcd"))
+        await tab.command("Network.enable")
+        await tab.command("Network.setExtraHTTPHeaders", headers={"Authorization": basic(key["id"], key["secret"])})
+        await tab.go(f"http://127.0.0.1:{node.port}/console/dead-letters", width=1280)
+        assert {"Shards", "Sign"} <= set((await tab.text("header")).split())
+        assert await tab.run("document.querySelector('header').offsetHeight") < 60

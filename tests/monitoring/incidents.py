@@ -32,9 +32,9 @@ class Stage:
 
     client: TestClient
 
-    def __init__(self) -> None:
-        self.app = app = App()
-        self.elapsed_s = 0
+    def __init__(self, app: App | None = None) -> None:
+        self.app = app or self._default_app()
+        self.elapsed_s = 0.0
         self.every_step: list[Callable[[], object]] = []
         self.held: dict[str, Any] = {}
         """By queue, the messages whose consumers keep extending their leases."""
@@ -43,6 +43,9 @@ class Stage:
         self.may_send_invoices = threading.Event()
         """The periodic task hangs while this is clear."""
         self.may_send_invoices.set()
+
+    def _default_app(self) -> App:
+        app = App()
 
         @app.task(name="send_invoices", every=60, queue="billing")
         def send_invoices() -> None:
@@ -66,11 +69,17 @@ class Stage:
         def render_report() -> str:
             return "report" if self.repaired.is_set() else Path("templates/report.html").read_text()
 
+        return app
+
+    def step(self, seconds: float) -> None:
+        """Advance the cluster's clock and this process's date."""
+        in_background(self.client.node.shard.advance_time(seconds, [*self.app.queue_names, *self.held]))
+        self.elapsed_s += seconds
+
     def advance(self, seconds: int) -> None:
-        """Advance the cluster's clock and this process's date, a minute at a time."""
+        """Advance the time by one minute after another, while the incidents continue."""
         for _ in range(seconds // STEP_S):
-            in_background(self.client.node.shard.advance_time(STEP_S, [*self.app.queue_names, *self.held]))
-            self.elapsed_s += STEP_S
+            self.step(STEP_S)
             for action in self.every_step:
                 action()
             if self.may_send_invoices.is_set():
@@ -90,13 +99,14 @@ class Stage:
 
 
 @contextmanager
-def staging() -> Iterator[Stage]:
+def staging(app: App | None = None) -> Iterator[Stage]:
     """Run a stage. Its gateway caches nothing, because caches age in real time."""
-    stage = Stage()
+    stage = Stage(app)
     real_ns = time.time_ns
     with pytest.MonkeyPatch.context() as patch, InMemoryCluster(stage.app) as stage.client:
-        patch.setattr(time, "time_ns", lambda: real_ns() + stage.elapsed_s * 10**9)
+        patch.setattr(time, "time_ns", lambda: real_ns() + round(stage.elapsed_s * 10**9))
         patch.setattr(time, "time", lambda: real_ns() / 1e9 + stage.elapsed_s)
+        patch.setattr("trimaran.api.console.message.time", time.time)
         patch.setattr("trimaran.api.monitoring.metrics.routes.FRESH_S", 0)
         patch.setattr("trimaran.api.native.overview.queue_table.REUSE_FACTOR", 0)
         patch.setattr("trimaran.api.native.overview.queue_table.SLOW_S", 60)
