@@ -19,7 +19,7 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import AccessKey, EditedAccessKey, ExtendedAccessKey, KeyGrant, Quota, Trust
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import (
@@ -40,15 +40,7 @@ from trimaran.storage.roles import (
 class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
     """Create an access key. See `storage.records.AccessKey`."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id: str
     sealed: bytes
@@ -82,15 +74,7 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
 class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
     """Replace those parts of an access key that are not None. With `revision`, the key must still have that one."""
 
-    traits = CommandTraits(
-        KEY_EDITS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(KEY_EDITS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id: str
     grants: list[KeyGrant] | None = None
@@ -138,15 +122,7 @@ def _is_valid_trust(trust: Trust) -> bool:
 class RevokeAccessKey(Command[Done], frozen=True, tag=27):
     """Revoke an access key."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id: str
 

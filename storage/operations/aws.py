@@ -9,7 +9,7 @@ import msgspec
 from trimaran.storage.instants import Instant
 from trimaran.storage.levels import SEALED_SIGNING_LEVEL, SNS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import SealedSigningKey, SigningKey
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import DAY_MS
@@ -25,15 +25,7 @@ REPLACED_CERTIFICATE_MS = DAY_MS
 class CreateSigningKey(Command[Done], frozen=True, tag=110):
     """Store an unsealed signing key, unless the cluster has one. It is ignored from level 9 on. → `Done`."""
 
-    traits = CommandTraits(
-        SNS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SNS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     key: SigningKey
 
@@ -67,15 +59,7 @@ class AwsStateWithSequences(AwsState, frozen=True, tag=114):
 class AddSigningKey(Command[Done], frozen=True, tag=112):
     """Store a sealed key that signs SNS notifications. → `Done`."""
 
-    traits = CommandTraits(
-        SEALED_SIGNING_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SEALED_SIGNING_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     sealed: bytes
     certificate: bytes

@@ -7,7 +7,7 @@ import msgspec
 from trimaran.storage.levels import BACKUP_LEVEL
 from trimaran.storage.limits import TIME_END_MS
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import LastBackup, Restore
 from trimaran.storage.rights import Right
 
@@ -18,15 +18,7 @@ ID_GAP_MAX = 2**51
 class RecordBackup(Command[Done], frozen=True, tag=120):
     """Record that a restore point was written, so that an overdue backup can be reported."""
 
-    traits = CommandTraits(
-        BACKUP_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     at_ms: int
     """The time of the point, or `NO_BACKUP_MS` to record only the schedule."""
@@ -42,15 +34,7 @@ class RecordBackup(Command[Done], frozen=True, tag=120):
 class ForgetBackups(Command[Done], frozen=True, tag=121):
     """Delete the record of the last backup, so that no further one is expected."""
 
-    traits = CommandTraits(
-        BACKUP_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
 
 class MarkRestored(Command[Done], frozen=True, tag=122):
@@ -59,15 +43,7 @@ class MarkRestored(Command[Done], frozen=True, tag=122):
     A restore appends this operation to the log. It takes effect for the operations that follow it.
     """
 
-    traits = CommandTraits(
-        BACKUP_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id_gap: int
     remove_keys: bool
@@ -83,15 +59,7 @@ class MarkRestored(Command[Done], frozen=True, tag=122):
 class ResumeCluster(Command[Done], frozen=True, tag=123):
     """End the pause after a restore. This has no effect on a cluster that is not paused."""
 
-    traits = CommandTraits(
-        BACKUP_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
 
 class GetBackupStatus(Returns["BackupStatus"], frozen=True, tag=124):

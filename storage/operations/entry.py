@@ -78,7 +78,14 @@ from trimaran.storage.operations.shards.operations import ShardOperation, ShardO
 from trimaran.storage.operations.tags import check_tags
 from trimaran.storage.operations.timers import RunTimers, SetCalendar, TimersRun
 from trimaran.storage.operations.topics import TopicOperation, TopicOutcome, TopicQuery
-from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope, Traits, check_traits, fixed_cost
+from trimaran.storage.operations.traits import (
+    CommandTraits,
+    QueueLayout,
+    Scope,
+    Traits,
+    check_traits,
+    management_traits,
+)
 from trimaran.storage.operations.transactions import Committed, Transaction
 from trimaran.storage.operations.workflows.commands import WorkflowOperation, WorkflowUploaded
 from trimaran.storage.operations.workflows.queries import WorkflowQuery, WorkflowQueryOutcome
@@ -98,15 +105,7 @@ ENTRY_KIND = 0
 class Forget(Command[Done], frozen=True, tag=10):
     """Delete the session's stored outcomes with a `seq` below `below`. The gateway has received all of them."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     below: int
 

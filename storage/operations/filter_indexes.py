@@ -9,7 +9,7 @@ import msgspec
 from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command, Done
-from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
+from trimaran.storage.operations.traits import Scope, management_traits
 from trimaran.storage.records import PartlyIndexed
 from trimaran.storage.rights import Right
 
@@ -30,15 +30,7 @@ class Matched(msgspec.Struct, array_like=True, frozen=True):
 class StepIndexing(Command[Done], frozen=True, tag=30):
     """Store filter matches. Proposed by the leader, and ignored unless `step` is the queue's next indexing step."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     number: int
     """The queue's number."""

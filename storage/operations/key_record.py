@@ -7,29 +7,17 @@ from typing import Literal
 
 from trimaran.storage.levels import KEY_RECORD_LEVEL
 from trimaran.storage.operations.command import Command, Done
-from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
+from trimaran.storage.operations.traits import Scope, management_traits
 from trimaran.storage.records.key_record import KEYS_MAX, KeyKind
 from trimaran.storage.rights import Right
 
 _KEY_ID = re.compile(r"[0-9a-f]{8,16}")
 
 
-def _traits(scope: Scope = Scope.ONE_SHARD) -> CommandTraits:
-    return CommandTraits(
-        KEY_RECORD_LEVEL,
-        Right.ADMINISTER,
-        scope,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
-
-
 class RecordKeys(Command[Done], frozen=True, tag=210):
     """Record the key that every node has as its current one. It has no effect if that key is retired."""
 
-    traits = _traits()
+    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     kind: KeyKind
     current: str
@@ -47,7 +35,7 @@ class RecordKeys(Command[Done], frozen=True, tag=210):
 class RequireEncryption(Command[Done], frozen=True, tag=211):
     """Begin or stop refusing the replicas whose stores have no storage key, or a retired one."""
 
-    traits = _traits()
+    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     is_required: bool
 
@@ -55,7 +43,7 @@ class RequireEncryption(Command[Done], frozen=True, tag=211):
 class ResealSecret(Command[Done], frozen=True, tag=212):
     """Store the same secret under another seal key. It has no effect unless `old` is still stored."""
 
-    traits = _traits()
+    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     kind: Literal["access-key", "signing-key"]
     id: str
@@ -72,7 +60,7 @@ class ResealSecret(Command[Done], frozen=True, tag=212):
 class ResealPushTarget(Command[Done], frozen=True, tag=213):
     """Like `ResealSecret`, for the endpoint of a push target, which may be in a data shard."""
 
-    traits = _traits(Scope.QUEUE)
+    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     old: bytes

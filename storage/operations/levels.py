@@ -6,7 +6,7 @@ import msgspec
 
 from trimaran.storage.levels import UPGRADES_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.rights import Right
 
 LEVEL_NUMBER_MAX = 65_535
@@ -16,15 +16,7 @@ LEVEL_NUMBER_MAX = 65_535
 class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=90):
     """Raise the level, from the next log entry on. A level that is already as high is kept."""
 
-    traits = CommandTraits(
-        UPGRADES_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(UPGRADES_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     level: int
 
@@ -48,15 +40,7 @@ class CurrentLevel(msgspec.Struct, array_like=True, frozen=True, tag=90):
 class AdoptMigration(Command[Done], frozen=True, tag=91):
     """Declare valid the state of the replicas that had applied `applied_index` when they were migrated."""
 
-    traits = CommandTraits(
-        UPGRADES_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(UPGRADES_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     applied_index: int
 

@@ -15,7 +15,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.receive import MessageMetadata
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Event
 from trimaran.storage.rights import Right
 
@@ -25,15 +25,7 @@ from trimaran.storage.rights import Right
 class ChangeMessage(Command[Done], frozen=True, tag=12):
     """Edit a message that is not leased. -1 and None leave a field unchanged."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     message_id: int
@@ -62,15 +54,7 @@ class ChangeMessage(Command[Done], frozen=True, tag=12):
 class CancelMessage(Command[Done], frozen=True, tag=13):
     """Delete one message, in any state. If it is leased, its receipt becomes stale."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     message_id: int

@@ -9,7 +9,7 @@ import msgspec
 from trimaran.storage.levels import ALL_OWNERS_LEVEL, OWNERS_LEVEL
 from trimaran.storage.limits import OWNER_PATTERNS_MAX, OWNER_SETTINGS_CHARACTERS_MAX
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records.owners import ResourceOwner
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import KIND_OF, is_pattern
@@ -37,15 +37,7 @@ def is_resource(text: str) -> bool:
 class SetOwner(Command[Done], frozen=True, tag=190):
     """Record the definitions file that owns an existing resource. See `ResourceOwner`."""
 
-    traits = CommandTraits(
-        OWNERS_LEVEL,
-        Right.MANAGE,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(OWNERS_LEVEL, Right.MANAGE, Scope.ONE_SHARD, adds_data=False)
 
     resource: str
     scope: list[str]

@@ -20,7 +20,7 @@ from trimaran.storage.levels import (
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Counts
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, malformed, out_of_range
@@ -32,15 +32,7 @@ from trimaran.storage.subscription_queues import is_subscription_queue
 class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     """Create a queue, or replace its settings."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=True,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=True)
 
     queue: str
     settings: QueueSettings
@@ -106,15 +98,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
 class DeleteQueue(Command[Done], frozen=True, tag=2):
     """Delete a queue and all its messages."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     pause: bool = False
@@ -126,15 +110,7 @@ class DeleteQueue(Command[Done], frozen=True, tag=2):
 class PurgeQueue(Command["Purged"], frozen=True, tag=3):
     """Delete all messages of a queue, including leased ones."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     pause: bool = False

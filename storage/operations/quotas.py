@@ -6,7 +6,7 @@ import msgspec
 
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import is_pattern
@@ -15,15 +15,7 @@ from trimaran.storage.roles import is_pattern
 class PutQuota(Command["QuotaPut"], frozen=True, tag=70):
     """Set a quota, or replace the one of the same pattern. See `storage.records.Quota`."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ALL_SHARDS,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ALL_SHARDS, adds_data=False)
 
     quota: Quota
 
@@ -36,15 +28,7 @@ class PutQuota(Command["QuotaPut"], frozen=True, tag=70):
 class DeleteQuota(Command[Done], frozen=True, tag=71):
     """Delete a quota."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ALL_SHARDS,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ALL_SHARDS, adds_data=False)
 
     pattern: str
 

@@ -18,7 +18,7 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command, Done
-from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
+from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost, management_traits
 from trimaran.storage.records import DeadLetterInfo, Origin
 from trimaran.storage.rights import Right
 
@@ -114,15 +114,7 @@ class Receive(Command["Received"], frozen=True, tag=5):
 class DeactivateConsumer(Command[Done], frozen=True, tag=151):
     """If this is the active consumer of a single-active queue, let another take over once no message is leased."""
 
-    traits = CommandTraits(
-        PRESENCE_LEVEL,
-        Right.ADMINISTER,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(PRESENCE_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     consumer: str

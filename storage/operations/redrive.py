@@ -16,7 +16,7 @@ from trimaran.storage.levels import (
 )
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost, management_traits
 from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import before_kinds
@@ -36,15 +36,7 @@ def _level_of_filter(selected: RedriveFilter) -> int:
 class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     """Start a task that moves dead letters of a queue to other queues."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=True,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=True)
 
     queue: str
     to: str = ""
@@ -100,15 +92,7 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
 class CancelRedrive(Command["RedriveTask"], frozen=True, tag=24):
     """Stop a task, leaving moved messages where they are. Succeeds if the task has already ended."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     task: int
@@ -122,15 +106,7 @@ class CancelRedrive(Command["RedriveTask"], frozen=True, tag=24):
 class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
     """Move one dead letter back to its source queue, without a task."""
 
-    traits = CommandTraits(
-        RETRY_DEAD_LETTER_LEVEL,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=True,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(RETRY_DEAD_LETTER_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=True)
 
     queue: str
     message_id: int

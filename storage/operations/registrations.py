@@ -9,7 +9,7 @@ import msgspec
 from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Registration
 from trimaran.storage.rights import Right
 
@@ -19,15 +19,7 @@ Kind = Literal["producer", "consumer"]
 class PutRegistration(Command["RegistrationPut"], frozen=True, tag=28):
     """Register a producer or a consumer, or change its name and type."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.REGISTRATION,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.REGISTRATION, adds_data=False)
 
     kind: Kind
     id: str
@@ -49,15 +41,7 @@ class PutRegistration(Command["RegistrationPut"], frozen=True, tag=28):
 class DeleteRegistration(Command[Done], frozen=True, tag=29):
     """Delete the registration of a producer or consumer. Its messages and leases are not affected."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.REGISTRATION,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.REGISTRATION, adds_data=False)
 
     kind: Kind
     id: str

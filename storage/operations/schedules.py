@@ -8,7 +8,7 @@ from trimaran.storage.levels import ALL_OWNERS_LEVEL, LEVEL_MIN
 from trimaran.storage.limits import ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.publish import Target
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost, management_traits
 from trimaran.storage.options import SCHEDULE_NAME, Plan
 from trimaran.storage.records import Schedule
 from trimaran.storage.rights import Need, Right
@@ -18,15 +18,7 @@ from trimaran.storage.roles import SCHEDULES, TOPICS
 class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     """Create a schedule, or replace its plan."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.SCHEDULE,
-        adds_data=True,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.SCHEDULE, adds_data=True)
 
     schedule: str
     plan: Plan
@@ -63,15 +55,7 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
 class DeleteSchedule(Command[Done], frozen=True, tag=21):
     """Delete a schedule. Messages that it has sent are not affected."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.SCHEDULE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.SCHEDULE, adds_data=False)
 
     schedule: str
 
@@ -79,15 +63,7 @@ class DeleteSchedule(Command[Done], frozen=True, tag=21):
 class PauseSchedule(Command["SchedulePut"], frozen=True, tag=31):
     """Pause or resume a schedule."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.SCHEDULE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.SCHEDULE, adds_data=False)
 
     schedule: str
     paused: bool

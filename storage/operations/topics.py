@@ -10,7 +10,7 @@ from trimaran.storage.instants import Instant
 from trimaran.storage.levels import GRANTS_LEVEL, LEVEL_MIN, OWNERS_LEVEL, SNS_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Routed
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import TOPICS
@@ -27,15 +27,7 @@ GROUP_SCOPE = "MessageGroup"
 class PutTopic(Command["TopicPut"], frozen=True, tag=15):
     """Create a topic, or change the labels of one."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.TOPIC,
-        adds_data=True,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.TOPIC, adds_data=True)
 
     topic: str
     fifo: bool = False
@@ -68,15 +60,7 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
 class DeleteTopic(Command[Done], frozen=True, tag=16):
     """Delete a topic, its subscriptions and its routing records. Only subscription queues are deleted with it."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.MANAGE,
-        Scope.TOPIC,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.TOPIC, adds_data=False)
 
     topic: str
 
@@ -84,15 +68,7 @@ class DeleteTopic(Command[Done], frozen=True, tag=16):
 class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     """Create a subscription, or replace it. See `storage.records.Subscription`."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.SUBSCRIBE,
-        Scope.TOPIC,
-        adds_data=True,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.SUBSCRIBE, Scope.TOPIC, adds_data=True)
 
     topic: str
     name: str
@@ -144,15 +120,7 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
 class DeleteSubscription(Command[Done], frozen=True, tag=18):
     """Delete a subscription. Messages that it has routed stay, unless they are in a subscription queue."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.SUBSCRIBE,
-        Scope.TOPIC,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(LEVEL_MIN, Right.SUBSCRIBE, Scope.TOPIC, adds_data=False)
 
     topic: str
     name: str

@@ -89,6 +89,13 @@ class CommandTraits(Traits, frozen=True, kw_only=True):
     """The leader limits the total cost of a log entry."""
 
 
+def management_traits(level: int, right: Right, scope: Scope, *, adds_data: bool) -> CommandTraits:
+    """Return the traits of a command that has a fixed cost, needs a full tick, and also runs in a paused cluster."""
+    return CommandTraits(
+        level, right, scope, adds_data=adds_data, runs_while_paused=True, only_moves_messages=False, cost=fixed_cost
+    )
+
+
 def check_traits(operation: type[msgspec.Struct], expected: type[Traits]) -> None:
     """Raise `TypeError` unless the class itself declares traits of the `expected` type that fit its fields."""
     name = operation.__name__

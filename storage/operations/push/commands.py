@@ -18,24 +18,12 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command, Done, distinct
-from trimaran.storage.operations.traits import CommandTraits, Scope, fixed_cost
+from trimaran.storage.operations.traits import Scope, management_traits
 from trimaran.storage.records.push import PushSettings, PushTarget, TargetState
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import TOPICS
 from trimaran.storage.settings import QUEUE_NAME, Backoff, QueueSettings, Rate, out_of_range
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
-
-
-def _traits(right: Right, scope: Scope, *, adds_data: bool) -> CommandTraits:
-    return CommandTraits(
-        PUSH_LEVEL,
-        right,
-        scope,
-        adds_data=adds_data,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
 
 
 def _are_valid(settings: PushSettings) -> bool:
@@ -49,7 +37,7 @@ def _are_valid(settings: PushSettings) -> bool:
 class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
     """Create or replace a queue's push target. A full disk allows this, because a target drains its queue."""
 
-    traits = _traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     settings: PushSettings
@@ -78,7 +66,7 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
 class DeletePushTarget(Command[Done], frozen=True, tag=171):
     """Delete a queue's push target. Its messages stay."""
 
-    traits = _traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
 
@@ -86,7 +74,7 @@ class DeletePushTarget(Command[Done], frozen=True, tag=171):
 class ResumePushTarget(Command["PushTargetPut"], frozen=True, tag=172):
     """Make a target active again, whatever its health."""
 
-    traits = _traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
 
@@ -94,7 +82,7 @@ class ResumePushTarget(Command["PushTargetPut"], frozen=True, tag=172):
 class ReportPushHealth(Command[Done], frozen=True, tag=173):
     """Store the health of a target, unless the target has changed or is disabled. Pushers submit this."""
 
-    traits = _traits(Right.ADMINISTER, Scope.QUEUE, adds_data=False)
+    traits = management_traits(PUSH_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     version: int
@@ -112,7 +100,7 @@ class ReportPushHealth(Command[Done], frozen=True, tag=173):
 class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
     """Create or change a subscription, its queue and that queue's target. A new one is pending."""
 
-    traits = _traits(Right.MANAGE, Scope.TOPIC, adds_data=True)
+    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.TOPIC, adds_data=True)
 
     topic: str
     name: str
@@ -167,7 +155,7 @@ class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
 class ConfirmHttpSubscription(Command[Done], frozen=True, tag=175):
     """Start routing messages to a pending subscription. A gateway submits this after it has verified the token."""
 
-    traits = _traits(Right.ADMINISTER, Scope.QUEUE, adds_data=False)
+    traits = management_traits(PUSH_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     version: int

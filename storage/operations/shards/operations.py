@@ -18,7 +18,7 @@ from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.schedules import ListSchedules
 from trimaran.storage.operations.search import FindFailingSchedules, SearchMessages
 from trimaran.storage.operations.topics import ListTopics
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost
+from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.records.shards import Placement, ShardMap, Step
 from trimaran.storage.rights import Right
@@ -27,15 +27,7 @@ from trimaran.storage.rights import Right
 class PutShardMap(Command[Done], frozen=True, tag=140):
     """Replace the shard map, if the new version directly follows the stored one."""
 
-    traits = CommandTraits(
-        SHARDS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     shard_map: ShardMap
 
@@ -43,15 +35,7 @@ class PutShardMap(Command[Done], frozen=True, tag=140):
 class BeginSplit(Command["ShardPlacement"], frozen=True, tag=141):
     """Record that the names matching `patterns` are to leave. From now on, a link across them is a conflict."""
 
-    traits = CommandTraits(
-        SHARDS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     change: int
     steps: tuple[Step, ...]
@@ -68,15 +52,7 @@ class BeginSplit(Command["ShardPlacement"], frozen=True, tag=141):
 class Fence(Command["ShardPlacement"], frozen=True, tag=142):
     """Stop serving the names that are to leave, unless there is a conflict."""
 
-    traits = CommandTraits(
-        SHARDS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     change: int
 
@@ -87,15 +63,7 @@ class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
     For a cancelled split, these are the same steps as before.
     """
 
-    traits = CommandTraits(
-        SHARDS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     change: int
     shard: int
@@ -105,29 +73,13 @@ class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
 class CleanUpSplit(Command["ShardPlacement"], frozen=True, tag=144):
     """Delete the next few queues, topics and schedules that belong to another shard."""
 
-    traits = CommandTraits(
-        SHARDS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
 
 class CopyQuotas(Command[Done], frozen=True, tag=145):
     """Give a data shard the quotas of shard 0, and the usage of each in all other data shards."""
 
-    traits = CommandTraits(
-        SHARDS_LEVEL,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     version: int
     """The index of the entry in shard 0 that last changed a quota. An older version than the stored one is ignored."""
