@@ -13,7 +13,7 @@ from cyclopts import App, Parameter
 from trimaran.api.monitoring.dashboards import DASHBOARDS
 from trimaran.api.monitoring.grafana import to_json
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line
+from trimaran.cli.terminal.output import CommandError, UsageError, print_line
 
 ALERTS = "trimaran-alerts.yml"
 _JOB = re.compile(r"[A-Za-z0-9_./-]+", re.ASCII)
@@ -37,7 +37,7 @@ def export(
     job: Annotated[str, Parameter(help="The job_name under which Prometheus scrapes the nodes.")] = "trimaran",
     runbook_url: Annotated[str, Parameter(help="The address of your copy of the page Runbooks, for links.")] = "",
     force: Annotated[bool, Parameter(help="Replace files that differ.")] = False,
-) -> int:
+) -> None:
     """Write three Grafana dashboards and the Prometheus alert rules. This needs no running node.
 
     ```
@@ -65,4 +65,3 @@ def export(
             print_line(str(path))
     except OSError as error:
         raise CommandError(f"{directory} cannot be written to: {error.strerror}") from None
-    return Exit.DONE

@@ -14,7 +14,7 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 from cyclopts import App, Parameter, validators
 
 from trimaran.cli.terminal.options import Json
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_table
+from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_line, print_table
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
@@ -108,7 +108,7 @@ async def _run_relay(running: Relay, watcher: Watcher, address: tuple[str, int] 
 
 
 @outbox.command
-def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None, json: Json = False) -> int:
+def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None, json: Json = False) -> None:
     """Show each destination's backlog and lag, and the oldest 100 parked rows.
 
     It also names outbox tables in other schemas or with row-level security, and with --django the project's other
@@ -131,7 +131,7 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
         own = {"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]}
         own |= {"unreachable_tables": tables} if tables else {}
         print_json(own | {"other_databases": others} if django else own)
-        return Exit.DONE
+        return
     if tables and not backlogs:
         print_line("No rows are visible to this connection.")
     elif not backlogs:
@@ -148,7 +148,6 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
         print_line("No worker relays these databases. Each needs `trimaran outbox relay --django --using ALIAS`.")
     if tables:
         print_table(("unreachable table", "rows", "remedy"), [tuple(row.values()) for row in tables], numbers=("rows",))
-    return Exit.DONE
 
 
 async def _unreachable_tables(store: Store) -> list[dict[str, Any]]:
@@ -179,7 +178,7 @@ def retry(
     django: Django = False,
     using: Using = None,
     json: Json = False,
-) -> int:
+) -> None:
     """Let the relay send parked rows again.
 
     ```
@@ -188,7 +187,7 @@ def retry(
     """
     chosen = _chosen(ids, all_)
     opened = _open(database, django, using).database
-    return _report("retried", ids, _with_store(opened, lambda store: store.retry(chosen)), json)
+    _report("retried", ids, _with_store(opened, lambda store: store.retry(chosen)), json)
 
 
 @outbox.command
@@ -200,7 +199,7 @@ def discard(
     using: Using = None,
     yes: Yes = False,
     json: Json = False,
-) -> int:
+) -> None:
     """Delete parked rows without sending them, so that their groups continue. A workflow loses all its rows.
 
     ```
@@ -210,7 +209,7 @@ def discard(
     chosen = _chosen(ids, all_)
     opened = _open(database, django, using).database
     confirm("The messages of these rows will never be sent.", yes=yes)
-    return _report("discarded", ids, _with_store(opened, lambda store: store.discard(chosen)), json)
+    _report("discarded", ids, _with_store(opened, lambda store: store.discard(chosen)), json)
 
 
 def _chosen(ids: tuple[int, ...], is_all: bool) -> tuple[int, ...] | None:
@@ -219,14 +218,13 @@ def _chosen(ids: tuple[int, ...], is_all: bool) -> tuple[int, ...] | None:
     return ids or None
 
 
-def _report(action: str, ids: tuple[int, ...], changed: list[int], as_json: bool) -> int:
+def _report(action: str, ids: tuple[int, ...], changed: list[int], as_json: bool) -> None:
     print_json({action: changed}) if as_json else print_line(f"Rows {action}: {len(changed):,}")
     if others := sorted(set(ids) - set(changed)):
         listed = ", ".join(map(str, others))
         raise CommandError(
             f"these rows are not parked, and were left as they are: {listed}. See: trimaran outbox status"
         )
-    return Exit.DONE
 
 
 def _with_store(database: Database, work: Callable[[Store], Awaitable[T]]) -> T:

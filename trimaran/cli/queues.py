@@ -14,7 +14,6 @@ from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
     CommandError,
-    Exit,
     UsageError,
     print_fields,
     print_json,
@@ -44,7 +43,7 @@ queues = App(
 
 @queues.default
 @queues.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List all queues with their counts.
 
     ```
@@ -62,7 +61,6 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_table(columns, rows, numbers=columns[1:-1], empty=empty)
         if paused := [queue["queue"] for queue in found if queue["settings"].get("paused")]:
             print_stderr(f"paused: {printable(', '.join(paused))}")
-    return Exit.DONE
 
 
 @queues.command
@@ -81,7 +79,7 @@ def create(
     yes: Yes = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Create a queue. If it exists, only the settings named by --set are changed.
 
     ```
@@ -105,7 +103,6 @@ def create(
         response = _update_existing(client, queue, settings, may_change=may_change, yes=yes)
     print_json(response) if json else print_line(f"queue {printable(queue)} is ready")
     _warn(response)
-    return Exit.DONE
 
 
 def _update_existing(
@@ -137,7 +134,7 @@ def set_settings(
     yes: Yes = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Change some settings of a queue, and keep the others. In a terminal, asks if that drops messages.
 
     ```
@@ -151,11 +148,10 @@ def set_settings(
     else:
         print_line(f"queue {printable(queue)} {'is changed' if response['changed'] else 'already had these settings'}")
     _warn(response)
-    return Exit.DONE
 
 
 @queues.command
-def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show one queue's counts and settings.
 
     ```
@@ -164,11 +160,10 @@ def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     response = Client(url).request("GET", path_of("queue", queue), returns=QueueOut)
     print_json(response) if json else print_fields(response)
-    return Exit.DONE
 
 
 @queues.command
-def pause(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def pause(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Stop delivering a queue's messages. Sends are still accepted, and leased messages can still be acked.
 
     ```
@@ -177,11 +172,10 @@ def pause(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int
     """
     response = Client(url).request("POST", path_of("queue", queue, "pause"), {}, returns=QueuePutOut)
     print_json(response) if json else print_line(f"queue {printable(queue)} is paused")
-    return Exit.DONE
 
 
 @queues.command
-def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Resume the deliveries of a paused queue.
 
     ```
@@ -191,11 +185,10 @@ def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
     response = Client(url).request("POST", path_of("queue", queue, "resume"), {}, returns=QueuePutOut)
     state = "is resumed" if response["changed"] else "was not paused"
     print_json(response) if json else print_line(f"queue {printable(queue)} {state}")
-    return Exit.DONE
 
 
 @queues.command
-def retry_now(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def retry_now(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """End the delay of all messages that wait for a retry, as after a repair. Delayed sends keep their time.
 
     ```
@@ -204,11 +197,10 @@ def retry_now(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) ->
     """
     response = Client(url).request("POST", path_of("queue", queue, "retry-now"), {}, returns=RetriedNowOut)
     print_json(response) if json else print_line(f"messages of {printable(queue)} retried: {response['retried']:,}")
-    return Exit.DONE
 
 
 @queues.command
-def purge(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def purge(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete all messages in a queue, including leased ones.
 
     ```
@@ -218,11 +210,10 @@ def purge(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, js
     _confirm(yes, f"every message of {queue} will be lost")
     response = Client(url).request("POST", path_of("queue", queue, "purge"), {}, returns=PurgedOut)
     print_json(response) if json else print_line(f"queue {printable(queue)} is empty")
-    return Exit.DONE
 
 
 @queues.command
-def delete(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def delete(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Delete a queue and every message in it.
 
     ```
@@ -232,7 +223,6 @@ def delete(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, j
     _confirm(yes, f"{queue} and every message in it will be lost")
     Client(url).request("DELETE", path_of("queue", queue))
     print_json({"queue": queue, "deleted": True}) if json else print_line(f"queue {printable(queue)} is deleted")
-    return Exit.DONE
 
 
 def _setting(text: str) -> tuple[str, Any]:

@@ -55,7 +55,7 @@ redrive = App(
 
 
 @redrive.command
-def reasons(queue: Queue, /, *, group_by: GroupBy = None, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def reasons(queue: Queue, /, *, group_by: GroupBy = None, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Count a queue's dead letters by task and type of error, or by reason, most frequent first.
 
     ```
@@ -93,7 +93,6 @@ def reasons(queue: Queue, /, *, group_by: GroupBy = None, url: Url = DEFAULT_URL
         columns |= {"reason": "reason", "latest": "last_given_up"} | ({} if by == "reason" else {"last id": "last_id"})
         rows = (group | {"last_id": str(group["last_id"])} for group in map(dict[str, object], by_count))
         print_table(list(columns), ([row[field] for field in columns.values()] for row in rows), numbers=("count",))
-    return Exit.DONE
 
 
 @redrive.command
@@ -152,12 +151,13 @@ def start(
     if reason:
         _warn_of_partial_reason(client, queue, reason)
     if dry_run:
-        return _preview(client, queue, params, json=json)
+        _preview(client, queue, params, json=json)
+        return Exit.DONE
     return _run(client, "POST", path_of("queue", queue, "redrive"), params, wait=wait, json=json)
 
 
 @redrive.command(name="list")
-def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List a queue's latest redrive tasks, newest first.
 
     ```
@@ -173,7 +173,6 @@ def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int
         headings = ("task", "state", "moved", "scanned", "messages", "started")
         empty = f"queue {printable(queue)} was never redriven"
         print_table(headings, rows, numbers=("task", "moved", "scanned", "messages"), empty=empty)
-    return Exit.DONE
 
 
 @redrive.command
@@ -265,7 +264,7 @@ def _filter(text: str | None, dead: dict[str, Any]) -> dict[str, Any]:
     return wanted | ({"dead": simple} if simple else {})
 
 
-def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) -> int:
+def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) -> None:
     destinations: dict[str, int] = {}
     held = 0
     after = 0
@@ -282,7 +281,7 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
         print_stderr(f"scanned up to message {after:,}")
     if json:
         print_json({"destinations": destinations, "held": held, "last_id": after})
-        return Exit.DONE
+        return
     for name, count in sorted(destinations.items()):
         print_line(f"{count:,} would move to {printable(name)}")
     if not destinations:
@@ -291,7 +290,6 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
         print_line(f"{held:,} are leased, and would stay")
     if destinations:
         print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {after}")
-    return Exit.DONE
 
 
 def _run(client: Client, method: str, path: str, params: object = None, *, wait: bool, json: bool) -> int:

@@ -11,7 +11,7 @@ from cyclopts import App, Parameter
 from trimaran.api.responses import LiveConsumersOut, RegistrationOut, RegistrationPutOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import Exit, print_json, print_line, print_stderr, print_table, printable
+from trimaran.cli.terminal.output import print_json, print_line, print_stderr, print_table, printable
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
 Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
@@ -31,11 +31,11 @@ def _commands(kind: str) -> App:
     """,
     )
 
-    def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
         found = Client(url).pages(f"/v1/{kind}s", "id", returns=RegistrationOut)
         if json:
             print_json({f"{kind}s": found})
-            return Exit.DONE
+            return
         columns = ["id", "name", "type", "registered", "seen", *(["waiting"] if kind == "consumer" else [])]
         empty = f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID"
         print_table(
@@ -43,23 +43,20 @@ def _commands(kind: str) -> App:
         )
         if kind == "consumer" and sys.stderr.isatty():
             print_stderr("To see the running consumers and their messages: trimaran consumers live")
-        return Exit.DONE
 
     def register(
         client_id: Id, /, *, name: Name = "", type_: Type = "", url: Url = DEFAULT_URL, json: Json = False
-    ) -> int:
+    ) -> None:
         response = Client(url).request(
             "PUT", path_of(kind, client_id), {"name": name, "type": type_}, returns=RegistrationPutOut
         )
         print_json(response) if json else print_line(f"{kind} {printable(client_id)} is registered")
-        return Exit.DONE
 
-    def unregister(client_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+    def unregister(client_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
         Client(url).request("DELETE", path_of(kind, client_id))
         print_json({"id": client_id, "deleted": True}) if json else print_line(
             f"{kind} {printable(client_id)} is unregistered"
         )
-        return Exit.DONE
 
     list_.__doc__ = f"List registered {kind}s, and when each was last seen."
     register.__doc__ = f"Register a {kind}, or change its name and type."
@@ -79,13 +76,13 @@ consumers = _commands("consumer")
 @consumers.command
 def live(
     queue: Annotated[str, Parameter(help="Only this queue.")] = "", /, *, url: Url = DEFAULT_URL, json: Json = False
-) -> int:
+) -> None:
     """List the running consumers and workers, each with the message that it has held longest."""
     path = f"/v1/live-consumers?{urlencode({'queue': queue})}" if queue else "/v1/live-consumers"
     found = Client(url).request("GET", path, returns=LiveConsumersOut)
     if json:
         print_json(found)
-        return Exit.DONE
+        return
     columns = ("queue", "consumer", "host", "pid", "address", "key")
     rows = []
     for each in found["consumers"]:
@@ -96,4 +93,3 @@ def live(
         print_stderr(f"consumers on {', '.join(found['incomplete'])} may be missing: down, busy, or not yet upgraded")
     if found["more"]:
         print_stderr(f"{found['more']} leased messages were not inspected")
-    return Exit.DONE

@@ -10,7 +10,6 @@ from trimaran.api.responses import ScheduleOut, SchedulePutOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
 from trimaran.cli.terminal.output import (
-    Exit,
     UsageError,
     print_fields,
     print_json,
@@ -78,7 +77,7 @@ def set_(
     ] = "one",
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Create or replace a schedule.
 
     ```
@@ -98,7 +97,7 @@ def set_(
     given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
     params: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
     params |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
-    return _print_next(Client(url).request("PUT", path_of("schedule", name), params, returns=SchedulePutOut), json=json)
+    _print_next(Client(url).request("PUT", path_of("schedule", name), params, returns=SchedulePutOut), json=json)
 
 
 @schedules.command
@@ -114,25 +113,25 @@ def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
 
 
 @schedules.command
-def pause(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def pause(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Pause a schedule.
 
     ```
     trimaran schedules pause digest
     ```
     """
-    return _set_paused(name, True, url, json=json)
+    _set_paused(name, True, url, json=json)
 
 
 @schedules.command
-def resume(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def resume(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Resume a paused schedule. Its catch_up setting decides which missed occurrences are sent.
 
     ```
     trimaran schedules resume digest
     ```
     """
-    return _set_paused(name, False, url, json=json)
+    _set_paused(name, False, url, json=json)
 
 
 @schedules.command
@@ -147,13 +146,13 @@ def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None
     print_json({"schedule": name, "deleted": True}) if json else print_line(f"schedule {printable(name)} is deleted")
 
 
-def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> int:
+def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> None:
     client = Client(url)
     client.request("PATCH", path_of("schedule", name), {"paused": paused})
-    return _print_next(client.request("GET", path_of("schedule", name), returns=ScheduleOut), json=json)
+    _print_next(client.request("GET", path_of("schedule", name), returns=ScheduleOut), json=json)
 
 
-def _print_next(response: SchedulePutOut | ScheduleOut, *, json: bool) -> int:
+def _print_next(response: SchedulePutOut | ScheduleOut, *, json: bool) -> None:
     name = printable(response["schedule"])
     times = response["next"]
     if json:
@@ -162,7 +161,6 @@ def _print_next(response: SchedulePutOut | ScheduleOut, *, json: bool) -> int:
         print_line(f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no later time'}")
     else:
         print_line(f"schedule {name} sends nothing until it is resumed")
-    return Exit.DONE
 
 
 def _row(schedule: ScheduleOut) -> list[Any]:

@@ -11,7 +11,6 @@ from trimaran.api.responses import FailedStepOut, WorkflowOut, WorkflowsOut, Wor
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
-    Exit,
     UsageError,
     print_fields,
     print_json,
@@ -48,7 +47,7 @@ def list_(
     limit: Annotated[int, Parameter(help="Maximum number of workflows.")] = 100,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """List a queue's workflows, newest first.
 
     ```
@@ -74,7 +73,6 @@ def list_(
         print_table(("workflow", "name", "status", "succeeded", "created"), map(_workflow_row, found), empty=empty)
         if "next" in page:
             print_stderr("There are more: raise --limit.")
-    return Exit.DONE
 
 
 def _workflow_row(found: WorkflowSummaryOut) -> tuple[object, ...]:
@@ -83,7 +81,7 @@ def _workflow_row(found: WorkflowSummaryOut) -> tuple[object, ...]:
 
 
 @workflows.command
-def show(workflow: Workflow, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def show(workflow: Workflow, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Show a workflow's progress and its failed steps. `trimaran message retry` retries a dead step.
 
     ```
@@ -93,11 +91,10 @@ def show(workflow: Workflow, /, *, url: Url = DEFAULT_URL, json: Json = False) -
     found = Client(url).request("GET", _path(workflow), returns=WorkflowOut)
     if json:
         print_json(found)
-        return Exit.DONE
+        return
     print_fields({name: value for name, value in found.items() if name != "failures"})
     if found["failures"]:
         print_table(("node", "failed step", "state", "queue", "message", "reason"), map(_step_row, found["failures"]))
-    return Exit.DONE
 
 
 def _step_row(step: FailedStepOut) -> tuple[object, ...]:
@@ -106,7 +103,7 @@ def _step_row(step: FailedStepOut) -> tuple[object, ...]:
 
 
 @workflows.command
-def steps(workflow: Workflow, /, *, start: Start = 0, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def steps(workflow: Workflow, /, *, start: Start = 0, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """List a page of a workflow's steps, with their states and their messages.
 
     ```
@@ -119,11 +116,10 @@ def steps(workflow: Workflow, /, *, start: Start = 0, url: Url = DEFAULT_URL, js
     print_json(page) if json else print_table(("node", "task", "state", "queue", "message"), rows)
     if "next" in page:
         print_stderr(f"There are more: use --start {page['next']}.")
-    return Exit.DONE
 
 
 @workflows.command
-def cancel(workflow: Workflow, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def cancel(workflow: Workflow, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Cancel a workflow, and remove its remaining steps from all queues.
 
     ```
@@ -137,7 +133,6 @@ def cancel(workflow: Workflow, /, *, yes: Yes = False, url: Url = DEFAULT_URL, j
     found = client.request("GET", path, returns=WorkflowOut)
     outcome = "is cancelled" if found["status"] == "cancelled" else f"had already ended: {found['status']}"
     print_json(found) if json else print_line(f"workflow {workflow} {outcome}")
-    return Exit.DONE
 
 
 def _path(workflow: str) -> str:

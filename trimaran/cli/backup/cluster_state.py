@@ -10,7 +10,7 @@ from trimaran.api.console.display.formatting import span
 from trimaran.api.responses import BackupStatusOut, QueueOut, ScheduleOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import Exit, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.output import print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 
 LISTED_MAX = 10
@@ -19,7 +19,7 @@ STATES: Final = ("ready", "leased", "delayed", "dead")
 """The states in which a message's retention may have ended since the restore point. A delay may have ended first."""
 
 
-def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Start a cluster that is paused after a restore.
 
     It first shows the queues in which messages are past their retention. To keep those messages, raise the queue's
@@ -43,7 +43,6 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> i
         print_json({"resumed": status["paused"]})
     else:
         print_line("the cluster is resumed" if status["paused"] else "the cluster is not paused")
-    return Exit.DONE
 
 
 def _consequences(client: Client, restored_to: datetime, now: datetime) -> Iterator[str]:
@@ -80,7 +79,7 @@ def _has_expired(queue: QueueOut, restored_to: datetime, now: datetime) -> bool:
     return _retained(queue) > 0 and oldest + timedelta(milliseconds=queue["settings"]["retention_ms"]) < now
 
 
-def forget_backups(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def forget_backups(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Stop expecting backups, after they were turned off on purpose. No stored backup is deleted.
 
     This clears the problem backup-overdue and its alert.
@@ -91,4 +90,3 @@ def forget_backups(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
     """
     Client(url).request("DELETE", "/v1/cluster/backup")
     print_json({"forgotten": True}) if json else print_line("no further backup is expected")
-    return Exit.DONE

@@ -22,7 +22,6 @@ from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
     CommandError,
-    Exit,
     UsageError,
     print_json,
     print_line,
@@ -48,7 +47,7 @@ def sqs(
     moto: Annotated[bool, Parameter(help="Start moto's server as well, and measure it in the same run.")] = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Compare the SQS API with the native API on a running cluster, with single messages and batches of ten.
 
     The cluster must have no access keys. For --moto, put `moto_server` on the PATH, for example with `pipx install
@@ -80,7 +79,6 @@ def sqs(
         print_json({"figures": msgspec.to_builtins(figures)})
     else:
         _show(figures, connections, body_bytes)
-    return Exit.DONE
 
 
 def _run(

@@ -37,7 +37,7 @@ def export(
     without_programs: Annotated[bool, Parameter(help="Omit pauses, and programs' resources and settings.")] = False,
     everything: Annotated[bool, Parameter(name="--all", help="Include them. This is the default.")] = False,
     url: Url = DEFAULT_URL,
-) -> int:
+) -> None:
     """Print the queues, topics, subscriptions, schedules, quotas and push targets, without defaults and secrets.
 
     ```
@@ -66,7 +66,6 @@ def export(
     for error in islice(conflicts(others, parents | others | definitions), ERRORS_SHOWN_MAX):
         refusal = "" if isinstance(error, IneffectiveError) else "an empty cluster would refuse "
         print_stderr(f"warning: {refusal}{dotted(error.path)}: {error}")
-    return Exit.DONE
 
 
 def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL, json: Json = False) -> int:
@@ -95,7 +94,7 @@ def apply(
     yes: Yes = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Check a whole file, and then change the cluster to match it. Asks before it drops messages or workflows.
 
     ```
@@ -119,7 +118,6 @@ def apply(
         _execute(client, plan)
     if plan.changes and not json:
         print_line("Applied.")
-    return Exit.DONE
 
 
 def apply_without_loss(definitions: DefinitionsFile, url: str) -> int:

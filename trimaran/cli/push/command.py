@@ -98,7 +98,7 @@ def set_target(
     secret_file: SecretFile = None,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Create a queue's push target, or change the given settings. A generated signing secret is printed once.
 
     ```
@@ -122,7 +122,7 @@ def set_target(
             f"give a setting or the endpoint: trimaran push set {printable(queue)} URL. --url names a node"
         )
     target = _change(url, "PUT", queue, "push", params)
-    return _report(target, f"queue {queue} is pushed to {target['url']}", json=json)
+    _report(target, f"queue {queue} is pushed to {target['url']}", json=json)
 
 
 @push.command
@@ -177,7 +177,7 @@ def rotate_secret(
     secret_file: SecretFile = None,
     url: Url = DEFAULT_URL,
     json: Json = False,
-) -> int:
+) -> None:
     """Replace the signing secret. During the overlap, requests have a signature for the old and the new one.
 
     ```
@@ -187,11 +187,11 @@ def rotate_secret(
     params = _given(overlap_ms=overlap, secret=read_secret(secret_file))
     target = _change(url, "POST", queue, "push/rotate-secret", params)
     earlier = f"sign until {target['old_secrets_expire']}" if "old_secrets_expire" in target else "no longer sign"
-    return _report(target, f"the secret of {queue} is replaced; earlier secrets {earlier}", json=json)
+    _report(target, f"the secret of {queue} is replaced; earlier secrets {earlier}", json=json)
 
 
 @push.command
-def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Make a disabled, probing or throttled target active. Messages that have failed still wait for their backoff.
 
     ```
@@ -200,7 +200,7 @@ def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> in
     ```
     """
     target = Client(url).request("POST", path_of("queue", queue, "push/resume"), returns=PushTargetOut)
-    return _report(target, f"the push target of {queue} is active", json=json)
+    _report(target, f"the push target of {queue} is active", json=json)
 
 
 @push.command
@@ -234,9 +234,8 @@ def _change(url: str, method: str, queue: str, resource: str, params: dict[str, 
         raise Refused(refused.status, refused.problem | texts) from refused
 
 
-def _report(target: PushTargetOut, line: str, *, json: bool) -> int:
+def _report(target: PushTargetOut, line: str, *, json: bool) -> None:
     print_json(target) if json else print_line(printable(line))
     if "secret" in target and not json:
         print_line(f"signing secret: {target['secret']}")
         print_stderr("Copy the secret now: it is not shown again.")
-    return Exit.DONE

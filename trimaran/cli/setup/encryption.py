@@ -202,7 +202,7 @@ def require(
 
 
 @encryption.command
-def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL, json: Json = False) -> int:
+def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Retire all keys but the first in a file of storage keys or seal keys, after checking that nothing needs them.
 
     The cluster stops accepting them at once, even from the nodes' own files. They move to FILE.retired. Earlier backups
@@ -234,7 +234,7 @@ def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL, js
         copies = _write(before, replace(before, keys=before.keys[:1]))
     if json:
         print_json({"key_id": key_id, "removed_key_ids": older})
-        return Exit.DONE
+        return
     print_line(f"{printable(str(file))} has only the key {key_id}.{' All others are retired.' if is_retired else ''}")
     _print_copies(copies)
     if retired is not None:
@@ -243,7 +243,6 @@ def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL, js
     print_line("To erase the old keys on the nodes too, copy the file to them; none needs a restart.")
     if before.kind == "seal":
         print_line("Take a new backup now.")
-    return Exit.DONE
 
 
 def _retire(client: Client, file: KeyFile) -> bool:

@@ -15,7 +15,7 @@ from trimaran.api.input.addresses import NODE_NAME, Address
 from trimaran.api.input.secret_values import is_secret_as_path
 from trimaran.cli.setup.certs import DIRECTORY, NodeDays
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr
+from trimaran.cli.terminal.output import UsageError, print_line, print_stderr
 from trimaran.cluster.raft.membership import MEMBERS_MAX, VOTERS_MAX
 from trimaran.node.certificates import CA_CERT, CA_KEY, NODE_DAYS
 from trimaran.node.cluster_files import ClusterPlan, add_node, create_cluster
@@ -54,7 +54,7 @@ def init(
     unencrypted: Annotated[
         bool, Parameter(help="Create no storage key, so that messages are stored readably.")
     ] = False,
-) -> int:
+) -> None:
     """Write the files of a secured cluster: each node's configuration, certificates, seal key and storage key.
 
     It contacts no machine, and never overwrites a file. To add a node later, list the current members and the new
@@ -82,14 +82,13 @@ def init(
             unencrypted = True
         create_cluster(directory, plan, days=days, seal_key=seal_key, is_encrypted=not unencrypted)
         _print_first_steps(directory, plan)
-        return Exit.DONE
+        return
     if add not in plan.hosts or len(plan.hosts) == 1:
         raise UsageError(f"--add {add!r}: list the current members and the new node, each as NAME=HOST")
     if seal_key is not None:
         raise UsageError("--seal-key cannot be used with --add: the new node gets the seal key in --dir")
     add_node(directory, plan, add, days=days)
     _print_joining_steps(directory, plan, add)
-    return Exit.DONE
 
 
 def _parse_nodes(nodes: Sequence[str], count_max: int) -> dict[str, str]:

@@ -18,7 +18,7 @@ from trimaran.cli.shards.progress import CONTINUES, follow, start
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.output import CommandError, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 
 PLAN_PATH = "/v1/shards/plan"
@@ -53,7 +53,7 @@ class ChangeOptions(RunOptions):
 DEFAULT_OPTIONS = ChangeOptions()
 
 
-def change_shards(goal: dict[str, Any], options: ChangeOptions, *, nothing_to_do: str, done: str = DONE) -> int:
+def change_shards(goal: dict[str, Any], options: ChangeOptions, *, nothing_to_do: str, done: str = DONE) -> None:
     """Plan `goal`, which is a body for POST /v1/shards/plan, and carry it out. Raises `CommandError`."""
     client = Client(options.url)
     plan = client.request("POST", PLAN_PATH, goal, returns=PlanOut)
@@ -62,14 +62,13 @@ def change_shards(goal: dict[str, Any], options: ChangeOptions, *, nothing_to_do
         save_plan(client, plan, file)
         options = replace(options, dry_run=True)
         hint = f"Run exactly this plan with: trimaran shards apply {shlex.quote(str(file))}"
-    code = run_plan(client, plan, options, nothing_to_do=nothing_to_do, done=done)
+    run_plan(client, plan, options, nothing_to_do=nothing_to_do, done=done)
     if options.dry_run and plan["steps"]:
         sys.stdout.flush()
         print_stderr(printable(hint))
-    return code
 
 
-def run_plan(client: Client, plan: PlanOut, options: RunOptions, *, nothing_to_do: str, done: str = DONE) -> int:
+def run_plan(client: Client, plan: PlanOut, options: RunOptions, *, nothing_to_do: str, done: str = DONE) -> None:
     """Show a plan, and carry it out unless this is a dry run. Raises `CommandError`."""
     # With --json, standard output holds one document, but the operator must still see what they confirm.
     say = print_stderr if options.json else print_line
@@ -90,7 +89,6 @@ def run_plan(client: Client, plan: PlanOut, options: RunOptions, *, nothing_to_d
     if change is not None and plan["steps"]:
         raise_if_failed(change)
         say(f"Started. {CONTINUES}" if options.no_wait else printable(done))
-    return Exit.DONE
 
 
 def _carry_out(client: Client, plan: PlanOut, options: RunOptions) -> ShardChangeOut | None:

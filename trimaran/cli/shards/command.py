@@ -104,7 +104,7 @@ def balance(
     *,
     shards: Annotated[int | None, Parameter(help="Number of shards. Default: enough to use all nodes evenly.")] = None,
     options: ChangeOptions = DEFAULT_OPTIONS,
-) -> int:
+) -> None:
     """Measure the load for a few seconds, and spread it over all nodes by splitting shards and moving replicas.
 
     Run it after adding nodes. It enables shards if necessary, and asks before a split, which cannot be undone.
@@ -115,7 +115,7 @@ def balance(
     ```
     """
     goal = {"kind": "balance", "shards": 0 if shards is None else _shard("--shards", shards)}
-    return change_shards(goal, options, nothing_to_do="no split or move would spread the load better")
+    change_shards(goal, options, nothing_to_do="no split or move would spread the load better")
 
 
 @shards.command
@@ -126,7 +126,7 @@ def apply(
     /,
     *,
     options: RunOptions = DEFAULT_OPTIONS,
-) -> int:
+) -> None:
     """Run exactly the steps of a saved plan, whatever the load is now.
 
     ```
@@ -138,11 +138,11 @@ def apply(
     A dry run checks only the first two.
     """
     client = Client(options.url)
-    return run_plan(client, load_plan(client, file), options, nothing_to_do="the plan has no steps")
+    run_plan(client, load_plan(client, file), options, nothing_to_do="the plan has no steps")
 
 
 @shards.command
-def enable(*, on: On = None, options: ChangeOptions = DEFAULT_OPTIONS) -> int:
+def enable(*, on: On = None, options: ChangeOptions = DEFAULT_OPTIONS) -> None:
     """Move all queues to shard 1, so that only its nodes store them. This cannot be undone.
 
     The commands balance and split do this by themselves. Use enable to choose the nodes of shard 1.
@@ -152,11 +152,11 @@ def enable(*, on: On = None, options: ChangeOptions = DEFAULT_OPTIONS) -> int:
     ```
     """
     goal = {"kind": "enable", "nodes": _nodes(on), "sample_ms": SAMPLE_MS}
-    return change_shards(goal, options, nothing_to_do="shards are enabled already")
+    change_shards(goal, options, nothing_to_do="shards are enabled already")
 
 
 @shards.command
-def split(*patterns: Patterns, on: On = None, shard: Source = None, options: ChangeOptions = DEFAULT_OPTIONS) -> int:
+def split(*patterns: Patterns, on: On = None, shard: Source = None, options: ChangeOptions = DEFAULT_OPTIONS) -> None:
     """Give some names to a new shard, with their messages. This cannot be undone.
 
     Names in different shards cannot be used together, for example in a transaction or as a dead-letter queue.
@@ -167,7 +167,7 @@ def split(*patterns: Patterns, on: On = None, shard: Source = None, options: Cha
     ```
     """
     goal = {"kind": "split", "nodes": _nodes(on), "sample_ms": SAMPLE_MS, **_names(patterns, shard)}
-    return change_shards(goal, options, nothing_to_do="this split has been made")
+    change_shards(goal, options, nothing_to_do="this split has been made")
 
 
 @shards.command
@@ -176,7 +176,7 @@ def assign(
     to: Annotated[int, Parameter(help="The shard that gets the names.")],
     shard: Source = None,
     options: ChangeOptions = DEFAULT_OPTIONS,
-) -> int:
+) -> None:
     """Give unused names to an existing shard, so that queues with those names are created there.
 
     ```
@@ -184,7 +184,7 @@ def assign(
     ```
     """
     goal = {"kind": "assign", "target": _shard("--to", to), "sample_ms": 0, **_names(patterns, shard)}
-    return change_shards(goal, options, nothing_to_do="this assignment has been made")
+    change_shards(goal, options, nothing_to_do="this assignment has been made")
 
 
 @shards.command
@@ -195,7 +195,7 @@ def move(
     leaving: Annotated[str, Parameter(name="--from", help="The node that gives up its replica. It may be down.")],
     to: Annotated[str | None, Parameter(help="The node that gets the replica. Default: the emptiest.")] = None,
     options: ChangeOptions = DEFAULT_OPTIONS,
-) -> int:
+) -> None:
     """Move one replica of a shard to another node. The old replica is deleted once the new one votes.
 
     ```
@@ -206,7 +206,7 @@ def move(
         raise UsageError("shard 0 is on every node, so it cannot be moved: see the others with trimaran shards")
     goal = {"kind": "move", "shard": _shard("shard", shard), "leaving": _node("--from", leaving)}
     goal["nodes"] = [] if to is None else [_node("--to", to)]
-    return change_shards(goal, options, nothing_to_do="the replica is there already")
+    change_shards(goal, options, nothing_to_do="the replica is there already")
 
 
 def drain(
@@ -214,7 +214,7 @@ def drain(
     /,
     *,
     options: ChangeOptions = DEFAULT_OPTIONS,
-) -> int:
+) -> None:
     """Move all replicas of data shards off a node, so that it can be removed.
 
     The node gets no new replicas afterwards, unless --on or --to of a shards command names it.
@@ -226,7 +226,7 @@ def drain(
     """
     goal = {"kind": "drain", "leaving": _node("node", node)}
     remove = f"Remove it with: trimaran cluster remove {node}"
-    return change_shards(
+    change_shards(
         goal,
         options,
         nothing_to_do=f"{node} has no replicas of data shards. {remove}",

@@ -19,7 +19,7 @@ from rich.text import Text
 
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Url
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line
+from trimaran.cli.terminal.output import CommandError, UsageError, print_line
 from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import Order, View, draw, line
 
@@ -42,7 +42,7 @@ def top(
     every: Annotated[Duration, Parameter(help="Refresh interval.", show_default="2s")] = 2000,
     once: Annotated[bool, Parameter(help="Measure one interval, print all queues, and exit.")] = False,
     url: Url = DEFAULT_URL,
-) -> int:
+) -> None:
     """Watch problems, nodes and queues: rates, the age of the oldest ready message, and the time to drain.
 
     ```
@@ -60,11 +60,11 @@ def top(
     readings.read()
     has_screen = os.name == "posix" and sys.stdin.isatty() and sys.stdout.isatty() and not console.is_dumb_terminal
     if has_screen and not once:
-        return _watch(console, readings, view, every / 1000)
+        _watch(console, readings, view, every / 1000)
+        return
     time.sleep(every / 1000)
     readings.read(force=True)
     print_line("\n".join(text.plain for text in draw(readings, view, console.width, None)))
-    return Exit.DONE
 
 
 class _Reader(threading.Thread):
@@ -93,7 +93,7 @@ class _Reader(threading.Thread):
         return f"Out of date for {self._readings.rows_age_s:.0f}s: {self._error or 'the node is not responding'}"
 
 
-def _watch(console: Console, readings: Readings, view: View, every_s: float) -> int:
+def _watch(console: Console, readings: Readings, view: View, every_s: float) -> None:
     reader = _Reader(readings, every_s)
     reader.start()
     with _single_keys() as keys, console.screen() as screen:
@@ -105,7 +105,7 @@ def _watch(console: Console, readings: Readings, view: View, every_s: float) -> 
             if select.select([keys], [], [], DRAW_S)[0]:
                 typed = os.read(keys, KEY_BYTES_MAX)
                 if not typed or b"q" in typed:
-                    return Exit.DONE
+                    return
                 view = view._replace(order=_ORDERS.get(typed[-1:], view.order))
 
 
