@@ -24,6 +24,7 @@ from trimaran.cli.terminal.output import (
     TSV,
     CommandError,
     UsageError,
+    as_usage_error,
     print_json,
     print_line,
     print_stderr,
@@ -129,11 +130,9 @@ def create(
     if save_ and trust:
         raise UsageError("a key with a trust has no secret to save: omit --save")
     grants: list[GrantOut] = [{"roles": list(role), "queues": list(queues or ["*"])}] if role else []
-    try:
+    with as_usage_error():
         grants += map(read_grant, grant)
         trusts = [read_trust(each) for each in trust]
-    except ValueError as error:
-        raise UsageError(str(error)) from None
     # A single grant keeps the form that older nodes know.
     params: dict[str, Any] = {**grants[0], "note": note} if len(grants) == 1 else {"grants": grants, "note": note}
     if trusts:
@@ -180,11 +179,9 @@ def edit(
     """
     if not (add_grant or remove_grant or add_trust or remove_trust) and note is None:
         raise UsageError("give --add-grant, --remove-grant, --add-trust, --remove-trust or --note")
-    try:
+    with as_usage_error():
         added, removed = (split_grants(map(read_grant, each)) for each in (add_grant, remove_grant))
         new_trusts = [read_trust(each) for each in add_trust]
-    except ValueError as error:
-        raise UsageError(str(error)) from None
     client = Client(url)
     old = client.request("GET", path_of("key", key), returns=KeyOut)
     if "revision" not in set(old):

@@ -14,7 +14,7 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 from cyclopts import App, Parameter, validators
 
 from trimaran.cli.terminal.options import Json
-from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_line, print_table
+from trimaran.cli.terminal.output import CommandError, UsageError, as_usage_error, print_json, print_line, print_table
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
@@ -80,10 +80,8 @@ def relay(
     logs.install_default_handler()
     opened, options, others = _open(database, django, using)
     logs.set_levels(None)
-    try:
+    with as_usage_error():
         running = Relay(opened, url or options.get("URL"), key=options.get("KEY"), ca=options.get("CA"))
-    except ValueError as error:
-        raise UsageError(str(error)) from error
     gc.freeze()  # Each batch creates thousands of objects, and the collections would rescan all imported modules.
     try:
         asyncio.run(_run_relay(running, Watcher(others), address))
@@ -245,10 +243,8 @@ def _open(url: str | None, is_django: bool, alias: str | None, *, read_only: boo
         return _open_django(alias, read_only=read_only)
     if alias is not None or not url:
         raise UsageError("name the database with --database URL, or with --django and optionally --using ALIAS")
-    try:
+    with as_usage_error():
         return _Opened(open_database(url, read_only=read_only))
-    except ValueError as error:
-        raise UsageError(str(error)) from error
 
 
 def _open_django(alias: str | None, *, read_only: bool) -> _Opened:

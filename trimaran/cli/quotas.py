@@ -10,7 +10,7 @@ from trimaran.api.input.values import parse_size
 from trimaran.api.responses import QuotaOut, QuotaPutOut, QuotasOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import UsageError, print_json, print_line, print_table
+from trimaran.cli.terminal.output import as_usage_error, print_json, print_line, print_table
 
 Pattern = Annotated[str, Parameter(help="A name pattern with * wildcards, or an access key's id.")]
 _COLUMNS = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
@@ -77,10 +77,8 @@ def set_(
     trimaran quotas set TRIABCDEFGHIJKLMNOPQ --requests-per-s 2000
     ```
     """
-    try:
+    with as_usage_error("--stored-bytes"):
         size = parse_size(stored_bytes)
-    except ValueError as error:
-        raise UsageError(f"--stored-bytes: {error}") from None
     limits = (queues, topics, schedules, registrations, size, requests_per_s)
     response = Client(url).request(
         "PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)), returns=QuotaPutOut

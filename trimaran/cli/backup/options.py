@@ -15,7 +15,7 @@ from cyclopts import Parameter
 from trimaran.api.http.times import timestamp
 from trimaran.api.input.values import parse_path, parse_time
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_stderr, printable
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, as_usage_error, print_stderr, printable
 from trimaran.cluster.backup.catalog import Catalog, Point, catalogs_in
 from trimaran.cluster.backup.destination import Destination, Directory
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
@@ -58,10 +58,8 @@ def open_destination(location: str, check_space: SpaceCheck = no_check) -> Desti
         return Bucket(location)
     if "://" in location or location.lower().startswith("s3:"):
         raise UsageError(f"{printable(location)} is not a destination: give a directory, or s3://BUCKET/PREFIX")
-    try:
+    with as_usage_error("the destination is invalid"):
         return Directory(parse_path(location), check_space)
-    except ValueError as error:
-        raise UsageError(f"the destination is invalid: {error}") from None
 
 
 def open_codec(key: Path | None, plain: bool) -> Codec:

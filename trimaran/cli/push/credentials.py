@@ -8,7 +8,7 @@ from pathlib import Path
 from trimaran.api.input.headers import parse_headers
 from trimaran.api.input.text import nonblank_lines
 from trimaran.cli.terminal.files import read_text
-from trimaran.cli.terminal.output import UsageError
+from trimaran.cli.terminal.output import UsageError, as_usage_error
 
 
 def read_headers(flags: Sequence[str], file: Path | None, *, removes_all: bool) -> dict[str, str] | None:
@@ -18,13 +18,11 @@ def read_headers(flags: Sequence[str], file: Path | None, *, removes_all: bool) 
     if removes_all:
         raise UsageError("--no-headers cannot be combined with --header or --headers-file")
     lines = [] if file is None else nonblank_lines(read_text(file))
-    try:
+    with as_usage_error():
         # An empty pipe usually means that the command before it has failed.
         if file is not None and not parse_headers(lines):
             raise UsageError("--headers-file has no headers. To remove them all, use --no-headers")
         return parse_headers([*lines, *flags])
-    except ValueError as error:
-        raise UsageError(str(error)) from None
 
 
 def read_secret(file: Path | None) -> str | None:

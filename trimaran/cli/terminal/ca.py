@@ -8,7 +8,7 @@ from functools import cache
 from pathlib import Path
 
 from trimaran.api.input.values import parse_path
-from trimaran.cli.terminal.output import CA_VARIABLE, UsageError
+from trimaran.cli.terminal.output import CA_VARIABLE, UsageError, as_usage_error
 from trimaran.cli.terminal.saved_key import key_file
 from trimaran.client.pem import context_trusting
 
@@ -16,10 +16,8 @@ from trimaran.client.pem import context_trusting
 def ca_file() -> Path | None:
     """Return the file of trusted CA certificates, or None to use the system's. Raises `UsageError`."""
     if given := os.environ.get(CA_VARIABLE, "").strip():
-        try:
+        with as_usage_error(f"--ca or {CA_VARIABLE}"):
             return parse_path(given)
-        except ValueError as error:
-            raise UsageError(f"--ca or {CA_VARIABLE}: {error}") from None
     own = key_file().with_name("ca.crt")
     return own if own.exists() else None
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import IntEnum
 from itertools import starmap
@@ -47,6 +48,15 @@ class UsageError(CommandError):
     """The command line is wrong; nothing was done."""
 
     code = Exit.USAGE
+
+
+@contextmanager
+def as_usage_error(subject: str = "") -> Iterator[None]:
+    """Turn a `ValueError` into a `UsageError`, whose message begins with `subject` if that is given."""
+    try:
+        yield
+    except ValueError as error:
+        raise UsageError(f"{subject}: {error}" if subject else str(error)) from None
 
 
 _LEVELS = {"trimaran": "error", "warning": "warning"}

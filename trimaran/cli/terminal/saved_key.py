@@ -9,7 +9,7 @@ from pathlib import Path
 from trimaran.api.input.admin_key import FILE_VARIABLE, AdminKey, read_admin_key
 from trimaran.api.input.container import in_container
 from trimaran.api.input.text import decode_text
-from trimaran.cli.terminal.output import CommandError, UsageError
+from trimaran.cli.terminal.output import CommandError, UsageError, as_usage_error
 from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE, TemporaryKey, find_key
 from trimaran.storage.base.private_files import write_atomically
 
@@ -30,10 +30,8 @@ def authorization() -> str | None:
 
 def credentials() -> str | TemporaryKey:
     """Return this user's key or token, as a client's `key`; empty without one. Raises `UsageError`."""
-    try:
+    with as_usage_error():
         return find_key(saved_key())
-    except ValueError as error:
-        raise UsageError(str(error)) from None
 
 
 def saved_key() -> str | None:
@@ -61,10 +59,8 @@ def saved_key() -> str | None:
 def _admin_key() -> AdminKey | None:
     """Return the first admin key in a node's environment, so that commands work in the node's container."""
     file = os.environ.get(FILE_VARIABLE, "").strip()
-    try:
+    with as_usage_error():
         return read_admin_key(os.environ, Path(file) if file else None)
-    except ValueError as error:
-        raise UsageError(str(error)) from None
 
 
 def missing_key_remedy() -> str:
