@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import signal
 import time
 from math import inf
 from pathlib import Path
@@ -48,6 +47,7 @@ from trimaran.cluster.runtime.process import (
     exit_on_unhandled_error,
     fail,
     forever,
+    stop_event,
 )
 from trimaran.storage.base.disk import UnusableError, WrongSettingError, free_bytes
 from trimaran.storage.base.key_file import read_keys
@@ -279,10 +279,7 @@ class ReplicaProcess:
         applied_index = self._replica.report().applied_index
         cluster = None if hello.blank else hello.cluster
         _log.info("shard started", listen=listen, cluster=cluster, applied_index=applied_index)
-        stopped = asyncio.Event()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, stopped.set)
-        await stopped.wait()
+        await stop_event().wait()
         await self._hand_over()
         if not self._assignment.is_retired:
             drained = loop.create_task(self._gateways.wait_for_local_gateways())  # the supervisor's timeout bounds this

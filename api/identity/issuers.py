@@ -27,7 +27,7 @@ from trimaran.api.identity.errors import (
 )
 from trimaran.api.identity.issuer_client import FetchError, get, read_file
 from trimaran.api.input.issuers import IssuerSettings
-from trimaran.cluster.runtime.process import forever
+from trimaran.cluster.runtime.process import cancel_all, forever
 from trimaran.storage.records import Trust
 
 if TYPE_CHECKING:
@@ -252,9 +252,7 @@ class Issuers(dict[str, Issuer]):
 
     async def stop(self, _: web.Application) -> None:
         """Stop fetching."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
 
     async def identify(self, text: str) -> Identity:
         """Verify a workload's token with the issuer that it names. Raises `IdentityError`."""
@@ -281,9 +279,7 @@ class Issuers(dict[str, Issuer]):
                 except IdentityError as error:
                     failures.append(error)
         finally:
-            for task in attempts:
-                task.cancel()
-            await asyncio.gather(*attempts, return_exceptions=True)
+            await cancel_all(attempts)
         # Report the most specific failure.
         for kind in (InvalidClaimError, IssuerUnavailableError, UnknownSigningKeyError, UnverifiedTokenError):
             for failure in failures:

@@ -19,6 +19,7 @@ from trimaran.api.push.stored_targets import all_pages
 from trimaran.api.push.target import Target
 from trimaran.api.push.window import Window
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.runtime.process import cancel_all
 from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.push.queries import GetPushVersion, ListPushTargets, PushTargetInfo
@@ -62,9 +63,7 @@ class Pusher:
                 step(consumer)
             if self._running:
                 await asyncio.wait(self._running, timeout=timeout_s)
-        for task in self._running:
-            task.cancel()
-        await asyncio.gather(*self._running, return_exceptions=True)
+        await cancel_all(self._running)
 
     async def _follow(self, shard: int) -> None:
         client = self._router.client_of(shard)

@@ -46,7 +46,7 @@ from trimaran.cluster.network.wire import (
 from trimaran.cluster.presence import Announcer
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.sync_times import Allowance
-from trimaran.cluster.runtime.process import forever
+from trimaran.cluster.runtime.process import cancel_all, forever
 from trimaran.storage.levels import LEVEL_MAX
 
 NO_QUORUM_S = 0.3
@@ -145,10 +145,7 @@ class Links:
 
     async def close(self) -> None:
         """Close every connection."""
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks.values())
 
     def of(self, name: str) -> Link | None:
         """Return the link to a replica, or None if the replica is unknown."""

@@ -24,7 +24,7 @@ from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, PING, RAFT, REFUSED, REMOVED, Hello, hello_decoder
 from trimaran.cluster.raft.messages import Message, encode_message
 from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
-from trimaran.cluster.runtime.process import forever
+from trimaran.cluster.runtime.process import cancel_all, forever
 
 PING_S = 0.125
 """Interval after which an idle connection is sent a ping, so that silence indicates a failure. Heartbeats are slightly
@@ -115,9 +115,7 @@ class Peers:
     async def close(self) -> None:
         """Close all connections. No further callbacks are made."""
         self._is_closed = True
-        for task in self._tasks.values():
-            task.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await cancel_all(self._tasks.values())
         for connection in list(self._inbound.values()):
             connection.close()
 

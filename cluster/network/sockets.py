@@ -14,7 +14,7 @@ import os
 import socket
 import ssl
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any
@@ -26,7 +26,7 @@ from trimaran.cluster.network.tcp_state import has_peer_left, since_sent_s, stal
 from trimaran.cluster.network.tls import Tls, describe_error
 from trimaran.cluster.network.wire import HELLO_TIMEOUT_S
 from trimaran.cluster.raft.names import node_of
-from trimaran.cluster.runtime.process import RateLimitedWarning, forever
+from trimaran.cluster.runtime.process import RateLimitedWarning, cancel_all, forever
 
 UNIDENTIFIED_MAX = 64
 """Maximum number of unidentified connections: about as many as gateways and replicas open at once after a restart. Each
@@ -188,12 +188,12 @@ class Listener(ABC):
     async def close(self, timeout_s: float = 0.0) -> None:
         """Stop accepting, and drop the connections that are still unidentified after `timeout_s`."""
         self._closed = True
-        await _cancel(self._tasks)
+        await cancel_all(self._tasks)
         for listening in self._sockets:
             listening.close()
         if self._unidentified and timeout_s:
             await asyncio.wait(self._unidentified, timeout=timeout_s)
-        await _cancel(list(self._unidentified))
+        await cancel_all(list(self._unidentified))
 
     async def _accept_on(self, listening: socket.socket) -> None:
         while True:
@@ -233,12 +233,6 @@ class Listener(ABC):
                 del self._unidentified[task]
                 task.cancel("too many connections have not sent a hello")
             await asyncio.sleep(0 if is_stalled else SLOT_POLL_S)
-
-
-async def _cancel(tasks: Sequence[asyncio.Task[None]]) -> None:
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 class ShardListener(Listener):

@@ -12,7 +12,7 @@ import signal
 import ssl
 import sys
 import time
-from collections.abc import Coroutine
+from collections.abc import Collection, Coroutine
 from math import inf
 from typing import Any, NoReturn
 
@@ -186,6 +186,21 @@ def _is_late_tls_write(error: BaseException, context: dict[str, Any]) -> bool:
         and isinstance(error, RuntimeError)
         and str(error).endswith("the handler is closed")
     )
+
+
+def stop_event() -> asyncio.Event:
+    """Handle SIGTERM and SIGINT in the running loop, and return the event that they set."""
+    event = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, event.set)
+    return event
+
+
+async def cancel_all(tasks: Collection[asyncio.Future[Any]]) -> None:
+    """Cancel the tasks and wait until they have ended, ignoring their errors."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def forever(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -22,7 +22,7 @@ import structlog
 
 from trimaran.cluster.runtime.forking import UNKNOWN_EXIT, Process, start
 from trimaran.cluster.runtime.frozen import kill_when_frozen
-from trimaran.cluster.runtime.process import EXIT_DISK_FAILED, EXIT_FAILED
+from trimaran.cluster.runtime.process import EXIT_DISK_FAILED, EXIT_FAILED, stop_event
 
 POLL_S = 0.25
 """Interval at which the optional children are compared with those that are wanted."""
@@ -86,9 +86,7 @@ async def supervise(
     throughout, and are restarted like optional ones.
     """
     loop = asyncio.get_running_loop()
-    stopping = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopping.set)
+    stopping = stop_event()
     running: dict[str, Process] = {}
     keepers: list[asyncio.Task[None]] = []
     restarters: list[asyncio.Task[int]] = []

@@ -22,7 +22,7 @@ from trimaran.cli.definitions.reader import DefinitionsFile
 from trimaran.cli.shards.local import create_shards, prefix_of
 from trimaran.cli.terminal.output import CommandError, print_line, print_stderr
 from trimaran.cluster.runtime import forking
-from trimaran.cluster.runtime.process import die_with_parent, python
+from trimaran.cluster.runtime.process import die_with_parent, python, stop_event
 from trimaran.storage.base.private_files import ensure_private_folder
 
 RAFT_PORT_OFFSET = 100
@@ -130,9 +130,7 @@ async def run_local(
     for node in cluster if fresh else ():
         shutil.rmtree(data / node.name, ignore_errors=True)
     has_data = (data / cluster[0].name).exists()
-    stopping = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stopping.set)
+    stopping = stop_event()
     _preload()
     try:
         for node in cluster:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import sys
 
 import msgspec
@@ -37,6 +36,7 @@ from trimaran.cluster.runtime.process import (
     forever,
     raise_descriptor_limit,
     reuse_memory,
+    stop_event,
 )
 from trimaran.cluster.runtime.watchdog import watchdog
 from trimaran.cluster.shards.controller import Controller
@@ -139,9 +139,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     if gateway.state_descriptor is not None:
         tasks.append(forever(report_state(gateway.state_descriptor, gateway.number, ServiceState(client).read)))
     _log.info("gateway started", http=config.http)
-    stopped = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopped.set)
+    stopped = stop_event()
     with watchdog(limit_s=STUCK_CPU_S):
         await stopped.wait()
     await server.close()
