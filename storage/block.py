@@ -97,13 +97,11 @@ def messages_in(block: bytes | memoryview, count: int, offset: int = 0) -> Itera
     return messages_at(table(block, count, offset), memoryview(block)[offset + ROW_BYTES * count :])
 
 
-def messages_between(
-    block: bytes | memoryview, count: int, first: int, last: int, offset: int = 0
-) -> Iterator[StoredMessage]:
-    """Verify and yield messages `first` … `last - 1` of the block at `offset`. Raises `BadChecksumError`."""
+def messages_between(block: bytes | memoryview, count: int, first: int, last: int) -> Iterator[StoredMessage]:
+    """Verify and yield messages `first` … `last - 1` of a block. Raises `BadChecksumError`."""
     view = memoryview(block)
-    rows = _table(last).unpack_from(view, offset)
-    begin = offset + ROW_BYTES * count + sum(rows[0 : 3 * first : 3]) + sum(rows[1 : 3 * first : 3])
+    rows = _table(last).unpack_from(view)
+    begin = ROW_BYTES * count + sum(rows[0 : 3 * first : 3]) + sum(rows[1 : 3 * first : 3])
     return messages_at(rows[3 * first :], view[begin:])
 
 

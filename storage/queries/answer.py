@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from trimaran.storage.base.protocols import State
-from trimaran.storage.operations.access_keys import AccessKeyQuery
 from trimaran.storage.operations.aws import GetAwsState, ListSigningKeys
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.entry import Outcome, Query
@@ -72,32 +71,18 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
         return BackupStatus(find_last_backup(state), find_restore(state)), b""
     if isinstance(query, FindIdempotencyKey):
         return IdempotencyKeyFound(stored_fingerprint(state, query.key)), b""
-    return _answer(state, query), b""
-
-
-def _answer(
-    state: State,
-    query: QueueQuery
-    | TopicQuery
-    | ScheduleQuery
-    | RedriveQuery
-    | RegistrationQuery
-    | QuotaQuery
-    | AccessKeyQuery
-    | SearchQuery,
-) -> Outcome:
     if isinstance(query, QueueQuery):
-        return queues.answer(state, query)
+        return queues.answer(state, query), b""
     if isinstance(query, TopicQuery):
-        return topics.answer(state, query)
+        return topics.answer(state, query), b""
     if isinstance(query, ScheduleQuery):
-        return schedules.answer(state, query)
+        return schedules.answer(state, query), b""
     if isinstance(query, RedriveQuery):
-        return redrive.answer(state, query)
+        return redrive.answer(state, query), b""
     if isinstance(query, RegistrationQuery):
-        return registrations.answer(state, query)
+        return registrations.answer(state, query), b""
     if isinstance(query, QuotaQuery):
-        return quotas.answer(state)
+        return quotas.answer(state), b""
     if isinstance(query, SearchQuery):
-        return search.answer(state, query)
-    return access_keys.answer(state)
+        return search.answer(state, query), b""
+    return access_keys.answer(state), b""

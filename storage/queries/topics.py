@@ -23,6 +23,7 @@ from trimaran.storage.operations.topics import (
     SubscriptionList,
     TopicInfo,
     TopicList,
+    TopicQuery,
     Verdict,
     Verdicts,
 )
@@ -30,8 +31,6 @@ from trimaran.storage.placement import listed
 from trimaran.storage.records import Placed, Routed, Topic
 from trimaran.storage.roles import TOPICS
 from trimaran.storage.work.backup import skipped_ids
-
-TopicQuery = GetTopic | ListTopics | ListSubscriptions | PreviewPublish | GetRoutes
 
 
 def answer(state: State, query: TopicQuery) -> Outcome:
