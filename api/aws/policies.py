@@ -49,12 +49,17 @@ class Policy:
         return msgspec.json.encode(self._document | {"Statement": self.statements}).decode() if self.statements else ""
 
 
+def json_object(text: str) -> dict[str, Any] | None:
+    """Decode a JSON object. Return None for any other text."""
+    try:
+        return msgspec.json.decode(text, type=dict[str, Any])
+    except (msgspec.MsgspecError, RecursionError):
+        return None
+
+
 def has_deny(policy: str) -> bool:
     """Whether a stored policy has a `Deny` statement. Release 0.3.0 also stored text that is not a policy."""
-    try:
-        statements = Policy(msgspec.json.decode(policy, type=dict[str, Any])).statements
-    except (msgspec.MsgspecError, RecursionError):
-        return False
+    statements = Policy(json_object(policy) or {}).statements
     return any(isinstance(each, dict) and each.get("Effect") == "Deny" for each in statements)
 
 

@@ -12,6 +12,7 @@ from trimaran.api.aws.attributes import is_number
 from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError, sns
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, queue_of_arn, subscription_name
+from trimaran.api.aws.policies import json_object
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.delivery_policies import effective_policy
 from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
@@ -219,14 +220,6 @@ def redrive_policy(queue: str, location: Location = DEFAULT_LOCATION) -> str:
 def dead_letter_target(policy: str) -> str:
     """Return the queue in a validated `RedrivePolicy`, or an empty string if there is no policy."""
     return (queue_of_arn(msgspec.json.decode(policy)["deadLetterTargetArn"]) or "") if policy else ""
-
-
-def json_object(text: str) -> dict[str, Any] | None:
-    """Decode a JSON object. Return None for any other text."""
-    try:
-        return msgspec.json.decode(text, type=dict[str, Any])
-    except (msgspec.MsgspecError, RecursionError):
-        return None
 
 
 # --- messages ---------------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.calls import Call, IdempotencyKey
 from trimaran.api.aws.endpoint import SUBSCRIPTION_NAMES, base_url
 from trimaran.api.aws.errors import AwsError
-from trimaran.api.aws.sns.checks import json_object
+from trimaran.api.aws.policies import json_object
 from trimaran.api.aws.sns.http_subscriptions import POLICY, apply_topic_policy
 from trimaran.api.aws.sns.topic_attributes import (
     DATA_PROTECTION,

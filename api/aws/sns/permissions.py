@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.api.aws.policies import ACCOUNT, VERSION, Policy
+from trimaran.api.aws.policies import ACCOUNT, VERSION, Policy, json_object
 from trimaran.api.aws.sns import shapes
-from trimaran.api.aws.sns.checks import invalid, json_object
+from trimaran.api.aws.sns.checks import invalid
 
 _OWNER_ACTIONS = (
     *("GetTopicAttributes", "SetTopicAttributes", "AddPermission", "RemovePermission", "DeleteTopic", "Subscribe"),

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import Any
-
-import msgspec
 
 from trimaran.api.aws.calls import invalid, missing
 from trimaran.api.aws.errors import sqs
-from trimaran.api.aws.policies import ACCOUNT, VERSION, Policy
+from trimaran.api.aws.policies import ACCOUNT, VERSION, Policy, json_object
 
 ACTIONS = frozenset(
     {"*", "ChangeMessageVisibility", "DeleteMessage", "GetQueueAttributes", "GetQueueUrl"}
@@ -61,7 +58,5 @@ def without_permission(policy: str, arn: str, label: str) -> str:
 
 def _read(policy: str, arn: str) -> Policy:
     """Decode a stored policy. One that is missing, or that release 0.3.0 stored unchecked, counts as empty."""
-    try:
-        return Policy(msgspec.json.decode(policy, type=dict[str, Any]))
-    except (msgspec.MsgspecError, RecursionError):
-        return Policy({"Version": VERSION, "Id": f"{arn}/SQSDefaultPolicy"})
+    document = json_object(policy)
+    return Policy({"Version": VERSION, "Id": f"{arn}/SQSDefaultPolicy"} if document is None else document)
