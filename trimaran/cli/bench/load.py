@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from contextlib import nullcontext
 from typing import Annotated, Any, Literal
@@ -114,8 +113,7 @@ def run(
         finally:
             load.close()
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(work())
+    return uvloop.run(work())
 
 
 def show(plan: LoadPlan, results: list[LoadResult], verdict: Verdict) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 import shutil
 import socket
@@ -104,8 +103,7 @@ def _run(
         progress = (lambda _: None) if quiet else print_stderr
         return await compare(apis, rounds=rounds, connections=connections, body_bytes=body_bytes, progress=progress)
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(work())
+    return uvloop.run(work())
 
 
 async def _create(url: str, queue: str) -> str:
