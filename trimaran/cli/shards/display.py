@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from trimaran.api.input.losses import counted
 from trimaran.api.input.values import approximate_size
 from trimaran.api.native.admin.shards.wording import (
     OVERLAP_NOTE,
@@ -118,13 +119,9 @@ def _effect(step: PlannedTask) -> str:
     parts = []
     if step["task"]["kind"] == "split":
         by_kind = {"queue": load["queues"], "topic": load["topics"], "schedule": load["schedules"]}
-        counts = [_count(count, kind) for kind, count in by_kind.items() if count]
+        counts = [counted(count, kind) for kind, count in by_kind.items() if count]
         totals = [f"{load['messages_per_s']:,.0f} msg/s", f"{approximate_size(load['stored_bytes'])} stored"]
         parts.append(", ".join(counts + totals) if counts else "no queue has such a name yet")
     if step["copied_bytes"]:
         parts.append(f"each new replica copies up to {approximate_size(step['copied_bytes'])}")
     return "; ".join(parts)
-
-
-def _count(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
