@@ -30,7 +30,7 @@ from trimaran.storage.levels import CALENDAR_LEVEL
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
-from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.refusals import FILTER_LIMIT, Refused
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.queries.summary import digest_of
 from trimaran.storage.settings import QueueSettings
@@ -231,6 +231,8 @@ class Run:
             raise ClusterError("not_done", sent.outcome.code)  # a disk was full, and has not been measured again yet
         sent_s = self.now_s
         received = await waiting
+        if isinstance(received.outcome, Refused) and received.outcome.code == FILTER_LIMIT:
+            raise ClusterError("not_done", FILTER_LIMIT)  # the filters of earlier probes are still indexed
         assert isinstance(sent.outcome, Sent)
         assert isinstance(received.outcome, Received)
         if not received.outcome.deliveries or self.now_s - max(sent_s, self._elected_s) > WAKE_S:
