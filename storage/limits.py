@@ -286,6 +286,9 @@ are none, new notes are discarded, so that acks still succeed.
 TRACEBACK_BYTES_MAX = 16 * 1024
 """Maximum size of a nack's traceback: about 80 frames of Python."""
 
+TRACEBACK_BATCH_BYTES_MAX = 1024 * 1024
+"""Maximum size of the tracebacks that one nack or one redrive step writes, so that it does not stall the shard."""
+
 TRACEBACKS_BYTES_MAX = 256 * 1024 * 1024
 """Maximum total size of a queue's tracebacks. Beyond it, new ones are discarded, so that nacks still succeed."""
 

@@ -134,7 +134,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.MESSAGE_LEASED: (
         409,
         "The message is leased",
-        "Wait until its lease ends. If its consumer hangs, take it back: trimaran message release QUEUE ID.",
+        "Wait until its lease ends; GET …/why shows when. If its consumer hangs: trimaran message release QUEUE ID.",
     ),
     refusals.FILTER_NOT_ALLOWED: (
         409,

@@ -210,10 +210,13 @@ class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=50):
     """Only ids above this one."""
 
 
-class GroupByTask(GroupDeadLetters, frozen=True, tag=168):
-    """Also separate the groups by the task that each body names. The outcome is a `TaskGroups`."""
+class GroupByTask(Returns["DeadLetterGroups"], frozen=True, tag=168):
+    """Like `GroupDeadLetters`, but also by the task that each body names. The outcome is a `TaskGroups`."""
 
     traits = Traits(TASK_VIEWS_LEVEL, Right.READ, Scope.QUEUE)
+
+    queue: str
+    after: int = 0
 
 
 class RedriveTask(msgspec.Struct, array_like=True, frozen=True, tag=16):

@@ -44,7 +44,7 @@ from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.queries.task_names import task_name
 from trimaran.storage.records import DEAD, Chunk, DeadLetterInfo, Queue, Redrive, RedriveFilter, Segment
 from trimaran.storage.rules.redrive import destination, is_dead_letter, is_undoable
-from trimaran.storage.work import rates
+from trimaran.storage.work import rates, tracebacks
 from trimaran.storage.work.segments import message_sizes
 
 BYTES_PER_SEGMENT = 2048
@@ -57,7 +57,7 @@ def answer(state: State, query: RedriveQuery, budget: Budget | None = None) -> O
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
-    if isinstance(query, PreviewRedrive | GroupDeadLetters) and not 0 <= query.after < ID_END:
+    if isinstance(query, PreviewRedrive | GroupDeadLetters | GroupByTask) and not 0 <= query.after < ID_END:
         return Refused(MALFORMED)
     match query:
         case GetRedrive():
@@ -70,7 +70,7 @@ def answer(state: State, query: RedriveQuery, budget: Budget | None = None) -> O
             return RedriveTasks([RedriveTask(queue.name, each) for each in reversed(known)])
         case PreviewRedrive():
             return _preview(state, queue, query, budget or Budget())
-        case GroupDeadLetters():
+        case GroupDeadLetters() | GroupByTask():
             return _group(state, queue, query)
 
 
@@ -270,6 +270,7 @@ def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
         # A gateway has accepted this filter, so that gateway must run another release.
         return StepRedrive(number, task, redrive.step, [], redrive.after, cause=REDRIVE_FILTER)
     choose = _chooser(queue, redrive.to, redrive.patterns)
+    messages_max = tracebacks.movable(state, number, messages_max)
     scan = _Scan(state, queue, redrive.after, redrive.until_id, wanted, choose, messages_max, budget)
     return StepRedrive(number, task, redrive.step, scan.runs, scan.upto, 0, scan.looked, scan.held)
 
@@ -284,6 +285,7 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
     if queue is None or queue.number != moved.number:
         return step
     after = max(redrive.after, moved.first_id - 1)
+    messages_max = tracebacks.movable(state, queue.number, messages_max)
     wanted = compiled_filter(RedriveFilter(), read_level(state))
 
     def choose(segment: Segment) -> str:
@@ -297,7 +299,7 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
 # --- grouped ----------------------------------------------------------------------------------------------------------
 
 
-def _group(state: State, queue: Queue, query: GroupDeadLetters) -> DeadLetterGroups:
+def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> DeadLetterGroups:
     groups: dict[tuple[str, str, str], DeadLetterGroup] = {}
     left = REDRIVE_LOOK_SEGMENTS_MAX
     after = query.after
@@ -323,7 +325,7 @@ def _group(state: State, queue: Queue, query: GroupDeadLetters) -> DeadLetterGro
     return DeadLetterGroups(list(groups.values()), after, complete)
 
 
-def _runs(state: State, queue: Queue, query: GroupDeadLetters) -> Iterator[_Run]:
+def _runs(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> Iterator[_Run]:
     """Yield the ids that are counted together: those of a segment, or of one dead letter if tasks matter."""
     for chunk_id, chunk, segment in segments_after(state, queue, query.after):
         ids = range(max(chunk_id + segment.first, query.after + 1), chunk_id + segment.first + segment.count)

@@ -8,12 +8,18 @@ from __future__ import annotations
 
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
-from trimaran.storage.limits import TRACEBACKS_BYTES_MAX
+from trimaran.storage.limits import TRACEBACK_BATCH_BYTES_MAX, TRACEBACK_BYTES_MAX, TRACEBACKS_BYTES_MAX
 
 
 def read(state: State, number: int, message_id: int) -> str:
     """Return the traceback of a message of the queue `number`; empty if it has none."""
     return (state.get(keys.traceback_prefix(number) + keys.u64(message_id)) or b"").decode()
+
+
+def movable(state: State, number: int, wanted: int) -> int:
+    """Return how many of `wanted` messages one operation may move out of the queue `number`."""
+    has_any = int.from_bytes(state.get(keys.traceback_prefix(number)) or b"") > 0
+    return min(wanted, TRACEBACK_BATCH_BYTES_MAX // TRACEBACK_BYTES_MAX) if has_any else wanted
 
 
 def put(state: State, number: int, message_id: int, text: bytes) -> None:

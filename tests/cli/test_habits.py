@@ -128,3 +128,8 @@ async def test_receive_prints_bare_bodies_and_escapes_them_in_a_terminal(trimara
 async def test_mistyped_setting_gets_a_suggestion(trimaran):
     code, _, error = await trimaran("queues", "set", "jobs", "leas=1m")
     assert (code, "did you mean lease?" in error.lower()) == (1, True)
+
+
+async def test_unknown_route_suggests_an_upgrade(trimaran, monkeypatch):
+    monkeypatch.setattr("trimaran.cli.message._path", lambda *_: "/v1/from-a-later-release")
+    assert "newer release" in (await trimaran("message", "release", "jobs", "1"))[2]

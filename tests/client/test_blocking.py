@@ -42,8 +42,10 @@ def test_blocking_and_async_classes_have_the_same_methods() -> None:
         "start_release",
         "logs_failure",
         "mark_lost",
+        "post_nack",
         "settle",
         "starts_span",
+        "traceback",
     }
     inner |= {alias for aliases in ATTRIBUTES.values() for alias in aliases}
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))

@@ -17,6 +17,12 @@ from trimaran.testing import InMemoryCluster
 MESSAGE = "/v1/queues/q/messages/1"
 
 
+@pytest.fixture(autouse=True)
+def uncaptured_log(caplog):
+    """pytest-xdist cannot pass on a captured log that has a lone surrogate."""
+    caplog.set_level("CRITICAL", "trimaran")
+
+
 def charge(kind=ValueError):
     password = "hunter" + str(2)
     try:
@@ -152,3 +158,22 @@ async def test_task_records_where_it_failed_or_was_stuck():
             traceback = (await client.request("GET", f"/v1/queues/tasks/messages/{job.id}"))["traceback"]
             assert f"in {name}\n" in traceback
             assert "in _attempt" not in traceback
+
+
+async def test_large_batch_stores_a_mebibyte_of_tracebacks_in_all(client):
+    receipts = [each.receipt for each in await received(client, 128)]
+    await client.request("POST", "/v1/queues/q/nack", {"receipts": receipts, "traceback": "x" * TRACEBACK_BYTES_MAX})
+    assert len((await client.request("GET", MESSAGE))["traceback"]) * 128 == 2**20
+
+
+def test_traceback_of_a_task_starts_in_the_application():
+    app = App()
+
+    @app.task(name="pay", queue="q", attempts=1)
+    def pay() -> None:
+        raise ValueError
+
+    with InMemoryCluster(app) as client:
+        pay.enqueue()
+        client.run_until_idle()
+        assert client.request("GET", MESSAGE)["traceback"].splitlines()[1].endswith("in pay")

@@ -54,12 +54,14 @@ async def test_script_gets_a_warning_and_keeps_its_exit_code(operator, command):
 
 @pytest.mark.parametrize("command", COMMANDS)
 @pytest.mark.parametrize(
-    ("answer", "flags", "code", "left"), [("n", [], 1, 42), ("y", [], 0, 5), ("n", ["--yes"], 0, 5)]
+    ("answer", "flags", "code", "left"),
+    [("n", [], 1, 42), ("y", [], 0, 5), ("n", ["--yes"], 0, 5), ("n", ["--json"], 0, 5)],
 )
 async def test_terminal_asks_only_before_a_loss(operator, monkeypatch, command, answer, flags, code, left):
     operator.answer_in_terminal(monkeypatch, answer)
     assert "Continue?" not in await operator.run("queues", "set", "a", "retention=3h")
-    assert LOSS in await operator.run("queues", *command, *flags, code=code)
+    await operator.run("queues", *command, *flags, code=code)
+    assert LOSS in operator.err
     assert await remaining(operator) == left
 
 

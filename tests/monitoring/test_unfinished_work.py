@@ -104,3 +104,25 @@ def test_long_task_timeout_raises_the_lease_warning(timeout, given, expected_s):
 
     with InMemoryCluster(app, worker=False) as client:
         assert client.queue("q").info()["settings"]["lease_warning_ms"] == 1000 * expected_s
+
+
+async def test_worker_keeps_a_shorter_lease_warning_and_says_how_to_raise_it(caplog):
+    app = App()
+
+    @app.task(name="encode", queue="q", timeout=7200)
+    async def encode() -> None:
+        pass
+
+    async with InMemoryCluster() as client:
+        await app.create_queue(queue := await client.queue("q", str).create(lease_warning=1060))
+        assert (await queue.info())["settings"]["lease_warning_ms"] == 1_060_000
+    assert "trimaran queues set q lease_warning=7260s" in caplog.text
+
+
+def test_overflow_during_the_first_job_is_not_reported(stage):
+    queue = stage.client.queue("q").create(messages_max=2, overflow="drop_oldest")
+    queue.send(0)
+    stage.held["q"] = queue.receive_batch()
+    for number in range(3):
+        queue.send(number)
+    assert (queue.info()["counts"]["dropped"], stage.problems()) == (2, {})

@@ -4,11 +4,14 @@ import pytest
 
 from tests.storage import test_notes
 from tests.storage.test_notes import receive, reported, send
+from trimaran.storage.filters.budget import Budget
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage, GetMessage
 from trimaran.storage.operations.queues import PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
+from trimaran.storage.operations.redrive import StartRedrive
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.queries.answer import answer
+from trimaran.storage.queries.redrive import next_step
 from trimaran.storage.settings import QueueSettings
 
 life = test_notes.life
@@ -79,3 +82,13 @@ def test_traceback_displaces_neither_progress_nor_result(life, monkeypatch):
     assert reported(life, 1) == ("ready", "half")
     life.add(1, Ack("a", [Claim(receive(life), 1, 1)], notes={1: "all"}))
     assert reported(life, 1) == ("acked", "all")
+
+
+@pytest.mark.parametrize(("text", "count"), [("", 5), ("line 1", 2)])
+def test_redrive_step_moves_a_limited_size_of_tracebacks(life, monkeypatch, text, count):
+    monkeypatch.setattr("trimaran.storage.work.tracebacks.TRACEBACK_BATCH_BYTES_MAX", 2 * 16 * 1024)
+    send(life, 5)
+    life.add(1, Receive("a", 100, 1000, 77))
+    life.add(1, Nack("a", [Claim(77, 1, 5)], give_up=True, traceback=text))
+    life.add(1, StartRedrive("a"))
+    assert next_step(life.stores[0], 2**60, Budget()).looked == count

@@ -158,7 +158,7 @@ def _app(is_listed: bool) -> App:
                 help="File with the CA certificates to trust for HTTPS. Default: the system's.",
             ),
         ] = None,
-        tsv: Annotated[bool, Parameter(help="Print tables as tab-separated values, without headings.")] = False,
+        tsv: Annotated[bool, Parameter(negative="", help="Print tables as tab-separated rows.")] = False,
     ) -> int:
         """Handle the options that all commands share."""
         TSV.set(tsv)

@@ -100,7 +100,7 @@ def create(
         if refused.slug != "queue-exists":
             raise
         may_change = all(value is None for value in given.values())
-        response = _update_existing(client, queue, settings, may_change=may_change, yes=yes)
+        response = _update_existing(client, queue, settings, may_change=may_change, yes=yes or json)
     print_json(response) if json else print_line(f"queue {printable(queue)} is ready")
     _warn(response)
 
@@ -142,7 +142,7 @@ def set_settings(
     trimaran queues set orders lease=1m dead_letter_queue=dead
     ```
     """
-    response = _change(Client(url), queue, dict(_setting(text) for text in settings), yes=yes)
+    response = _change(Client(url), queue, dict(_setting(text) for text in settings), yes=yes or json)
     if json:
         print_json(response)
     else:

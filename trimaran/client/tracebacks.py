@@ -17,7 +17,7 @@ def format_traceback(error: BaseException) -> str:
     if trace is None and error.__cause__ is None:
         return ""
     try:
-        while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith("trimaran.tasks."):
+        while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith("trimaran."):
             trace = trace.tb_next
         parts = [shorten(part, PART_BYTES_MAX) for part in format_exception(type(error), error, trace)]
     except Exception:  # An exception's attributes can run any code, and must not prevent the nack.

@@ -398,13 +398,24 @@ class App(Aliased):
             if given:
                 await queue.declare(**given)
         tasks = [task for task in self.tasks.values() if task.queue == queue.name]
-        timeout_s = max((task.timeout_s or 0 for task in tasks), default=0)
-        # By default, the cluster reports an attempt as hung after 15 minutes.
-        if timeout_s >= 15 * 60 and (await queue.info())["settings"].get("lease_warning_ms") == 0:
-            with suppress(APIError):  # The access key or the cluster's level may not allow the change.
-                await queue.declare(lease_warning=timeout_s + 60)
+        if "lease_warning" not in given:
+            await _allow_duration(queue, max((task.timeout_s or 0 for task in tasks), default=0))
         needed = [task.retry.attempts or 0 for task in tasks]
         self.attempt_limits[queue.name] = await allow_attempts(queue, max(needed, default=0), given)
+
+
+async def _allow_duration(queue: AsyncQueue[Any], timeout_s: float) -> None:
+    """Keep the cluster from reporting an attempt as hung before its timeout. By default, it does after 15 minutes."""
+    if timeout_s < 15 * 60:
+        return
+    stored_ms = (await queue.info())["settings"].get("lease_warning_ms")  # None before level 11
+    if stored_ms == 0:
+        with suppress(APIError):  # The access key may not allow the change.
+            await queue.declare(lease_warning=timeout_s + 60)
+            return
+    if stored_ms is not None and stored_ms < 1000 * timeout_s:
+        remedy = f"trimaran queues set {queue.name} lease_warning={timeout_s + 60:.0f}s"
+        log.warning("long tasks may be reported as hung before their timeout. To prevent that, run: %s", remedy)
 
 
 async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:

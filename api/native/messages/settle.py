@@ -30,7 +30,13 @@ from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.settle_retries import PieceSubmitter
-from trimaran.storage.limits import ENTRY_COST_MAX, NOTE_BYTES_MAX, REASON_BYTES_MAX, TRACEBACK_BYTES_MAX
+from trimaran.storage.limits import (
+    ENTRY_COST_MAX,
+    NOTE_BYTES_MAX,
+    REASON_BYTES_MAX,
+    TRACEBACK_BATCH_BYTES_MAX,
+    TRACEBACK_BYTES_MAX,
+)
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack, spans_of
 from trimaran.storage.rights import Right
 
@@ -69,7 +75,7 @@ class NackIn(RequestBody):
     reason: Reason = ""
     failed: Annotated[bool, describe("If false, the delivery does not count as an attempt.")] = True
     give_up: Annotated[bool, describe("Dead-letter the messages now, even if attempts remain.")] = False
-    traceback: Annotated[str, describe(f"Where it failed. Only its last {TRACEBACK_BYTES_MAX} bytes are kept.")] = ""
+    traceback: Annotated[str, describe(f"Where it failed. At most its last {TRACEBACK_BYTES_MAX} bytes stay.")] = ""
 
     def essence(self) -> NackIn:
         """Omit the reason and the traceback."""
@@ -156,7 +162,8 @@ def nack_of(queue: str, params: NackIn, claims: list[Claim]) -> Nack:
     """Build the nack operation for these claims."""
     delay_ms = -1 if params.delay_ms is UNSET else params.delay_ms  # -1: use the queue's backoff
     reason = params.reason[:REASON_BYTES_MAX].encode()[:REASON_BYTES_MAX].decode(errors="ignore")
-    traceback = params.traceback[-TRACEBACK_BYTES_MAX:].encode()[-TRACEBACK_BYTES_MAX:].decode(errors="ignore")
+    size = min(TRACEBACK_BYTES_MAX, TRACEBACK_BATCH_BYTES_MAX // max(1, sum(claim.count for claim in claims)))
+    traceback = params.traceback[-size:].encode()[-size:].decode(errors="ignore")
     return Nack(queue, claims, delay_ms, reason, unseen=not params.failed, give_up=params.give_up, traceback=traceback)
 
 

@@ -210,7 +210,7 @@ def _count_leased(queue: QueueInfo) -> str:
 
 
 def _dead_letter_finding(queue: str, what: str, since_ms: int = 0) -> Finding:
-    remedy = "Check the reasons (--group-by task sums them up), fix the cause, and then redrive the messages."
+    remedy = "Check the reasons, fix the cause, and then redrive the messages."
     return Finding("dead-letters", "warning", what, remedy, f"trimaran redrive reasons {queue}", "", queue, since_ms)
 
 

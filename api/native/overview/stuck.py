@@ -120,7 +120,7 @@ class StuckWork(msgspec.Struct):
                 if now_ms - progress.newest_lease_ms > settings.old_lease_ms:
                     self.hung[name] = findings[-1]
         if (lost := progress.losses) and _may_report_losses(queue):
-            is_unattended = not lost.acked or now_ms - lost.first_ms > UNACKED_MS
+            is_unattended = not (lost.acked or queue.leased) or now_ms - lost.first_ms > UNACKED_MS
             if is_unattended and now_ms - lost.last_ms < LOSS_REPORTED_MS:
                 findings.append(_lost_messages(name, lost.count, lost.first_ms))
         if findings:
@@ -223,8 +223,8 @@ def _may_be_stuck(queue: QueueInfo) -> bool:
 def _old_lease(queue: str, message: StuckMessage) -> Finding:
     what = f"Message {message.message_id} of {queue} is still held by {message.consumer or 'an unnamed consumer'}"
     remedy = (
-        f"Find the process with trimaran consumers live {queue}. If it hangs, restart it or release the message. "
-        "If such long work is intended, raise the queue's lease_warning_ms."
+        "If its process hangs, restart it, or else release the message. If such long work is intended, raise the "
+        f"queue's lease_warning_ms. To find the process, run: trimaran consumers live {queue}."
     )
     command = f"trimaran message release {queue} {message.message_id}"
     return StuckFinding("lease-old", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id)

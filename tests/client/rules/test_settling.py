@@ -69,7 +69,9 @@ def test_failed_block_is_nacked_and_logged(
     (message,) = hold(cluster)
     message.logs_failure = logs_failure
     cluster.run(process(message, error))
-    assert [call.body for call in cluster.calls("ack", "nack")] == [{"receipts": ["r1"]} | fields]
+    (body,) = [dict(call.body) for call in cluster.calls("ack", "nack")]
+    assert ("in process" in body.pop("traceback", "")) == (not isinstance(error, RetryLater))
+    assert body == {"receipts": ["r1"]} | fields
     assert [record.levelname for record in caplog.records] == (levels if logs_failure else [])
 
 

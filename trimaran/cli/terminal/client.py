@@ -58,6 +58,8 @@ class Refused(CommandError):
                 problem["remedy"] = f"Check the name: trimaran {LISTED_BY[slug]} list"
             if slug.endswith("-not-found"):
                 problem["detail"] = f"{name}, in {problem['field']}" if is_step else name
+        elif (slug, status) == ("http", 404):
+            problem = problem | {"remedy": "Check --url. If it is right, this command needs a node of a newer release."}
         elif slug == "unauthorized" and (subtype_of(problem) == "key-required" or "remedy" not in problem):
             problem = problem | {"remedy": missing_key_remedy()}
         super().__init__(explain(status, problem))
