@@ -106,7 +106,6 @@ async def running_shop(directory: Path) -> AsyncIterator[Stage]:
     with chdir(Path(__file__).parent), patch.multiple("trimaran.testing.node", NAME="n1", HttpSettings=settings):
         shop = load_shop()
         with staging(shop.app) as stage, shop.ledger:
-            del shop.app.middleware[0]  # the test cluster's job log, which would appear in tracebacks
             async with AsyncClient(stage.client.url) as client:
                 await simulate(stage, client, shop)
                 yield stage

@@ -72,7 +72,8 @@ def test_incidents_are_diagnosed_and_raise_their_alerts(tmp_path, monkeypatch, e
         problems = stage.problems()
         ready = sum(each["ready"] for each in stage.client.request("GET", "/v1/queues")["queues"])
     assert 'trimaran_queue_oldest_seconds{queue="webhooks"}' not in text
-    assert problems["orders", "queue-waits"]["command"] == "trimaran message release orders 1"
+    assert "trimaran message release orders 1" in problems["orders", "queue-waits"]["remedy"]
+    assert problems["orders", "queue-waits"]["command"] == "trimaran consumers live orders"
     assert "Start more consumers" in problems["images", "queue-waits"]["remedy"]
     schedule = problems["billing", "schedule-skipping"]["schedule"]
     alerts = [

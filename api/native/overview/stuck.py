@@ -223,10 +223,10 @@ def _may_be_stuck(queue: QueueInfo) -> bool:
 def _old_lease(queue: str, message: StuckMessage) -> Finding:
     what = f"Message {message.message_id} of {queue} is still held by {message.consumer or 'an unnamed consumer'}"
     remedy = (
-        "If its process hangs, restart it, or else release the message. If such long work is intended, raise the "
-        f"queue's lease_warning_ms. To find the process, run: trimaran consumers live {queue}."
+        f"If its process hangs, restart it or take the message back (trimaran message release {queue} "
+        f"{message.message_id}). If such long work is intended, raise the queue's lease_warning_ms."
     )
-    command = f"trimaran message release {queue} {message.message_id}"
+    command = f"trimaran consumers live {queue}"
     return StuckFinding("lease-old", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id)
 
 
