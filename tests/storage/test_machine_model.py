@@ -224,8 +224,7 @@ class Rules(ModelComparison):
                     assert message.due_ms <= now_ms
                     queue.counts.lease_ended += bool(message.token)
                     queue.counts.expired += 1
-                    queue.messages.remove(message)
-                    queue.ended[message.message_id] = ("expired", now_ms, "")
+                    self.model.remove(queue, message, "expired")
                 elif found.state == "ready" and message.due_ms:
                     assert message.due_ms <= now_ms
                     queue.counts.lease_ended += bool(message.token)
