@@ -28,5 +28,5 @@ def test_forked_product_is_the_working_tree():
 @pytest.mark.parametrize("command", [["trimaran"], [sys.executable, "-m", "trimaran.cli.main"]])
 def test_started_product_is_the_working_tree(command):
     environment = os.environ | {"PYTHONVERBOSE": "1"}
-    done = subprocess.run([*command, "--version"], env=environment, capture_output=True, text=True, check=True)
+    done = subprocess.run([*command, "--help"], env=environment, capture_output=True, text=True, check=True)
     assert str(PACKAGE / "cli/main.py") in done.stderr
