@@ -15,7 +15,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.consumers import CONSUMERS
 from trimaran.api.gateway.submit import query, router_of
 from trimaran.api.http.fields import Count, Id, Time, describe
-from trimaran.api.http.request import check_existing_name, respond
+from trimaran.api.http.request import check_existing_name, choice, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import read_local, visible_queues
@@ -90,6 +90,7 @@ async def list_live_consumers(request: web.Request) -> web.Response:
         (found, _), _ = await query(request, ListHolders(name))
         leased = {name: found.more + sum(each.leased for each in found.holders)}
     else:
+        choice(request, "consistency", "linearizable", "local")  # Only validated: the list of all queues is local.
         batches = in_batches((await visible_queues(request)).all)
         may = request[GRANT].may
         leased = {each.queue: each.leased async for batch in batches for each in batch if may(Right.READ, each.queue)}
