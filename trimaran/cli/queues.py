@@ -22,7 +22,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
+from trimaran.cli.terminal.prompt import Yes, confirm, is_typed
 from trimaran.storage.settings import QueueSettings
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -248,7 +248,7 @@ def _confirm(yes: bool, what: str) -> None:
 
 def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:
     """Change settings. A person confirms a loss of messages first; a script gets the response's warning."""
-    if is_interactive() and not yes:
+    if is_typed() and not yes:
         try:
             loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
         except Refused as refused:

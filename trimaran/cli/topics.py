@@ -30,7 +30,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
+from trimaran.cli.terminal.prompt import Yes, confirm, is_typed
 
 Topic = Annotated[str, Parameter(help="The topic.")]
 Subscription = Annotated[str, Parameter(help="The subscription.")]
@@ -131,7 +131,7 @@ def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: J
         count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
     except Refused as refused:  # with the remedy for a deletion
         raise Refused(refused.status, refused.problem, path_of("topic", topic), "DELETE") from None
-    if count and is_interactive():
+    if count and is_typed():
         confirm(f"This also deletes the topic's subscriptions ({count:,}), including those of other teams.", yes=yes)
     client.request("DELETE", path_of("topic", topic))
     if count:
