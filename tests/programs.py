@@ -1,4 +1,25 @@
-"""Finds the external programs that tests run, and decides what a missing one means. `tests.installer` installs them."""
+"""Finds the external programs that tests run, and decides what a missing one means. `tests.installer` installs them.
+
+- PostgreSQL, PgBouncer, Redis, nginx, HAProxy, uWSGI, promtool: in `.venv/programs/`, unpacked from Debian's packages.
+  This requires `apt-get`.
+- Helm, kubectl, the Kubernetes control plane, etcd, Compose, RabbitMQ: in `.venv/programs/`, from conda-forge. This
+  requires micromamba.
+- The test suites of kombu and dramatiq: in `.venv/share/`.
+- The oldest SQLAlchemy that the outbox supports: in `.venv/sqlalchemy-2.0.0/`.
+- The AWS SDK for JavaScript, oidc-provider, axe, Redocly, openapi-typescript: in `tests/clients/npm/`. This requires
+  Node.js 20 and npm.
+- TypeScript, ESLint, Prettier, OpenTelemetry for Node.js: in `clients/typescript/`. This requires Node.js 20 and npm.
+- Chromium with a font, git, curl, jq, systemd, and the chaos tests' tools, such as nftables and strace: in the system.
+  This requires `apt-get` and root.
+
+pytest never installs or downloads anything. The tests of the package itself install it offline, into temporary
+environments. To use another program, add it here, and mark the test with `needs`. An unmarked test that asks for a
+program fails in `make test`, even on a machine that has it.
+
+A test whose program is missing is skipped. If `TRIMARAN_TEST_REQUIRE_PROGRAMS=1` is set, as in `.ci/run`, it fails
+instead. Limits of the machine still skip a test there, with the reason: for example no root, no namespaces, or a
+conda-forge program that is missing on a processor other than x86-64.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 On a shared disk, one test's bulk writes block the syncs of another test's nodes for seconds. Those nodes then lose
 their majority and answer 503, as they should. Memory has no such stalls, and a killed process loses the same data.
+
+Nodes keep their data in `/dev/shm` if it has 10 GiB free and `TMPDIR` is not set. The storage tests always use the
+disk.
 """
 
 from __future__ import annotations

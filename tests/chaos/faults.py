@@ -3,6 +3,26 @@
 Faults in different layers (nodes, network, clients, clock) may overlap, but each layer has one at a time. A fault that
 destroys a node's data runs alone, because nothing is guaranteed when one node has lost its data and another is
 partitioned. A fault that waits for nodes to become ready also runs alone.
+
+- Processes: SIGKILL or SIGSTOP of one node, the leader, a majority or all; rolling restarts.
+- System calls: a kill or EIO at the Nth write or sync, also during a snapshot transfer (strace).
+- Disks: power cuts that lose unsynced writes, full disks, flipped bits, truncated files, wiped nodes.
+- Logs: the newest log file of one node is cut short or deleted while a minority is outdated, and those nodes start
+  before the intact ones.
+- Parts: one gateway, replica or supervisor stays frozen; files of the store are deleted on one running node or on all.
+- Syncs: up to 500 ms for each sync: on all nodes while the leader is killed, or on the leader alone.
+- Network: partitions, one-way cuts, rings, packet loss, slow links.
+- Clients: silent connections and slow links between the clients and one node.
+- Membership: replacing nodes, growing and shrinking.
+- Keys: half of the runs are encrypted; one node gets a new storage key, and loses power during its conversion.
+- Clocks: one wall clock jumps by an hour and back; one, most or all step by 5 s to two years, also before a restart or
+  reboot of all nodes; all are behind until a reboot; machines are paused; a bare majority starts with one wrong clock.
+- Releases: every third run starts on an earlier release, switches nodes both ways, and finishes the upgrade.
+
+Damaged logs, failed parts, slow syncs and all clock faults but the jump wait until an upgrade is finished. Clocks,
+reboots and slow syncs are patched into the nodes' processes (`tests/chaos/inside/`), and the calendar follows a step
+forward after 10 s instead of three minutes. No clock counts as synchronized. OpenSSL reads the real clock and the load
+signs no requests, so a step invalidates no certificate or signature.
 """
 
 from __future__ import annotations

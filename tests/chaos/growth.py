@@ -1,6 +1,15 @@
 """A chaos run with shards: three nodes are upgraded, grow to six, are balanced, and are drained back to three.
 
 Faults are injected while the shards change. A plan that they cancel is made again. Without faults, no request may fail.
+
+The nodes start on the previous release, and get two to four shards. Those that are removed are chosen at random. The
+load also publishes to topics, and acks and sends in transactions, in several families.
+
+Kills, pauses, partitions, power cuts, wiped nodes and clock jumps hit the splits and moves, most often at the start of
+a phase or near the fence. Sometimes one copy of a split is frozen just before the fence, which cancels the plan. The
+history is checked as in any run, the digests are compared in each shard, and no retired replica may be left on disk.
+
+`make chaos` runs this both with faults and with `--faults ''`.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ outcome. Otherwise it is *unknown*, and took effect once or not at all. A retrie
 attempt to the response that reported its outcome.
 
 `check` returns the violations, each as a sentence, and counts the redeliveries by cause.
+
+A subscription may get no more than its credit. One that ended with credit left excuses one unseen attempt of a message,
+and each unit of that credit excuses one overtaken message outside FIFO queues. One queue has no subscriptions, and so
+no such excuses.
 """
 
 from __future__ import annotations

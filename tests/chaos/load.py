@@ -1,4 +1,13 @@
-"""Producers and consumers that retry as a careful client would, and record a history of what they observe."""
+"""Producers and consumers that retry as a careful client would, and record a history of what they observe.
+
+Producers and consumers use standard, FIFO, delayed and filtered queues. Half of their attempts use a stream, and they
+retry by either transport on other nodes. They nack, extend, overrun their leases and die with messages in hand. One
+queue gets concurrent sends without idempotency keys, which the gateways combine and the producers never retry.
+
+Another client sets leases, delays, lifetimes and `at` times of 3 s to 30 minutes, and has a schedule that fires every
+second. Three consumers with `return_after_ms` close their streams, come back as the grace period ends, and extend their
+leases.
+"""
 
 from __future__ import annotations
 

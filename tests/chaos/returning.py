@@ -1,6 +1,8 @@
 """Consumers with `return_after_ms` that come back as their grace period ends, and extend their lease.
 
 The extension may come too late. If it is confirmed, no second consumer may get the message.
+
+That is checked for 1.5 s. After that, the gateway may have lost the leader, which makes the consumer absent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""One chaos run: a cluster under load, a sequence of single and overlapping faults, and a check of the history."""
+"""One chaos run: a cluster under load, a sequence of single and overlapping faults, and a check of the history.
+
+After each fault, all nodes must serve and catch up within 90 s. Within the same time, timestamps, `at` and the schedule
+must follow a step of most clocks, and `doctor` must name a node whose clock stays wrong. A leader with a slow disk must
+hand over, once, and `doctor` must name it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The safeguards that a campaign must trigger. One that never acts is untested, however many runs pass."""
+"""The safeguards that a campaign must trigger. One that never acts is untested, however many runs pass.
+
+Each run counts in the nodes' logs how often each safeguard has acted. A campaign of several runs fails if a count is
+zero although the safeguard's fault was selected. Each of its runs begins with up to two faults whose safeguards have
+not acted yet. Growth runs only print the counts.
+"""
 
 from __future__ import annotations
 

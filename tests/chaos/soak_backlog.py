@@ -2,6 +2,9 @@
 
 A slow queue gets one message per batch and keeps it to the end, so that no log file can be freed without compaction.
 Latency is measured with single messages on a third queue.
+
+The run fails if the median latency grows by half, if memory grows by a fifth or exceeds 200 MB in a process, or if the
+files do not shrink.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The subscribers of a node share one stream, and ack at once. So every attempt but the last was wasted on a node or a
 connection that failed. A fault that strikes once may waste one attempt of a message, because that delivery may have
 reached a handler. A second one would make a dead letter of the message in a queue with two attempts.
+
+Each node has 30 subscribers. The faults in question are a frozen, killed or isolated node, and a silent connection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A short chaos run with faults of every family, and its cleanup. `make chaos` is the long version."""
+"""A short chaos run with faults of every family, and its cleanup. `make chaos` is the long version.
+
+`make test-extended` includes this run. It takes one minute, and has a fixed seed.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """The timers that a client has set, and the checks that none ends early and that a schedule fires once each time.
 
 This module does no I/O. Times are seconds of true time on one monotonic clock, unless they are called calendar times.
+
+The schedule may go back once for each step back of the clocks, and skip once for each long step forward.
 """
 
 from __future__ import annotations

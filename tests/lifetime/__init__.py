@@ -1,0 +1,35 @@
+"""Lifetime runs check that ordinary data and documented procedures harm no cluster.
+
+A seed chooses the release that the cluster starts on, HTTPS or plain HTTP, a CA or derived certificates, shards or
+none, and six procedures. It does not fix the timing. Odd seeds are encrypted, from the start or after their upgrade.
+The run uses the chaos tests' sandbox, and gives each machine an address, a disk, clocks and the manual's paths.
+
+Time is compressed. Log files have 1 MiB, the cache of entries has 4 MiB, compaction starts at 2 MiB, a scrub runs every
+10 s, backups are kept for 30 s, and the calendar follows a step after 10 s. During a downtime, all wall clocks advance
+by up to 40 days. The run prints how many compactions, checkpoints, scrubs, snapshots, pruned backup points and returned
+leases it had, and fails if one count is zero. If its procedures needed no snapshot, it replaces the disks at the end.
+
+A large run (`--large`, or seed 10) also takes 2,000 queues and a backlog of 100,000 messages through its procedures.
+Its log files, compaction, reserves and scrubs have the product's defaults. Each machine has one core, and each process
+512 MiB of private memory.
+
+The checks are:
+
+- Throughout: No message is doubled, altered, early or out of order. Durations are measured in real time, and `at` by
+  the wall clocks. Each occurrence of the schedule is sent once, unless it is missed. No node exits, or reports damage
+  that was not injected. Requests do not fail for 20 s while `doctor` is silent.
+- During an outage that a procedure causes: `doctor` names the cause.
+- After a change of the clocks: The schedule and `at` follow the wall clocks. No lease, delay or lifetime has ended
+  because of it.
+- After each procedure: Every queue is served and holds exactly the messages of its model. `doctor` reports no problem
+  of the cluster on any node. With encryption, no named file of a node or a backup contains a planted marker. Without
+  it, the same search must find them all. In both cases it must not find the URL, the header value or the secret of a
+  push target.
+- At the end: Every remaining message is delivered, a scrub passes, the replicas agree, and disk use returns to that of
+  empty replicas.
+
+The run has limits. Clocks and slow syncs are simulated inside the nodes' processes. It restores no backup from before a
+step of the clocks, which would count as downtime. Earlier releases seldom compact before their upgrade, and those
+before 0.3.0 get no empty bodies, which they take for damage. It checks no signatures of SNS, has no S3, no systemd and
+no control groups, and at most 290 days pass, because OpenSSL reads the real clock.
+"""

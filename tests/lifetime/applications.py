@@ -1,4 +1,12 @@
-"""The applications that use the cluster, one for each kind of queue. Each has queues of its own, and works in steps."""
+"""The applications that use the cluster, one for each kind of queue. Each has queues of its own, and works in steps.
+
+Applications use their queues through JSON, concurrent sends without idempotency keys, MessagePack, streams,
+CloudEvents, transactions, workflows, an outbox, SQS, SNS and HTTP push. Bodies are empty, one byte, all zero, binary or
+the largest allowed, with none or the most attributes. A few messages of each batch stay leased or delayed while their
+neighbours leave. Four consumers compete for one queue, those of another die with long leases, and those of a third come
+back and extend. One application has a schedule, and sends messages with `at`. Each queue has an exact model, which is
+rolled back with a restore.
+"""
 
 import asyncio
 import random

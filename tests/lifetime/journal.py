@@ -1,4 +1,13 @@
-"""An application that is not paused for a disaster or a backup, so that it has a write in flight."""
+"""An application that is not paused for a disaster or a backup, so that it has a write in flight.
+
+The other applications pause for a downtime, a backup point or a forced recovery. The journal keeps sending and acking,
+one write after another, and a prefix of its writes must survive:
+
+- After a downtime, it has every confirmed write.
+- After a restore, it has every write that was confirmed before the backup or the point began, and none that began after
+  the backup, or after `--at`.
+- After a forced recovery, it has every write that the survivor was seen to have.
+"""
 
 import asyncio
 import time

@@ -1,4 +1,9 @@
-"""The applications of other ecosystems: a service with the TypeScript client, and a producer with X-Ray traces."""
+"""The applications of other ecosystems: a service with the TypeScript client, and a producer with X-Ray traces.
+
+A Node.js service sends and consumes through the TypeScript client, and restarts only when its URLs, key or CA change. A
+message that it has acked must never return. Another producer sends X-Ray headers, and its messages must keep their
+traces.
+"""
 
 import asyncio
 import random

@@ -1,4 +1,12 @@
-"""The applications to which the cluster posts: a FIFO queue with a push target, and an HTTP subscription of SNS."""
+"""The applications to which the cluster posts: a FIFO queue with a push target, and an HTTP subscription of SNS.
+
+Push starts at level 9, as do the other features of that level. A FIFO queue with a push target and an SNS `http`
+subscription deliver to endpoints inside the sandbox, which reject a tenth of the requests. Every message must be
+accepted, and groups must stay in order. `standardwebhooks` verifies each request of the target, whose secret rotates
+with and without an overlap. Its queue is often paused with a backlog, which then goes through the next procedure. After
+the seal key is replaced, the target is set again with its URL, header and a new secret, and the endpoint is subscribed
+again. From level 10, failed responses are stored, and the backoff is ended with `retry-now`.
+"""
 
 import base64
 import json

@@ -1,4 +1,8 @@
-"""The product's safeguards, each with the event, or the cause of an event, that a node logs for it."""
+"""The product's safeguards, each with the event, or the cause of an event, that a node logs for it.
+
+A procedure fails if it did not trigger its own safeguard, and a campaign of 16 or more seeds fails if any safeguard
+was never triggered.
+"""
 
 CALENDAR_STEP = "calendar steps"
 UNCOUNTED_DOWNTIME = "uncounted downtimes"

@@ -1,4 +1,11 @@
-"""Applications with the least privilege: one has a key with separate grants, and one has only temporary keys."""
+"""Applications with the least privilege: one has a key with separate grants, and one has only temporary keys.
+
+Grants and temporary keys start at level 10. Two applications consume one queue and send to another in a transaction,
+and must be refused in the other direction. One has a permanent key. The other exchanges tokens of an issuer in the
+sandbox for keys of 3 s, uses each on any node until it is refused, and repeats every transaction under its next key.
+While the clocks are right, a key must expire neither early nor late. In `lose_issuer` a node restarts during an outage
+of the issuer, and in `rotate_issuer_key` the issuer replaces its signing key.
+"""
 
 import copy
 import random

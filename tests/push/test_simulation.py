@@ -1,4 +1,8 @@
-"""Fairness between messages and between targets, in a seeded simulation of endpoints. All times are simulated."""
+"""Fairness between messages and between targets, in a seeded simulation of endpoints. All times are simulated.
+
+The tests check how long bad messages delay good ones, how many requests a limit refuses, how soon an outage ends, and
+the shares of the targets.
+"""
 
 from collections import Counter
 

@@ -1,4 +1,41 @@
-"""Variants of the product that each break one rule, to show that the simulation detects the resulting bug."""
+"""Variants of the product that each break one rule, to show that the simulation detects the resulting bug.
+
+Most are detected within a few seeds. These need a specific history, so select their faults:
+
+    --broken                            --faults
+    acks-before-sync                    crash_before_sync
+    admits-immediately                  wipe_sole_follower
+    commits-log-at-startup              isolate,kill,kill_many
+    commits-unverified                  isolate,kill,crash_before_sync
+    compacts-past-checkpoint            rejoin_under_load
+    counts-stale-acks                   reelected_leader
+    ends-changed-leases                 returning_consumer
+    ignores-checksums                   corrupt_leader_log
+    indexing-stalls-after-reelection    transfer,isolate
+    installs-unverified-snapshot        wipe
+    keeps-own-time                      vm_pause,transfer
+    keeps-stale-filter-results          slow_disk
+    leads-with-full-disk                full_disk
+    leads-with-slow-disk                slow_leader
+    mislabels-snapshot-index            isolate,kill_at_step
+    mixes-parts, duplicates-parts       interrupted_large_entry
+    never-syncs                         power_cut
+    reads-before-own-term               read_after_failover
+    reads-stale-connections             stale_acks_after_wipe
+    releases-keyed-lease                keyed_receive_retry
+    repeats-no-vote                     slow_syncs
+    resets-without-approval             damaged_quorum_member
+    skips-pre-vote                      kill
+    snapshot-drops-log-suffix           snapshot_behind_log
+    takes-steps-for-downtime            clock_step,restart_all
+    truncates-matching-entries          slow_link
+    trusts-truncated-log                truncated_log
+    uses-fastest-clock                  wrong_clock_at_start
+    walks-back-by-one                   isolate,kill,transfer
+
+Whole nodes cannot show `counts-unsynced-entry` or `counts-votes-twice`, because a tick is synced before the next begins
+and no vote is sent twice on a connection. Directed tests in `tests/cluster/raft/` cover them.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,12 @@
 
 Events are independent, and each includes its own end, so any of them can be removed. They name machines, or roles that
 are resolved when the event happens: "leader", "follower" and "other" (another follower).
+
+About a third of the seeds start on an older level and upgrade. In a third, the clocks step for good by seconds to
+years, the machines are paused or off for days, or a cluster starts with one wrong clock, while a client sends with `at`
+and keeps a schedule. Seeds without an upgrade end with one scenario: slow syncs on all disks, a slow or full disk on
+the leader, a log that is cut short while a replica is behind, or a consumer that returns while its leases are being
+ended.
 """
 
 from __future__ import annotations

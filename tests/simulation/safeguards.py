@@ -1,6 +1,10 @@
 """The safeguards that the simulation must trigger. One that never runs is not tested, however many seeds pass.
 
 Each has a directed scenario in `test_safeguards.py`. A full campaign must also reach each among its random faults.
+
+A scenario injects one fault into a healthy cluster, ends it as soon as the safeguard has acted, and checks the
+recovery. A test fails until a new safeguard has its scenario. A full campaign has 200 seeds or more. Smaller samples,
+such as CI's, need not trigger any safeguard.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A short selection of seeded fault histories. Run more with `make simulate SEEDS=0..999`."""
+"""A short selection of seeded fault histories. Run more with `make simulate SEEDS=0..999`.
+
+`make check` includes `many_faults`, a run of about 45 simulated seconds with each ordinary kind of fault once.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Broken variants of the product, which show that the simulation can fail. Each comes with a plan that exposes it."""
+"""Broken variants of the product, which show that the simulation can fail. Each comes with a plan that exposes it.
+
+The tests require the simulation to detect five broken variants: no fence, a decision before all copies hold the fence,
+rerouting an unanswered operation, founding a shard on a replaced store, and a new shard that forgets the cluster clock.
+"""
 
 from __future__ import annotations
 
