@@ -8,7 +8,7 @@ hooks: [docs/generate/site_hooks.py]
 theme:
   name: material
   font: false  # system fonts: none are fetched from other hosts
-  features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight]
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight]
 
 extra_css: [site.css]
 
@@ -38,91 +38,107 @@ nav:
       - start/guarantees.md
       - start/comparison.md
   - Use:
-      - use/queues.md
-      - use/http.md
-      - use/streams.md
-      - use/push.md
-      - use/lost-consumers.md
-      - use/ordering.md
-      - use/dead-letters.md
-      - use/message-lifetime.md
-      - use/topics.md
-      - use/filters.md
-      - use/schedules.md
-      - use/transactions.md
-      - use/request-reply.md
-      - use/large-payloads.md
-      - use/producers-and-consumers.md
-      - use/python.md
-      - use/tasks.md
-      - use/workers.md
-      - use/workflows.md
-      - use/outbox.md
-      - use/testing.md
-      - use/typescript.md
-      - use/writing-a-client.md
-      - use/sqs.md
-      - use/sns.md
-      - use/migrating.md
-      - use/celery-migration.md
-      - Integrations:
-          - use/adapters.md
+      - Queues:
+          - use/queues.md
+          - use/http.md
+          - use/ordering.md
+          - use/dead-letters.md
+          - use/message-lifetime.md
+          - use/transactions.md
+          - use/lost-consumers.md
+          - use/producers-and-consumers.md
+      - Messaging patterns:
+          - use/topics.md
+          - use/filters.md
+          - use/schedules.md
+          - use/push.md
+          - use/streams.md
+          - use/request-reply.md
+          - use/large-payloads.md
+      - Python:
+          - use/python.md
+          - use/tasks.md
+          - use/workers.md
+          - use/workflows.md
+          - use/outbox.md
+          - use/testing.md
+      - Python frameworks:
           - use/celery.md
           - use/dramatiq.md
           - use/taskiq.md
+          - use/adapters.md
           - use/django.md
           - use/fastapi.md
+      - Other languages:
+          - use/typescript.md
+          - use/writing-a-client.md
+      - Other tools:
+          - use/sqs.md
+          - use/sns.md
+          - use/terraform.md
           - use/laravel.md
           - use/spring.md
           - use/sqs-consumer.md
           - use/keda.md
-          - use/terraform.md
+      - Migration:
+          - use/migrating.md
+          - use/celery-migration.md
   - Operate:
-      - operate/install.md
-      - operate/deploy.md
-      - operate/containers.md
-      - operate/kubernetes.md
-      - operate/load-balancers.md
-      - operate/tls.md
-      - operate/encryption.md
-      - operate/access-keys.md
-      - operate/single-sign-on.md
-      - operate/quotas.md
-      - operate/definitions.md
-      - operate/checklist.md
-      - operate/monitoring.md
-      - operate/console.md
-      - operate/membership.md
-      - operate/scaling.md
-      - operate/backup.md
-      - operate/recovery.md
-      - operate/upgrading.md
-      - operate/runbooks.md
+      - Deployment:
+          - operate/install.md
+          - operate/deploy.md
+          - operate/containers.md
+          - operate/kubernetes.md
+          - operate/load-balancers.md
+          - operate/definitions.md
+          - operate/checklist.md
+      - Security:
+          - operate/tls.md
+          - operate/encryption.md
+          - operate/access-keys.md
+          - operate/single-sign-on.md
+          - operate/quotas.md
+      - Monitoring:
+          - operate/monitoring.md
+          - operate/console.md
+          - operate/runbooks.md
+      - Maintenance:
+          - operate/membership.md
+          - operate/scaling.md
+          - operate/backup.md
+          - operate/recovery.md
+          - operate/upgrading.md
   - Reference:
-      - reference/configuration.md
-      - reference/cli.md
-      - reference/http-api.md
-      - reference/stream.md
-      - reference/python-api.md
-      - reference/queue-settings.md
-      - reference/errors.md
-      - reference/limits.md
-      - reference/metrics.md
-      - reference/input.md
-      - reference/compatibility.md
-      - reference/older-releases.md
+      - Interfaces:
+          - reference/cli.md
+          - reference/http-api.md
+          - reference/stream.md
+          - reference/python-api.md
+          - reference/errors.md
+          - reference/metrics.md
+      - Settings:
+          - reference/configuration.md
+          - reference/queue-settings.md
+          - reference/limits.md
+          - reference/input.md
+      - Releases:
+          - reference/compatibility.md
+          - reference/older-releases.md
   - Internals:
-      - internals/architecture.md
-      - internals/replication.md
-      - internals/time.md
-      - internals/shards.md
-      - internals/storage.md
-      - internals/encryption.md
-      - internals/queue-engine.md
-      - internals/workflow-engine.md
-      - internals/pusher.md
-      - internals/backup.md
-      - internals/security-model.md
-      - internals/performance.md
-      - internals/testing.md
-      - internals/fault-injection.md
+      - Cluster:
+          - internals/architecture.md
+          - internals/replication.md
+          - internals/time.md
+          - internals/shards.md
+          - internals/security-model.md
+      - Components:
+          - internals/storage.md
+          - internals/encryption.md
+          - internals/queue-engine.md
+          - internals/workflow-engine.md
+          - internals/pusher.md
+          - internals/backup.md
+      - Verification:
+          - internals/performance.md
+          - internals/testing.md
+          - internals/fault-injection.md

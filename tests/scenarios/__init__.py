@@ -1,1 +1,1 @@
-"""Fault scenarios that every client must pass, in any language. docs/use/writing-a-client.md describes the driver."""
+"""Fault scenarios that every client must pass, in any language. driver.py describes how they control a client."""

@@ -1,6 +1,21 @@
 """Runs a client's driver: a program that takes commands on standard input and reports events, as lines of JSON.
 
-docs/use/writing-a-client.md has the basic commands. The event `ready` may list `features`, which add scenarios:
+The driver gets TRIMARAN_URL, and sometimes TRIMARAN_KEY and TRIMARAN_CA. Its last argument is the client's retry
+timeout in milliseconds. It prints {"event": "ready"}, and then runs the commands concurrently. When the input ends, it
+must exit with 0 by itself, as soon as the client has nothing left to do. The field `do` names the command:
+
+send     Has `queue`, `body` (text) and perhaps `group`. Prints `sent` with the `body`, an `outcome` of `done`,
+         `not_done` or `unknown`, and the `status` of a rejection.
+consume  Has `queue`, `concurrency` and `lease_ms`. Prints `started` with `body` and `attempt` for each message,
+         `reported` with a `text` for each failure or outage, and `ended` with the `status` if it cannot go on.
+finish   Has `body`. Prints nothing.
+stop     Has `timeout_ms`. Prints `stopping` once it takes no more messages, and then `stopped`.
+
+If a body starts with `fail`, the handler fails with a reason of half a surrogate pair and 2,000 times U+00E9. If it
+starts with `hold`, the handler waits for `finish`, and prints `aborted` with the `body` if the client interrupts it
+first. For any other body it succeeds.
+
+The event `ready` may list `features`, which add scenarios:
 
 progress        Deadlines restart when data moves. Lines may have a megabyte. If `consume` has `prefetch`, a driver
                 that starts one consumer for each handler must instead start one that asks for this many messages.

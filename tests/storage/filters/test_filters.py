@@ -19,13 +19,14 @@ from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.value_tests import _LOWERCASE_OF, fold
 
 PAGE = (Path(__file__).parents[3] / "docs" / "use" / "filters.md").read_text()
+FURTHER_EXAMPLES = Path(__file__).with_name("examples.md").read_text()
 HEADER = re.compile(r"\| filter \| (attributes|body|refused at) \|")
 ROW = re.compile(r"\| `(.+?)` \| (?:`(.+?)`|the filter) \| (.+) \|")
 
 
 def rows(kind: str) -> list[tuple[str, str, str]]:
     found, current = [], ""
-    for line in PAGE.splitlines():
+    for line in (PAGE + FURTHER_EXAMPLES).splitlines():
         if header := HEADER.match(line):
             current = header[1]
         elif current == kind and (row := ROW.fullmatch(line)):
