@@ -188,6 +188,7 @@ class NodeEncryptionOut(TypedDict):
     stores: dict[str, str | None]
     next_step: str | None
     key_beside_data: NotRequired[bool]
+    check_number: NotRequired[int]
 
 
 class RecordedKeyOut(TypedDict):

@@ -69,6 +69,10 @@ class KeyUse:
             return "off"
         return "complete" if all(each.state == "current" for each in self.verdicts.values()) else "incomplete"
 
+    def check_number(self, name: str) -> int:
+        """Return the number of the check that a node's state comes from, or 0 if that is unknown."""
+        return (self._checks[name] or SelfChecks()).number
+
     def next_step(self, name: str) -> str | None:
         """Return the reason for a node's state, and the remedy."""
         _, cause, remedy = self.verdicts[name]

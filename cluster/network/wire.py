@@ -153,6 +153,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     issuers: a digest of the settings of each of its OIDC issuers, by name.
     seal_keys: None from releases up to 0.3.0. exposed_files: its secret files that other users can read or write.
     first_key: the id of its configured admin key, unless the stored key with that id has another secret.
+    number: counts the gateway's checks, so that a reader can wait for a new one; 0 from releases up to 0.4.0.
     """
 
     seal_fingerprint: bytes = b""
@@ -166,6 +167,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     seal_keys: NodeKeys | None = None
     exposed_files: list[str] = []
     first_key: str = ""
+    number: int = 0
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]

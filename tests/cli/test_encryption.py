@@ -111,6 +111,20 @@ def test_may_stop_refuses_only_the_node_that_lacks_a_key():
         assert not upgrade._missing_keys(cluster, node, poller)
 
 
+@pytest.mark.parametrize(("elapsed_s", "reasons"), [(upgrade.KEY_REPORT_S, 2), (upgrade.KEY_CHECK_TIMEOUT_S, 0)])
+def test_may_stop_waits_for_a_busy_nodes_next_check_until_its_timeout(monkeypatch, elapsed_s, reasons):
+    cluster, checks = Cluster(), iter([(7, "current"), (7, "current"), (8, "current"), (9, "key-missing")])
+
+    def read(client):
+        node = cluster.use["nodes"][0]
+        node["check_number"], node["state"] = next(checks)
+        return client.request("GET", "") | {"key_id": "key"}
+
+    monkeypatch.setattr(upgrade, "read_key_status", read)
+    monkeypatch.setattr(upgrade, "KEY_POLL_S", 0)
+    assert len(upgrade._missing_keys(cluster, "n1", SimpleNamespace(elapsed_s=elapsed_s))) == reasons
+
+
 @pytest.mark.parametrize("setting", ["tls_ca", "tls_cert", "tls_key", "https_cert", "https_key"])
 def test_may_stop_refuses_a_node_that_has_lost_a_tls_file(certs, setting):
     names = {"ca": "ca.crt", "cert": "node.crt", "key": "node.key"}

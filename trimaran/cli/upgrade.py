@@ -11,7 +11,7 @@ from typing import Annotated, TypedDict
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import LevelOut, NodeStatus, ProblemsOut, Status
+from trimaran.api.responses import EncryptionOut, LevelOut, NodeStatus, ProblemsOut, Status
 from trimaran.cli.setup.encryption import read_key_status
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
@@ -31,8 +31,10 @@ from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
 
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
-KEY_REPORT_S = 1.5
-"""How long a node may take to report a key file that has just been replaced."""
+KEY_REPORT_S = 2.5
+"""How long a node usually takes to report a key file that has just been replaced."""
+KEY_CHECK_TIMEOUT_S = 10.0
+KEY_POLL_S = 0.1
 
 FIRST_RELEASE = "0.1.0"
 """The release of a node that does not report one."""
@@ -120,15 +122,24 @@ def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: boo
     return reasons
 
 
+def _current_keys(client: Client, node: str, poller: Poller) -> EncryptionOut | None:
+    """Read the key status once `node` has checked its files again."""
+    first = 0
+    while (found := read_key_status(client)) is not None:
+        has_keys = found["key_id"] or ("seal" in found and found["seal"]["keys"])
+        number = sum(each.get("check_number", 0) for each in found["nodes"] if each["node"] == node)
+        first = first or number
+        # The next check may have begun before this command. Older releases do not number their checks.
+        if not has_keys or number >= first + 2 or poller.elapsed_s >= (KEY_CHECK_TIMEOUT_S if number else KEY_REPORT_S):
+            break
+        time.sleep(KEY_POLL_S)
+    return found
+
+
 def _missing_keys(client: Client, node: str, poller: Poller) -> list[str]:
     """Return why the node could not start again with its key files and certificates."""
     try:
-        found = read_key_status(client)
-        has_keys = found is not None and (found["key_id"] or ("seal" in found and found["seal"]["keys"]))
-        if has_keys and poller.elapsed_s < KEY_REPORT_S:
-            time.sleep(max(0.0, KEY_REPORT_S - poller.elapsed_s))
-            found = read_key_status(client)
-        if found is None:
+        if (found := _current_keys(client, node, poller)) is None:
             return []
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 
 import msgspec
 import structlog
@@ -56,6 +57,7 @@ class SelfChecker:
         self._conversion_error = conversion_error
         self._other_notices = other_notices
         self._tls_files = TlsFileCheck(config)
+        self._numbers = count(1)
         self._trouble: str | None = None
 
     async def run(self) -> None:
@@ -98,6 +100,7 @@ class SelfChecker:
             push_options=str(options) if any(options) else "",
             issuers=describe_issuers(self._issuers),
             seal_keys=seal_keys,
+            number=next(self._numbers),
             first_key=self._ring.restored_id(),
             exposed_files=await asyncio.to_thread(find_exposed_files, config, seal.path),
         )

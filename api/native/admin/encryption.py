@@ -40,6 +40,7 @@ class NodeEncryptionOut(msgspec.Struct):
     key_beside_data: Annotated[bool, describe("Whether its storage key is on the data's file system.")] | UnsetType = (
         UNSET
     )
+    check_number: Annotated[int, describe("Rises each time that the node has read its key files.")] | UnsetType = UNSET
 
 
 class RecordedKeyOut(msgspec.Struct):
@@ -104,8 +105,9 @@ def _nodes(use: KeyUse) -> list[NodeEncryptionOut]:
         keys = use.nodes[name] or NodeKeys()
         stores = {folder: key or None for folder, key in (keys.stores | keys.damaged).items()}
         step = use.next_step(name)
+        number = use.check_number(name) or UNSET
         nodes.append(
-            NodeEncryptionOut(name, verdict.state, keys.configured, stores, step, keys.is_beside_data or UNSET)
+            NodeEncryptionOut(name, verdict.state, keys.configured, stores, step, keys.is_beside_data or UNSET, number)
         )
     return nodes
 
