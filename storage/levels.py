@@ -145,6 +145,8 @@ CLUSTER_COOKIE_LEVEL = 11
 """The console's session also has a cookie with the cluster's id, and a sign-in checks that cookies arrive."""
 WORK_WARNINGS_LEVEL = 11
 """Old leases, skipping schedules and losses are found. The queue settings `lease_warning_ms` and `loss_warning`."""
+APPENDED_IDS_LEVEL = 11
+"""Idempotency keys and dedup ids are stored in order of arrival (`storage.work.identifiers`)."""
 NARROW_KEYS_LEVEL = 11
 """A trust may have several conditions, and a grant's pattern may begin with a kind of resource."""
 

@@ -78,6 +78,16 @@ KEY_LATE_MS = 60 * 1000
 this late. Either there was no leader or the cluster clock jumped, so clients may still be retrying.
 """
 
+APPENDED_IDS_MAX = 8_000_000
+"""Maximum records in a shard's index of idempotency keys and dedup ids (`storage.work.identifiers`). It bounds the
+index's memory, and the time to build it when the store opens.
+"""
+
+APPENDED_LONG_IDS_MAX = 2_000_000
+"""The size of that index from which it takes no dedup id with a window beyond `KEY_WINDOW_MS`. Such ids could fill it
+for days, although they arrive too slowly for their disk writes to matter as much.
+"""
+
 KEY_BYTES = 100
 """Approximate disk space of an idempotency record, excluding its outcome."""
 

@@ -43,7 +43,6 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.filters.budget import Resumable
 from trimaran.storage.filters.subscriptions import MatchingTooLongError
-from trimaran.storage.keys import idempotency_record_key
 from trimaran.storage.limits import ENTRY_BYTES_MAX, ENTRY_COST_MAX, PUBLISH_STEPS_MAX
 from trimaran.storage.lookup import find_queue, spread
 from trimaran.storage.machine import EntryResult
@@ -72,7 +71,7 @@ from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.deliveries import DeliveryReader
 from trimaran.storage.queries.origins import with_origins
 from trimaran.storage.queries.shards import is_misrouted
-from trimaran.storage.records import decode_idempotency_record
+from trimaran.storage.queries.summary import find_idempotency_record
 
 
 class _Proposal(msgspec.Struct):
@@ -482,9 +481,8 @@ class Leadership:
 def _first_outcome(store: Store, request: GatewayRequest) -> Outcome | None:
     """Return the stored outcome of a retry with an idempotency key. That of a receive is useless without its bodies."""
     keyed = request.operation
-    if type(keyed) is not Keyed or request.receive or not (found := store.get(idempotency_record_key(keyed.key))):
+    if type(keyed) is not Keyed or request.receive or not (record := find_idempotency_record(store, keyed.key)):
         return None
-    record = decode_idempotency_record(found)
     return decode_outcome(record.outcome) if record.fingerprint == keyed.fingerprint else None
 
 

@@ -27,7 +27,7 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries.queues import Receivable, receivable
-from trimaran.storage.queries.summary import is_key_remembered, is_remembered
+from trimaran.storage.queries.summary import find_idempotency_record, is_remembered
 from trimaran.storage.work import activity
 
 LONG_WAIT_MS = 10_000
@@ -263,7 +263,7 @@ class Receives:
 
     def is_remembered(self, request: GatewayRequest) -> bool:
         """Whether the request is a retry of one that has already taken effect."""
-        if type(request.operation) is Keyed and is_key_remembered(self._state, request.operation.key):
+        if type(request.operation) is Keyed and find_idempotency_record(self._state, request.operation.key):
             return True
         return is_remembered(self._state, request.session, request.seq)
 

@@ -19,6 +19,7 @@ import msgspec
 
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import FAST_PACE, WHOLE, Span, SpanDigest
+from trimaran.storage.base.key_index import KeyIndex
 
 KEY_BYTES_MAX = 400
 """Maximum size of a state key, comfortably below LMDB's limit."""
@@ -50,6 +51,9 @@ class SnapshotError(Exception):
 
 class State(Protocol):
     """The queue state as the rules see it. Keys are at most 400 bytes, and the rules never store empty values."""
+
+    key_index: KeyIndex
+    """Finds the appended records. Only `put` and `delete` change it."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""

@@ -142,6 +142,7 @@ class DiskStore:
 
     def _open(self, identity: str, bytes_max: int, keys: Sequence[StorageKey]) -> None:
         self._state = open_state(self._directory, identity, bytes_max, keys)
+        self.key_index = self._state.key_index
         checkpoint = self._state.checkpoint
         try:
             key = find_key(self._directory, keys)
@@ -438,6 +439,7 @@ class DiskStore:
                 self._checkpoint()
         self._log.close()
         self._witness.close()
+        self.key_index.clear()
         self._state.close()
         self._guard.stop(StorageFailure("the store is closed"))
         self._release()

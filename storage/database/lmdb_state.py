@@ -12,10 +12,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 from trimaran.storage.base.background import Pause, no_pause
 from trimaran.storage.base.disk import Resident, WrongSettingError, free_bytes, sync_directory
+from trimaran.storage.base.key_index import APPENDED, KeyIndex
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.database.checksums import PLAIN, ValueCodec
 from trimaran.storage.database.formats import format_of
@@ -112,7 +114,8 @@ class LmdbState:
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
             """The description of the log stored with the last checkpoint."""
-        except DamageError:
+            self.key_index = self._build_key_index()
+        except (DamageError, Error):
             self.close()
             raise
         self.changes = 0
@@ -122,6 +125,16 @@ class LmdbState:
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
         """Bytes allocated after the last page, as of the last `reserve`."""
+
+    def _build_key_index(self) -> KeyIndex:
+        """Index the appended records. Their values are not read, so a damaged one does not prevent the opening."""
+        index = KeyIndex()
+        cursor = self._txn.cursor(db=self._state)
+        stored_keys = map(bytes, cursor.iternext(values=False) if cursor.set_range(APPENDED) else ())
+        while part := list(islice(stored_keys, 10_000)):
+            index.add(part)
+            self._resident.trim()
+        return index
 
     @property
     def transaction(self) -> Transaction:
@@ -155,7 +168,10 @@ class LmdbState:
             self.changes += key not in self._hot
             self._hot[key] = value
             return
-        self._txn.put(key, self._encode(key, value), db=self._state)
+        if key < APPENDED:
+            self._txn.put(key, self._encode(key, value), db=self._state)
+        elif self._txn.replace(key, self._encode(key, value), self._state) is None:
+            self.key_index.add((key,))
         self.changes += 1
 
     def delete(self, key: bytes) -> None:
@@ -164,6 +180,8 @@ class LmdbState:
             self._hot.pop(key, None)
             if not self._txn.delete(key, db=self._state):
                 self._check_absence(self._txn.cursor(db=self._state), key)
+            elif key >= APPENDED:
+                self.key_index.remove(key)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:

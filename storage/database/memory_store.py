@@ -17,6 +17,7 @@ from isal.isal_zlib import crc32
 
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import FAST_PACE, WHOLE, Span, SpanDigest, digest_span
+from trimaran.storage.base.key_index import APPENDED, KeyIndex
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, BodyBatch, DamageError, LogEntry, StorageFailure
 from trimaran.storage.keys import ENTRIES, read_entry_key, u64
 from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
@@ -107,6 +108,8 @@ class MemoryStore:
         """Load `contents` and take ownership of it."""
         self._state = _Table(contents.checkpoint.records)
         self._keys = sorted(contents.checkpoint.records)
+        self.key_index = KeyIndex()
+        self.key_index.add(self._keys[bisect_left(self._keys, APPENDED) :])
         self.applied = self._checkpoint_applied = contents.checkpoint.applied
         self._log = _Table(contents.log)
         self._metadata = _Table(contents.metadata)
@@ -183,6 +186,8 @@ class MemoryStore:
         if old is None:
             insort(self._keys, key)
             self._used_bytes += len(key)
+            if key >= APPENDED:
+                self.key_index.add((key,))
         self._used_bytes += len(value) - len(old or b"")
         self._state.put(key, value)
 
@@ -194,6 +199,8 @@ class MemoryStore:
             del self._keys[bisect_left(self._keys, key)]
             self._used_bytes -= len(key) + len(old)
             self._state.delete(key)
+            if key >= APPENDED:
+                self.key_index.remove(key)
             if key[:1] == ENTRIES:
                 self._unneeded.add(read_entry_key(key)[0])
 

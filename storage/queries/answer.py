@@ -39,7 +39,7 @@ from trimaran.storage.queries import (
     workflows,
 )
 from trimaran.storage.queries.aws import aws_state, signing_keys
-from trimaran.storage.queries.summary import stored_fingerprint
+from trimaran.storage.queries.summary import find_idempotency_record
 from trimaran.storage.work.backup import find_last_backup, find_restore
 
 
@@ -70,7 +70,8 @@ def answer(state: State, query: Query) -> tuple[Outcome, bytes]:
     if isinstance(query, GetBackupStatus):
         return BackupStatus(find_last_backup(state), find_restore(state)), b""
     if isinstance(query, FindIdempotencyKey):
-        return IdempotencyKeyFound(stored_fingerprint(state, query.key)), b""
+        record = find_idempotency_record(state, query.key)
+        return IdempotencyKeyFound(record.fingerprint if record else None), b""
     if isinstance(query, QueueQuery):
         return queues.answer(state, query), b""
     if isinstance(query, TopicQuery):

@@ -6,6 +6,7 @@ import hashlib
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.work import identifiers
 
 
 def next_timer_ms(state: State) -> int | None:
@@ -53,12 +54,7 @@ def is_remembered(state: State, session: int, seq: int) -> bool:
     return run is not None and seq < keys.read_u64(run[0][9:]) + len(records.decode_outcomes(run[1]))
 
 
-def is_key_remembered(state: State, key: bytes) -> bool:
-    """Whether an outcome is stored under this idempotency key."""
-    return state.get(keys.idempotency_record_key(key)) is not None
-
-
-def stored_fingerprint(state: State, key: bytes) -> bytes | None:
-    """Read the fingerprint of the request that took effect under this idempotency key, if one did."""
-    found = state.get(keys.idempotency_record_key(key))
-    return None if found is None else records.decode_idempotency_record(found).fingerprint
+def find_idempotency_record(state: State, key: bytes) -> records.IdempotencyRecord | None:
+    """Read the record of the request that took effect under this idempotency key, if one did."""
+    found = identifiers.get(state, keys.idempotency_record_key(key))
+    return None if found is None else records.decode_idempotency_record(found)

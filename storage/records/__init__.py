@@ -50,6 +50,7 @@ types may not, because stores of older releases are decoded with them.
     k KEY                IdempotencyRecord  the outcome of the operation with the idempotency key KEY
     K INDEX OWNER        [KEY u32]  the idempotency keys that access key OWNER used in log entry INDEX, with their sizes
     O OWNER              u64        the total size of the idempotency records of access key OWNER
+    ~ POSITION k|u|P …              one of those three records, stored in order of arrival (`storage.work.identifiers`)
     A                    AccessSummary  the number of access keys, and the log index of their last change
     A ID                 AccessKey  an access key, by id; a subclass if it has several grants, a trust or an edit
     L                    [Quota]    the quotas, sorted by pattern

@@ -16,6 +16,7 @@ from trimaran.storage.lookup import find_migration
 from trimaran.storage.options import Options
 from trimaran.storage.records import DEAD, Dedup, Queue
 from trimaran.storage.rules.batches import Batch, BatchPart, ParsedBlock
+from trimaran.storage.work import identifiers
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -61,7 +62,7 @@ def parts_of(
 
 def _find(work: UnitOfWork, queue: Queue, dedup: bytes, known_ms: int) -> tuple[int, int] | None:
     """Return the id and send time of the message with this dedup id, if it is within the window."""
-    found = work.state.get(keys.dedup_key(queue.number, dedup))
+    found = identifiers.get(work.state, keys.dedup_key(queue.number, dedup))
     known = None if found is None else records.decode_dedup(found)
     if known is None or known.until_ms <= work.now_ms:
         return None
@@ -116,7 +117,7 @@ def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, know
     """Store a dedup id, and evict the oldest ones beyond `dedup_max`."""
     until_ms = work.now_ms + known_ms
     key = keys.dedup_key(queue.number, dedup)
-    found = work.state.get(key)
+    found = identifiers.get(work.state, key)
     if found is not None:  # expired, but not yet deleted
         _forget(work, queue, records.decode_dedup(found), dedup)
     for _ in range(min(queue.dedups - queue.settings.dedup_max + 1, DEDUP_FORGET_MAX)):
@@ -124,7 +125,7 @@ def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, know
         assert oldest is not None, "the count implies that a record exists"
         _forget(work, queue, *keys.read_dedup_age(oldest[0]))
     known = Dedup(message_id, until_ms)
-    work.state.put(key, records.encode(known))
+    identifiers.add(work, key, records.encode(known), known_ms)
     work.state.put(keys.dedup_age_key(queue.number, known, dedup), keys.PRESENT)
     queue.dedups += 1
     if not queue.dedup_due_ms:
@@ -133,7 +134,7 @@ def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, know
 
 
 def _forget(work: UnitOfWork, queue: Queue, known: Dedup, dedup: bytes) -> None:
-    work.state.delete(keys.dedup_key(queue.number, dedup))
+    identifiers.delete(work.state, keys.dedup_key(queue.number, dedup))
     work.state.delete(keys.dedup_age_key(queue.number, known, dedup))
     queue.dedups -= 1
 

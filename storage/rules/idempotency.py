@@ -24,6 +24,7 @@ from trimaran.storage.operations.refusals import IDEMPOTENCY_MISMATCH, IDEMPOTEN
 from trimaran.storage.operations.send import SendKey, Sent
 from trimaran.storage.operations.settle import Ack, Extend, Nack, Settled
 from trimaran.storage.records import IdempotencyRecord
+from trimaran.storage.work import identifiers
 from trimaran.storage.work.sessions import OpenIdempotencyKeys
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -43,7 +44,7 @@ def find_outcome(work: UnitOfWork, operation: Keyed) -> Outcome | None:
     """Return the stored outcome for the operation's key, or a refusal. None means that the operation must be
     applied.
     """
-    found = work.state.get(keys.idempotency_record_key(operation.key))
+    found = identifiers.get(work.state, keys.idempotency_record_key(operation.key))
     if found is not None:
         memory = records.decode_idempotency_record(found)
         if memory.fingerprint != operation.fingerprint:
@@ -69,7 +70,7 @@ def check_unused(work: UnitOfWork, send_keys: list[SendKey]) -> Refused | None:
     Like a single record, the records of one send may take an access key beyond `KEYS_BYTES_MAX`.
     """
     names = [keys.idempotency_record_key(each.key) for each in send_keys]
-    if len(set(names)) < len(names) or any(map(work.state.get, names)):
+    if len(set(names)) < len(names) or any(identifiers.get(work.state, name) for name in names):
         return Refused(IDEMPOTENCY_MISMATCH)
     if any(_keys_of(work, owner).total_bytes >= KEYS_BYTES_MAX for owner in {each.owner: None for each in send_keys}):
         return Refused(IDEMPOTENCY_WINDOW_FULL, KEYS_BYTES_MAX)
@@ -85,7 +86,7 @@ def remember_parts(work: UnitOfWork, send_keys: list[SendKey], sent: Sent) -> No
 def _store(work: UnitOfWork, keyed: Keyed | SendKey, outcome: Outcome) -> None:
     encoded = encode_outcome(outcome)
     record = records.encode(IdempotencyRecord(keyed.fingerprint, encoded))
-    work.state.put(keys.idempotency_record_key(keyed.key), record)
+    identifiers.add(work, keys.idempotency_record_key(keyed.key), record, KEY_WINDOW_MS)
     memory = _keys_of(work, keyed.owner)
     size = KEY_BYTES + len(encoded)
     memory.used.append(_USED.pack(keyed.key, size))
@@ -124,7 +125,7 @@ def keys_due(work: UnitOfWork, timer: bytes, due_ms: int, subject: bytes, steps_
     rest = used[steps_max * _USED.size :]
     memory = _keys_of(work, subject[8:].decode())
     for key, size in _USED.iter_unpack(ended):
-        work.state.delete(keys.idempotency_record_key(key))
+        identifiers.delete(work.state, keys.idempotency_record_key(key))
         memory.total_bytes -= size
     work.shard.keys -= len(ended) // _USED.size
     if rest:

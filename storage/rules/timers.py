@@ -23,7 +23,7 @@ from trimaran.storage.rules.topic_dedup import topic_dedups_due
 from trimaran.storage.rules.workflows.cleanup import catalog_due
 from trimaran.storage.rules.workflows.enqueuing import unblock
 from trimaran.storage.rules.workflows.progress import workflow_due
-from trimaran.storage.work import activity, calendar_time, history, lanes, lifetimes
+from trimaran.storage.work import activity, calendar_time, history, identifiers, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
@@ -231,6 +231,8 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
             if found is None:
                 break
             work.state.delete(found[0])
+            if prefix == keys.dedup_age_prefix(number):  # an appended record is under no prefix of its queue
+                identifiers.delete(work.state, keys.dedup_key(number, keys.read_dedup_age(found[0])[1]))
             steps += 1
     work.state.delete(timer)
     if steps >= steps_max:  # continue after all timers that are already due

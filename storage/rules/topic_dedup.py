@@ -17,6 +17,7 @@ from trimaran.storage.operations.publish import Publish, Repeat
 from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
 from trimaran.storage.records import Original, Placed, Routed, Routes, Topic
 from trimaran.storage.rules.batches import Batch
+from trimaran.storage.work import identifiers
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -49,7 +50,7 @@ def find_repeats(work: UnitOfWork, topic: Topic, operation: Publish, batches: li
 
 
 def _remembered(work: UnitOfWork, number: int, digest: bytes) -> Original | None:
-    found = work.state.get(keys.topic_dedup_key(number, digest))
+    found = identifiers.get(work.state, keys.topic_dedup_key(number, digest))
     return None if found is None else records.decode_original(found)
 
 
@@ -61,7 +62,8 @@ def remember(work: UnitOfWork, topic: Topic, new: dict[bytes, Original]) -> None
     for digest, original in new.items():
         if (outdated := _remembered(work, number, digest)) is not None:
             work.state.delete(keys.topic_dedup_age_key(number, outdated.at_ms, digest))
-        work.state.put(keys.topic_dedup_key(number, digest), records.encode(original))
+            identifiers.delete(work.state, keys.topic_dedup_key(number, digest))
+        identifiers.add(work, keys.topic_dedup_key(number, digest), records.encode(original), TOPIC_DEDUP_MS)
         work.state.put(keys.topic_dedup_age_key(number, original.at_ms, digest), keys.PRESENT)
 
 
@@ -74,7 +76,7 @@ def topic_dedups_due(work: UnitOfWork, number: int, steps_max: int) -> int:
             work.set_timer(at_ms + TOPIC_DEDUP_MS, keys.TIMER_TOPIC_DEDUP, keys.u32(number))
             break
         work.state.delete(oldest[0])
-        work.state.delete(keys.topic_dedup_key(number, digest))
+        identifiers.delete(work.state, keys.topic_dedup_key(number, digest))
         steps += 1
     return steps
 

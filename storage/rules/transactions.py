@@ -25,6 +25,7 @@ class UndoLog:
 
     def __init__(self, state: State) -> None:
         self._state = state
+        self.key_index = state.key_index
         self._old: list[tuple[bytes, bytes | None]] = []
 
     def get(self, key: bytes) -> bytes | None:

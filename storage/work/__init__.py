@@ -11,6 +11,7 @@ groups, ranks   delivery order
 rates           rate limits
 lanes           fair scheduling of timers
 sessions        stored outcomes for retries
+identifiers     where idempotency keys and dedup ids are stored
 history, notes  message events and consumer notes
 workflows       open workflows, which keep their indexes, quota usage and timer consistent
 workflow_steps  keeping a step up to date with its message

@@ -94,6 +94,8 @@ class UnitOfWork:
         self.sessions: dict[int, OpenSession] = {}
         self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The idempotency records that the entry has touched, by access key."""
+        self.next_position = index << 16
+        """The position of the next appended record (`storage.work.identifiers`). Positions need not be unique."""
         self.histories: dict[bytes, History] = {}
         """Modified histories that have not been written yet, by key."""
         self._queues: dict[str, Queue] = {}

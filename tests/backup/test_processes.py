@@ -154,11 +154,11 @@ async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_s
     async with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes["n1"]
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
-        await cluster.ok("n1", "POST", MESSAGES, {"body": "in the snapshot"})
+        await cluster.ok("n1", "POST", MESSAGES, {"body": "in the snapshot"}, Idempotency_Key="snapshot")
         process = await start("backup", "run", *backups, "--data", node.directory, "--every", "1h", "--follow")
         try:
             assert b"point 1 at" in await process.stderr.readline()
-            await cluster.ok("n1", "POST", MESSAGES, {"body": "in the log"})
+            await cluster.ok("n1", "POST", MESSAGES, {"body": "in the log"}, Idempotency_Key="log")
             assert run(["keys", "create", "--role", "admin", "--url", node.url]) == 0
 
             async def needs_a_key() -> bool:
@@ -186,4 +186,7 @@ async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_s
         await cluster.ready("n1")
         assert (await cluster.counts("n1", "q"))["ready"] == 2
         assert run(["cluster", "resume", "--yes", "--url", node.url]) == 0
+        for key in ("snapshot", "log"):
+            await cluster.ok("n1", "POST", MESSAGES, {"body": f"in the {key}"}, Idempotency_Key=key)
+        assert (await cluster.counts("n1", "q"))["ready"] == 2
         assert list(await drain(cluster, "n1")) == ["in the snapshot", "in the log"]

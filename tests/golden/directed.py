@@ -123,7 +123,7 @@ def scripts() -> list[Script]:
     cases += (_key_record,)
     cases += (_owners, _ready_limits, _combined_sends, _grants_and_trusts)
     cases += (_key_edits, _tracebacks)
-    cases += (_all_owners,)
+    cases += (_all_owners, _appended_ids)
     cases += (_losses,)
     return [case().script for case in cases]
 
@@ -716,6 +716,19 @@ def _combined_sends() -> Writer:
     for pause_ms in (0, 10 * MINUTE_MS):
         log.after(pause_ms, times=3)
         log.do(*(Keyed(name * 16, b"f" * 16, Send("q", 1)) for name in (b"b", b"e")))
+    return log
+
+
+def _appended_ids() -> Writer:
+    log = Writer("identifiers in order of arrival, and a full index", APPENDED_IDS_MAX=7, APPENDED_LONG_IDS_MAX=4)
+    log.do(RaiseLevel(10))
+    log.queue("short", dedup_window_ms=10 * MINUTE_MS)
+    log.queue("long", dedup_window_ms=10 * MINUTE_MS + 1)
+    for name in "abcdabcd":
+        sends = [Send(queue, 1, [Run(1, Options(dedup_id=name))]) for queue in ("short", "long")]
+        log.do(Keyed(name.encode() * 16, b"f" * 16, Send("short", 1)), *sends, RaiseLevel(11))
+    log.do(queues.DeleteQueue("long"))
+    log.after(10 * MINUTE_MS, times=3)
     return log
 
 

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from trimaran.storage import records
 from trimaran.storage.base.cipher import StorageKey
+from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.base.protocols import BackgroundRead, BodyReader, LogEntry, Snapshot, SnapshotInstaller, Store
 from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
@@ -97,6 +98,16 @@ def at_level(store: _Store, level: int = LEVEL_MAX) -> _Store:
             store.put(LEVEL_KEY, u32(level))
             store.request_checkpoint()
     return store
+
+
+def identifiers_of(store: Store, prefix: bytes) -> dict[bytes, bytes]:
+    """Return the records of idempotency keys or dedup ids from both of their places, without using the index."""
+    found = [
+        *store.scan(prefix),
+        *((key[9:], value) for key, value in store.scan(APPENDED) if key.startswith(prefix, 9)),
+    ]
+    assert len(dict(found)) == len(found), "a key has two records"
+    return dict(found)
 
 
 def set_applied(store: Store, index: int, term: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from tests.storage.harness import identifiers_of
 from tests.storage.test_machine import Shard, claim, shard
 from trimaran.storage.block import encode_block
 from trimaran.storage.levels import SEND_KEYS_LEVEL
@@ -88,7 +89,7 @@ def test_idempotency_record_is_skipped_for_an_entirely_stale_settlement(shard: S
     shard.receive(1)
     made_up = Keyed(b"k" * 16, b"f" * 16, Ack("q", [claim(1, 2, token=9), claim(7)]))
     assert shard.do(made_up) == Settled([1, 2, 7], [2, 1])
-    assert not list(shard.store.scan(b"k"))
+    assert not identifiers_of(shard.store, b"k")
     half = Keyed(b"k" * 16, b"f" * 16, Ack("q", [claim(1, 2)]))
     assert shard.do(half) == shard.do(half) == Settled([2])
 
@@ -97,12 +98,12 @@ def test_idempotency_record_is_skipped_for_an_entirely_stale_settlement(shard: S
 def test_idempotency_cleanup_respects_the_step_limit(shard: Shard, steps: int) -> None:
     sends = [encode_item(8, seq, send(seq, BUSY), BLOCK) for seq in range(1, 21)]
     shard.entry(*sends)
-    assert len(list(shard.store.scan(b"k"))) == 20
+    assert len(identifiers_of(shard.store, b"k")) == 20
     shard.now_ms += KEY_WINDOW_MS
     left, idle_entries = 20, 0
     while left:
         assert shard.entry(encode_item(0, 0, RunTimers(steps))) != [TimersRun(0)]
-        now_left = len(list(shard.store.scan(b"k")))
+        now_left = len(identifiers_of(shard.store, b"k"))
         assert left - steps <= now_left <= left
         idle_entries += now_left == left
         assert idle_entries <= 2, "only the timers of the two sessions may take a turn in between"
@@ -125,7 +126,7 @@ def block_of(count: int) -> bytes:
 
 
 def idempotency_state(shard: Shard) -> list[tuple[bytes, bytes]]:
-    return [each for prefix in (b"k", b"K", b"O") for each in shard.store.scan(prefix)]
+    return [*identifiers_of(shard.store, b"k").items(), *shard.store.scan(b"K"), *shard.store.scan(b"O")]
 
 
 def test_combined_send_stores_the_records_of_its_requests_in_turn() -> None:

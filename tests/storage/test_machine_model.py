@@ -7,6 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, precondition, rule
 
+from tests.storage.harness import identifiers_of
 from tests.storage.model.comparison import ModelComparison
 from tests.storage.model.invariants import timers_of_kind
 from tests.storage.model.state import Body
@@ -236,7 +237,7 @@ class Rules(ModelComparison):
             assert not listed
         get = self.stores[0].get
         for key, memory in list(self.model.keys.known.items()):
-            if get(keys.idempotency_record_key(key)) is None:
+            if not identifiers_of(self.stores[0], keys.idempotency_record_key(key)):
                 assert memory.until_ms <= now_ms
                 del self.model.keys.known[key]
         for key, due_ms in self.keys_due().items():

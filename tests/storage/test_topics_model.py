@@ -10,6 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
 
+from tests.storage.harness import identifiers_of
 from tests.storage.model.comparison import TOPICS, ModelComparison, item
 from tests.storage.model.invariants import check_records
 from tests.storage.model.state import Body
@@ -331,7 +332,7 @@ def test_fifo_topic_compares_dedup_ids_within_its_scope(scope: str, arrived: lis
     assert [message.publish_id for message in life.model.queues["a"].messages] == arrived
     life.add(1, DeleteTopic("t.fifo"))
     life.run_all_timers(TOPIC_DEDUP_MS, 1)
-    assert not list(life.stores[0].scan(b"P"))
+    assert not identifiers_of(life.stores[0], b"P")
     life.teardown()
 
 

@@ -95,6 +95,7 @@ SMALL = {
     "rules.dedup.UNIQUE_CHECKS_MAX": UNIQUE_CHECKS_MAX,
     "rules.send.CHUNK_MESSAGES_MAX": MERGED_MAX,
     "rules.publish.ROUTES_MS": ROUTES_MS,
+    "work.identifiers.APPENDED_IDS_MAX": 3,
     "work.history.HISTORY_MS": HISTORY_MS,
     "work.history.HISTORIES_MAX": HISTORIES_MAX,
     "work.history.EVENTS_MAX": EVENTS_MAX,

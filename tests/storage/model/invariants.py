@@ -6,9 +6,11 @@ import struct
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
+from tests.storage.harness import identifiers_of
 from tests.storage.model.naive import Naive, in_order
 from tests.storage.model.workflow_invariants import check_workflows
 from trimaran.storage import keys, records
+from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.limits import KEY_BYTES
 from trimaran.storage.lookup import find_chunk, find_queue
@@ -43,14 +45,26 @@ def check_lanes(store: Store) -> None:
         assert keys.read_turn(turns[keys.lane_of(kind, subject)])[0] <= max(due_ms, clock_ms(store))
 
 
+def check_key_index(store: Store) -> None:
+    """The index has exactly the appended records. Each dedup id is listed by age, or nothing would delete it."""
+    appended = [key for key, _ in store.scan(APPENDED)]
+    assert store.key_index.count == len(appended)
+    assert all(key in store.key_index.candidates(key[9:]) for key in appended)
+    assert {key[1:] for key in identifiers_of(store, b"u")} <= {key[1:5] + key[-16:] for key, _ in store.scan(b"v")}
+
+
 def check_records(store: Store) -> None:
     """Check all invariants."""
     check_lanes(store)
+    check_key_index(store)
     all_timers = timers_of(store)
     shard = records.decode_shard(store.get(keys.SHARD_KEY) or b"")
     queues = {queue.number: queue for queue in map(records.decode_queue, (value for _, value in store.scan(b"n")))}
     assert shard.queues == len(queues) == sum(1 for _ in store.scan(keys.QUEUE_NAMES))
-    memories = {key[1:]: len(records.decode_idempotency_record(value).outcome) for key, value in store.scan(b"k")}
+    memories = {
+        key[1:]: len(records.decode_idempotency_record(value).outcome)
+        for key, value in identifiers_of(store, b"k").items()
+    }
     assert shard.keys == len(memories)
     used, owners = Counter[bytes](), Counter[bytes]()
     for run_key, run in store.scan(b"K"):
@@ -114,7 +128,10 @@ def check_records(store: Store) -> None:
     for number, queue in queues.items():
         reported = {name: getattr(queue, name) for name in (*STATES, "bytes", "grouped_ready", "marks")}
         assert Counter(reported) == totals[number]
-        dedups = {key[5:]: records.decode_dedup(value) for key, value in of_queues(store, b"u", {number: queue})}
+        dedups = {
+            key[5:]: records.decode_dedup(value)
+            for key, value in identifiers_of(store, keys.dedup_key(number, b"")).items()
+        }
         assert {known.until_ms: None for known in dedups.values()}.keys() == {
             keys.read_u64(key[5:13]) for key, _ in of_queues(store, b"v", {number: queue})
         }
@@ -228,7 +245,7 @@ def check_topic_dedups(store: Store) -> None:
     """Each dedup id of a topic is listed by its age, and a topic has one timer while it has any."""
     ages = {
         keys.topic_dedup_age_key(keys.read_u32(key[1:5]), records.decode_original(value).at_ms, key[5:])
-        for key, value in store.scan(b"P")
+        for key, value in identifiers_of(store, b"P").items()
     }
     assert ages == {key for key, _ in store.scan(b"R")}
     timers = sorted(subject for _, subject in timers_of_kind(store, keys.TIMER_TOPIC_DEDUP))

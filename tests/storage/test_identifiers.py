@@ -1,0 +1,125 @@
+"""The place of idempotency keys and dedup ids, and the index that finds them. The model tests cover their rules."""
+
+import random
+
+import pytest
+
+from tests.storage.harness import ALL_KINDS, Place, at_level, identifiers_of, tick, transfer_snapshot
+from tests.storage.test_idempotency import BLOCK, send
+from tests.storage.test_machine import Shard, claim
+from trimaran.storage.base import key_index
+from trimaran.storage.base.key_index import APPENDED, KeyIndex
+from trimaran.storage.levels import APPENDED_IDS_LEVEL
+from trimaran.storage.limits import KEY_WINDOW_MS
+from trimaran.storage.operations.entry import encode_item
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.queues import DeleteQueue, PutQueue
+from trimaran.storage.operations.refusals import STALE_RECEIPT
+from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.settle import Ack
+from trimaran.storage.operations.transactions import Transaction
+from trimaran.storage.options import Options, Run
+from trimaran.storage.settings import QueueSettings
+from trimaran.storage.work import identifiers
+
+
+def with_queue(shard=None, window_ms=KEY_WINDOW_MS, **settings):
+    shard = shard or Shard()
+    shard.do(PutQueue("q", QueueSettings(dedup_window_ms=window_ms, **settings)))
+    return shard
+
+
+def with_id(number):
+    return Send("q", 1, [Run(1, Options(dedup_id=str(number)))])
+
+
+def added_by(shard, *numbers):
+    """Send a message with each number as its idempotency key, and one with it as its dedup id. Count the new ones."""
+    before = shard.counts()[0]
+    shard.entry(*(encode_item(0, 0, make(number), BLOCK) for number in numbers for make in (send, with_id)))
+    return shard.counts()[0] - before
+
+
+def assert_none_left(shard):
+    assert (shard.store.key_index.count, identifiers_of(shard.store, b"k"), identifiers_of(shard.store, b"u")) == (
+        0,
+        {},
+        {},
+    )
+
+
+def test_records_are_stored_in_order_of_arrival():
+    shard, numbers = with_queue(), random.Random(1).sample(range(1000), 30)
+    for start in range(0, 30, 10):
+        shard.entry(*(encode_item(0, 0, send(number), BLOCK) for number in numbers[start : start + 10]))
+    assert [int.from_bytes(key[-16:]) for key, _ in shard.store.scan(APPENDED)] == numbers
+    assert not list(shard.store.scan(b"k"))
+
+
+def test_retry_takes_effect_once_across_the_raise_of_the_level():
+    shard = with_queue(Shard(APPENDED_IDS_LEVEL - 1))
+    assert (added_by(shard, 1), shard.store.key_index.count) == (2, 0)
+    shard.do(RaiseLevel(APPENDED_IDS_LEVEL))
+    assert (added_by(shard, 1, 2), added_by(shard, 1, 2), shard.store.key_index.count) == (2, 0, 2)
+    shard.after(KEY_WINDOW_MS)
+    assert_none_left(shard)
+
+
+@pytest.mark.parametrize("kind", ALL_KINDS)
+def test_index_is_rebuilt_from_the_checkpoint_after_a_crash_and_from_a_snapshot(kind, tmp_path):
+    place, other, shard = Place(kind, tmp_path / "a", lags=True), Place(kind, tmp_path / "b"), Shard()
+    shard.store = at_level(place.store)
+    added_by(with_queue(shard), 1, 2)
+    with tick(shard.store) as store:
+        store.set_applied(store.last_index, 1)
+        store.request_checkpoint()
+    added_by(shard, 3)
+    transfer_snapshot(other.store, place.store)
+    for shard.store in (place.crash(), other.reopen()):
+        assert (shard.store.key_index.count, added_by(shard, 1, 2), added_by(shard, 3)) == (4, 0, 2)
+        shard.store.close()
+
+
+@pytest.mark.parametrize(("window_ms", "indexed_ids"), [(KEY_WINDOW_MS, 3), (KEY_WINDOW_MS + 1, 1)])
+def test_full_index_refuses_nothing_and_long_windows_cannot_fill_it(monkeypatch, window_ms, indexed_ids):
+    monkeypatch.setattr(identifiers, "APPENDED_IDS_MAX", 6)
+    monkeypatch.setattr(identifiers, "APPENDED_LONG_IDS_MAX", 3)
+    shard = with_queue(window_ms=window_ms)
+    assert (added_by(shard, *range(10)), added_by(shard, *range(10)), shard.store.key_index.count) == (20, 0, 6)
+    assert len(list(shard.store.scan(b"u"))) == 10 - indexed_ids
+    shard.after(window_ms)
+    assert_none_left(shard)
+
+
+def test_equal_hashes_change_no_result(monkeypatch):
+    monkeypatch.setattr(key_index, "hash", lambda key: 0, raising=False)
+    monkeypatch.setattr(identifiers, "APPENDED_IDS_MAX", 6)
+    shard = with_queue(dedup_max=1)
+    assert (added_by(shard, *range(8)), added_by(shard, 7), len(identifiers_of(shard.store, b"u"))) == (16, 0, 1)
+    shard.after(KEY_WINDOW_MS)
+    assert_none_left(shard)
+
+
+def test_index_ignores_a_match_that_spans_two_slots(monkeypatch):
+    monkeypatch.setattr(key_index, "hash", lambda key: 0, raising=False)
+    index = KeyIndex()
+    stored = [APPENDED + position + b"key" for position in (b"a\0\0\0\0bcd", b"efghijkl", b"bcd\0\0\0\0e")]
+    index.add(stored)
+    index.remove(stored[2])
+    assert index.candidates(b"key") == stored[:2]
+
+
+def test_rollback_forgets_the_new_dedup_id_and_restores_the_evicted_one():
+    shard = with_queue(dedup_max=1)
+    shard.do(with_id(1), BLOCK)
+    assert shard.do(Transaction([with_id(2), Ack("q", [claim(9)])], [len(BLOCK)]), BLOCK).code == STALE_RECEIPT
+    assert shard.store.key_index.count == 1
+    assert [shard.do(with_id(number), BLOCK).count for number in (1, 2)] == [0, 1]
+
+
+def test_deleted_queue_leaves_no_dedup_id():
+    shard = with_queue()
+    shard.entry(*(encode_item(0, 0, with_id(number), BLOCK) for number in range(100)))
+    shard.do(DeleteQueue("q"))
+    shard.after(0)
+    assert_none_left(shard)
