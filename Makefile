@@ -250,6 +250,9 @@ bench-typescript: $(VENV)/ready ## Compare the TypeScript client with a minimal 
 bench-versus: $(VENV)/ready ## Compare with other brokers (VERSUS)
 	$(BIN)/python -m benchmarks.versus $(VERSUS)
 
+bench-sustained: $(VENV)/ready ## Compare with NATS for longer than idempotency keys last (SUSTAINED)
+	$(BIN)/python -m benchmarks.versus.sustained $(SUSTAINED)
+
 bench-tasks: $(VENV)/ready ## Measure tasks and workers (TASKS)
 	$(BIN)/python -m benchmarks.tasks $(TASKS)
 

@@ -11,9 +11,11 @@ import botocore.session
 import pytest
 
 from benchmarks.versus import __main__ as versus
-from benchmarks.versus import checks, nats, rabbitmq, sqs, stream, trimaran
+from benchmarks.versus import checks, nats, rabbitmq, sqs, stream, sustained, trimaran
+from benchmarks.versus.celery_loads import CELERY_LOADS
 from benchmarks.versus.loads import LOADS, Figures, Runner, select
 from benchmarks.versus.report import BEGIN, BEGIN_SLOW, END, Found, Setup, around, drawing, tables, write_into
+from benchmarks.versus.servers import Missing, Servers
 from benchmarks.versus.system import Client
 from benchmarks.versus.targets import BARE_RATIOS_MIN, verdicts
 from tests.api.fake_client import gateway
@@ -141,6 +143,60 @@ async def test_rounds_stay_paired_if_a_system_fails(
     monkeypatch.setattr(versus, "measure", measure)
     found = await versus.run(["ours", "peer"], [], 3, 60, 1, None, Setup())
     assert found == {"ours": {"load": [1, 2, 3]}, "peer": {"load": expected}}
+
+
+class OneGateway(Servers):
+    """A system that consists of a gateway in this process. It does not create its queue."""
+
+    port = 0
+
+    async def start(self) -> str:
+        return "Gateway"
+
+    async def recreate_queue(self) -> None:
+        pass
+
+    async def connect(self, number: int, via: str = "http") -> trimaran.Connection:
+        return await trimaran.Connection.open(self.port)
+
+
+async def test_failed_row_reports_its_name_and_its_cause(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setitem(versus.SYSTEMS, "gateway", OneGateway)
+    monkeypatch.setattr("benchmarks.versus.loads.WARM_MESSAGES", 0)
+    async with gateway() as node:
+        monkeypatch.setattr(OneGateway, "port", node.port)
+        with pytest.raises(Missing):
+            await versus.measure_with_retries("gateway", [LOADS[0]], 1, None, Setup(is_deployed=False))
+    printed = capsys.readouterr().err
+    assert "POST /v1/queues/q/messages: 404" in printed
+    assert LOADS[0].name in printed
+
+
+async def test_connections_make_a_request_before_they_wait_for_the_others(tmp_path: Path) -> None:
+    """Otherwise the node closes the first ones, if opening the rest takes longer than its header timeout."""
+    async with gateway() as node:
+        system = OneGateway(tmp_path)
+        system.port = node.port
+        with closing(await Runner(system, 1)._connect(0, "http")) as connection:
+            assert connection._response is not None
+
+
+def test_report_marks_the_rows_that_a_system_cannot_run(found: Found) -> None:
+    found["Trimaran 1.0"] |= {load.name: [figures(500.0)] for load in CELERY_LOADS}
+    assert "| Celery tasks run by one worker | 500 (500–500) | n/a |" in tables(found, versus.ROWS)
+    assert "Celery tasks run by one worker" in drawing(found, versus.ROWS)
+    assert verdicts(found, CELERY_LOADS, Setup()) == []
+
+
+def test_sustained_summary_compares_the_first_and_the_last_period() -> None:
+    disk = sustained.Disk.parse("1 99 99 99  2 99 16 99  99 99 99  4 99 99 99  5 99")
+    periods = [sustained.Period(figures(rate), disk, 1) for rate in (1000.0, 5.0)]
+    text = sustained.summary({"NATS": [*periods, sustained.Period(figures(900.0), sustained.Disk(), 0)]}, 60)
+    assert "| NATS, first minute | 1,000 | 7 | 5 | 8 | 100 |" in text
+    assert "| NATS, last minute | 900 | unknown |" in text
+    assert "0.90 of its first rate, and 2 requests failed" in text
 
 
 def test_protocol_parsers_handle_fragmented_responses() -> None:

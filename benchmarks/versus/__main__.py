@@ -3,11 +3,13 @@
     make bench-versus
     make bench-versus VERSUS="--scale 0.1 --rounds 1 --only trimaran,redis"
     make bench-versus VERSUS="--bare --rows SQS '1 connection' --rounds 2"
+    make bench-versus VERSUS="--rows Celery"
     make bench-versus VERSUS="--page docs/internals/performance.md"
     make bench-versus VERSUS="--sync-ms 2 --page docs/internals/performance.md"
 
 Each system runs as it would be deployed: with TLS for clients and between servers, with credentials, and with
 encryption at rest and deduplication ids if it has them. All of that is verified before it is measured.
+Each row takes seconds; `benchmarks.versus.sustained` measures a load that outlasts the ids.
 
 The other systems are unpacked from their packages into this virtual environment, and skipped if they are unavailable.
 RabbitMQ 4 comes from conda-forge if `micromamba` is installed; otherwise Debian's older release is used.
@@ -19,8 +21,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import signal
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -30,28 +30,25 @@ import msgspec
 import uvloop
 
 from benchmarks.slow_syncs import Unsupported, delay_syncs, milliseconds
+from benchmarks.versus.celery_loads import CELERY_LOADS, run_celery
 from benchmarks.versus.checks import NotAsDeployed, check_deployment
 from benchmarks.versus.idle import measure_idle
 from benchmarks.versus.loads import LOADS, Figures, Load, Runner, select
 from benchmarks.versus.nats import Nats
 from benchmarks.versus.rabbitmq import RabbitMQ
 from benchmarks.versus.redis import Redis
-from benchmarks.versus.report import Found, Setup, around, drawing, tables, write_into
-from benchmarks.versus.servers import Missing
+from benchmarks.versus.report import Found, Setup, around, describe, drawing, print_progress, tables, write_into
+from benchmarks.versus.servers import Missing, cancel_on_sigterm
 from benchmarks.versus.system import System
 from benchmarks.versus.targets import verdicts
 from benchmarks.versus.trimaran import Trimaran
 
 SYSTEMS: dict[str, type[System]] = {"trimaran": Trimaran, "rabbitmq": RabbitMQ, "nats": Nats, "redis": Redis}
+ROWS = (*LOADS, *CELERY_LOADS)
 IDLE_CORES_MAX = 0.2
 """If other programs use more cores than this, the results should not be published."""
 ATTEMPTS = 3
 """Number of attempts that a system gets for each round."""
-
-
-def print_progress(text: str) -> None:
-    """Print a progress message."""
-    print(text, file=sys.stderr, flush=True)
 
 
 def time_syncs(home: Path | None) -> float:
@@ -70,11 +67,15 @@ async def measure(
     name: str, loads: list[Load], scale: float, home: Path | None, setup: Setup
 ) -> tuple[str, dict[str, Figures]]:
     """Start a system, run the loads on it, and stop it. Return its name and the results by load."""
+    loads = [load for load in loads if SYSTEMS[name].can_run_celery or load not in CELERY_LOADS]
+    if not loads:
+        raise Missing("Celery has no transport for it")
     found = {}
     measured = dict[Load, Figures]()
     with tempfile.TemporaryDirectory(prefix="versus-", dir=home, ignore_cleanup_errors=True) as folder:
         began_s = time.monotonic()
         system = SYSTEMS[name](Path(folder), is_deployed=setup.is_deployed)
+        step = "its start"
         try:
             title = await system.start()
             if setup.is_deployed:
@@ -83,13 +84,22 @@ async def measure(
             runner = Runner(system, scale)
             await runner.warm_up()
             for load in loads:
-                same = load if name == "trimaran" else load.for_peers
-                figures = found[load.name] = measured[same] = measured.get(same) or await runner.run(load)
+                step = f"the row {load.name!r}"
+                if load in CELERY_LOADS:
+                    figures = await run_celery(system, load, scale)
+                    latency = ""
+                else:
+                    same = load if name == "trimaran" else load.for_peers
+                    figures = measured[same] = measured.get(same) or await runner.run(load)
+                    latency = f"p50 {figures.p50_ms:7.2f}  p99 {figures.p99_ms:7.2f} ms"
+                found[load.name] = figures
                 print_progress(
-                    f"{load.name:48} {figures.per_s:10,.0f}/s  p50 {figures.p50_ms:7.2f}  p99 {figures.p99_ms:7.2f} ms"
-                    f"  CPU {figures.cpu_us:6.0f} µs"
+                    f"{load.name:48} {figures.per_s:10,.0f}/s  {latency:27}  CPU {figures.cpu_us:6.0f} µs"
                     f"  cores: client {figures.client_cores:.2f}, others {figures.other_cores:.2f}"
                 )
+        except Exception as error:
+            error.add_note(f"This happened in {step}. The servers' logs end with:\n{system.log_tail()}")
+            raise
         finally:
             await system.stop()
     return title, found
@@ -105,7 +115,7 @@ async def measure_with_retries(
         except NotAsDeployed as error:
             raise Missing(f"it does not run as deployed: {error}") from error
         except OSError as error:  # connection refused, reset, or timed out
-            print_progress(f"==> {name} failed: {error!r}")
+            print_progress(f"==> {name} failed: {describe(error)}")
     raise Missing(f"it failed {ATTEMPTS} times in a row")
 
 
@@ -113,9 +123,7 @@ async def run(
     names: list[str], loads: list[Load], rounds: int, minutes: float, scale: float, home: Path | None, setup: Setup
 ) -> Found:
     """Measure the systems in alternating rounds. Stop when a round as long as the first would exceed the time limit."""
-    this = asyncio.current_task()
-    assert this is not None
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, this.cancel)  # so that nothing is left behind
+    cancel_on_sigterm()
     found: Found = {}
     began_s = time.monotonic()
     round_s = 0.0
@@ -145,7 +153,7 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument(
-        "--minutes", type=float, default=12.0, help="time limit; rounds that would exceed it are skipped"
+        "--minutes", type=float, default=20.0, help="time limit; rounds that would exceed it are skipped"
     )
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the duration and size of each load")
     parser.add_argument("--only", default=",".join(SYSTEMS), help="comma-separated systems to measure")
@@ -168,9 +176,9 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"--only accepts: {', '.join(SYSTEMS)}")
     if options.page and options.bare:
         parser.error("the page describes deployed systems: leave out --bare or --page")
-    usual = [load for load in LOADS if load.is_key or not options.sync_ms]
+    usual = [load for load in ROWS if load.is_key or not options.sync_ms]
     try:
-        options.loads = select(options.rows) if options.rows else usual
+        options.loads = select(options.rows, ROWS) if options.rows else usual
     except ValueError as error:
         parser.error(str(error))
     return options
@@ -202,7 +210,7 @@ def main() -> None:
         raise SystemExit("nothing could be measured")
     if options.json:
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(found)))
-    text = f"{setup.caption(found)}\n\n{tables(found, loads, with_costs=not options.sync_ms)}{idle}"
+    text = f"{setup.caption(found)}\n\n{tables(found, loads, only_rates=bool(options.sync_ms))}{idle}"
     print(text)
     for line in verdicts(found, loads, setup):
         print_progress(line)

@@ -13,10 +13,14 @@ class Http(Wire):
         self._received = bytearray()
         self._response: tuple[int, bytes] | None = None
 
+    async def greet(self) -> None:
+        """Make a first request. A node closes a connection that has sent none within its header timeout."""
+        await self.call(b"GET /healthz HTTP/1.1\r\nHost: %b\r\n" % self.host, b"")
+
     async def exchange(self, head: bytes, content: bytes) -> tuple[int, bytes]:
         """Send a request, and return the status and the body. `head` has all lines but the Content-Length."""
         self._response = None
-        self.transport.write(b"%bContent-Length: %d\r\n\r\n%b" % (head, len(content), content))
+        self.write(b"%bContent-Length: %d\r\n\r\n%b" % (head, len(content), content))
         await self.until(lambda: self._response is not None)
         assert self._response is not None
         return self._response

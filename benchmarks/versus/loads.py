@@ -7,12 +7,12 @@ import os
 import time
 from array import array
 from base64 import b64encode
-from collections.abc import Coroutine, Iterable
-from functools import partial
+from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from benchmarks.versus.http import Http
 from benchmarks.versus.servers import KERNEL, TICKS_PER_S, Usage, usage
 from benchmarks.versus.system import Connection, System, Via
 from trimaran.cli.loadgen.load import quantiles
@@ -41,7 +41,7 @@ class Load(NamedTuple):
     """A workload. `filled_with` is the number of messages sent to the new queue before it starts."""
 
     name: str
-    work: Literal["send", "receive", "pace"]
+    work: Literal["send", "receive", "pace", "call"]
     connections: int
     batch: int = 1
     has_new_queue: bool = False
@@ -79,17 +79,17 @@ FILLERS = 8
 WARM_MESSAGES = 10_000
 
 
-def select(words: Iterable[str]) -> list[Load]:
+def select(words: Iterable[str], loads: Sequence[Load] = LOADS) -> list[Load]:
     """Return the loads whose names contain any of the words. Raises `ValueError` if a word matches none."""
     chosen = set[int]()
     for word in words:
-        matches = {number for number, load in enumerate(LOADS) if word.lower() in load.name.lower()}
+        matches = {number for number, load in enumerate(loads) if word.lower() in load.name.lower()}
         if not matches:
-            raise ValueError(f"no row contains {word!r}. The rows are:\n" + "\n".join(load.name for load in LOADS))
+            raise ValueError(f"no row contains {word!r}. The rows are:\n" + "\n".join(load.name for load in loads))
         chosen |= matches
     # A load that receives without a backlog of its own consumes that of the load before it.
-    chosen |= {number - 1 for number in chosen if LOADS[number].work == "receive" and not LOADS[number].filled_with}
-    return [LOADS[number] for number in sorted(chosen)]
+    chosen |= {number - 1 for number in chosen if loads[number].work == "receive" and not loads[number].filled_with}
+    return [loads[number] for number in sorted(chosen)]
 
 
 class Figures(msgspec.Struct, frozen=True):
@@ -106,7 +106,7 @@ class Figures(msgspec.Struct, frozen=True):
 
     client_cores: float
     other_cores: float
-    """The cores used by anything but the servers and this program. This is near zero on an idle machine."""
+    """The cores used by anything but the servers and their clients. This is near zero on an idle machine."""
 
 
 class Tally:
@@ -165,10 +165,16 @@ class Runner:
             connection.close()
         self._waiting += tally.messages
 
+    async def _connect(self, number: int, via: Via) -> Connection:
+        """Open a connection that can stay idle while the others open."""
+        connection = await self._system.connect(number, via)
+        if isinstance(connection, Http):  # the other protocols begin with a greeting anyway
+            await connection.greet()
+        return connection
+
     async def _run(self, load: Load, max_messages: int) -> Figures:
-        connect = partial(self._system.connect, via=load.via)
-        connections = [await connect(number) for number in range(load.connections)]
-        consumers = [await connect(number) for number in range(CONSUMERS if load.work == "pace" else 0)]
+        connections = [await self._connect(number, load.via) for number in range(load.connections)]
+        consumers = [await self._connect(number, load.via) for number in range(CONSUMERS if load.work == "pace" else 0)]
         tally = Tally(max_messages)
         tasks = [asyncio.create_task(work) for work in _workers(load, connections, consumers, tally)]
         try:
@@ -180,6 +186,8 @@ class Runner:
             await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             while not meter.saw_any and not any(task.done() for task in tasks):  # on a busy machine, at a small scale
                 await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+            for task in filter(asyncio.Task.done, tasks):
+                task.result()  # after a failure, there may be nothing to read
             figures = meter.read()
             self.is_measuring.clear()
             tally.is_over = True
@@ -197,10 +205,11 @@ class Runner:
 
 
 class Meter:
-    """Measures from the time of its creation."""
+    """Measures from the time of its creation. `clients` are the session IDs of clients outside this process."""
 
-    def __init__(self, system: System, tally: Tally) -> None:
+    def __init__(self, system: System, tally: Tally, clients: Sequence[int] = ()) -> None:
         self._system = system
+        self._clients = clients
         self._tally = tally
         self._messages = tally.messages
         self._samples = len(tally.took_s)
@@ -232,7 +241,7 @@ class Meter:
     def _now(self) -> tuple[Usage, float, float]:
         with open("/proc/stat") as file:
             user, nice, kernel, *_ = map(int, file.readline().split()[1:])
-        busy_s = (user + nice + kernel) / TICKS_PER_S - usage([KERNEL]).cpu_s
+        busy_s = (user + nice + kernel) / TICKS_PER_S - usage([KERNEL, *self._clients]).cpu_s
         return usage(self._system.sessions), time.process_time(), busy_s
 
 
@@ -254,6 +263,8 @@ def _workers(
                 ),
                 *(_arrive(connection, tally) for connection in consumers),
             ]
+        case "call":
+            raise ValueError("only Celery's loads wait for results")
 
 
 def _body(began_s: float) -> bytes:

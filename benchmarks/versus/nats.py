@@ -10,11 +10,19 @@ from benchmarks.local import free_ports
 from benchmarks.versus import packages
 from benchmarks.versus.servers import READY_S, Servers, output
 from benchmarks.versus.system import LOOPBACK, Via, Wire
+from trimaran.storage.limits import KEY_WINDOW_MS
 
-STREAM = {"name": "q", "subjects": ["q"], "retention": "workqueue", "storage": "file", "num_replicas": 3}
+STREAM = {
+    "name": "q",
+    "subjects": ["q"],
+    "retention": "workqueue",
+    "storage": "file",
+    "num_replicas": 3,
+    "duplicate_window": KEY_WINDOW_MS * 10**6,  # in nanoseconds; the default is two minutes
+}
 CONSUMER = {"durable_name": "c", "ack_policy": "explicit", "max_ack_pending": 100_000, "ack_wait": 60 * 10**9}
 PULL_NS = 600 * 10**9
-"""The expiry of a pull request, which is longer than any load."""
+"""The expiry of a pull request, which is longer than any wait for messages."""
 API_S = 1.0
 RETRY_S = 0.2
 
@@ -63,7 +71,7 @@ class Connection(Wire):
         self._inbox = b"_INBOX.%d" % self.transport.get_extra_info("sockname")[1]
         options = {"verbose": False, "pedantic": False, "headers": True, "no_responders": True, "protocol": 1}
         credentials = {"user": self.client.user, "pass": self.client.password} if self.client.user else {}
-        self.transport.write(
+        self.write(
             b"CONNECT %b\r\nSUB %b.a 1\r\nSUB %b.m 2\r\nPING\r\n"
             % (json.dumps(options | credentials).encode(), self._inbox, self._inbox)
         )
@@ -100,7 +108,7 @@ class Connection(Wire):
             ]
         else:
             commands = [b"PUB q %b.a %d\r\n%b\r\n" % (self._inbox, len(body), body) for body in bodies]
-        self.transport.write(b"".join(commands))
+        self.write(b"".join(commands))
         await self.until(lambda: len(self._responses) >= len(bodies))
         for response in self._responses:
             if b'"seq"' not in response:
@@ -120,7 +128,7 @@ class Connection(Wire):
 
     async def ack(self) -> None:
         """Ack each message without waiting for a response, as clients do by default."""
-        self.transport.write(b"".join([b"PUB %b 4\r\n+ACK\r\n" % receipt for receipt in self._receipts]))
+        self.write(b"".join([b"PUB %b 4\r\n+ACK\r\n" % receipt for receipt in self._receipts]))
 
     def data_received(self, data: bytes) -> None:
         """Parse the received data."""
@@ -142,7 +150,7 @@ class Connection(Wire):
                     self._responses.append(received[first : at - 2])
                 continue
             if line == b"PING":
-                self.transport.write(b"PONG\r\n")
+                self.write(b"PONG\r\n")
             elif line == b"PONG":
                 self._is_greeted = True
             elif line.startswith(b"-ERR"):
@@ -152,7 +160,7 @@ class Connection(Wire):
         self.arrived()
 
     def _publish(self, subject: bytes, reply_to: bytes, content: bytes) -> None:
-        self.transport.write(b"PUB %b %b.%b %d\r\n%b\r\n" % (subject, self._inbox, reply_to, len(content), content))
+        self.write(b"PUB %b %b.%b %d\r\n%b\r\n" % (subject, self._inbox, reply_to, len(content), content))
 
 
 class Nats(Servers):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 from pathlib import Path
 from struct import pack, unpack_from
 
@@ -114,7 +115,7 @@ class Connection(Wire):
         await self._request(b"AMQP\0\0\x09\1", START)
         login = f"\0{self.client.user or 'guest'}\0{self.client.password or 'guest'}".encode()
         await self._request(call(START_OK, long(b"") + short(b"PLAIN") + long(login) + short(b"en_US"), 0), TUNE)
-        self.transport.write(call(TUNE_OK, pack(">HIH", 1, 2**17, 0), 0))
+        self.write(call(TUNE_OK, pack(">HIH", 1, 2**17, 0), 0))
         await self._request(call(OPEN, short(b"/") + short(b"") + b"\0", 0), OPEN_OK)
         await self._request(call(CHANNEL_OPEN, short(b"")), CHANNEL_OPEN_OK)
         await self._request(call(CONFIRM, b"\0"), CONFIRM_OK)
@@ -129,7 +130,7 @@ class Connection(Wire):
         """Publish each, and wait until all are confirmed."""
         self._unconfirmed = set(range(self._sent + 1, self._sent + 1 + len(bodies)))
         self._sent += len(bodies)
-        self.transport.write(
+        self.write(
             b"".join(
                 [
                     PUBLISH_TO_QUEUE
@@ -158,7 +159,7 @@ class Connection(Wire):
 
     async def ack(self) -> None:
         """Ack all messages up to the last one received. The server does not respond."""
-        self.transport.write(call(ACK, pack(">QB", self._ackable, 1)))
+        self.write(call(ACK, pack(">QB", self._ackable, 1)))
 
     def data_received(self, data: bytes) -> None:
         """Parse the received frames."""
@@ -193,7 +194,7 @@ class Connection(Wire):
 
     async def _request(self, request: bytes, response: Method) -> None:
         self._responded = None
-        self.transport.write(request)
+        self.write(request)
         await self.until(lambda: self._responded == response)
 
 
@@ -202,6 +203,8 @@ RESPONSES = {START, TUNE, OPEN_OK, CHANNEL_OPEN_OK, CONFIRM_OK, QUEUE_DECLARE_OK
 
 class RabbitMQ(Servers):
     """The three RabbitMQ nodes, and the epmd daemon through which they find each other."""
+
+    can_run_celery = True
 
     async def start(self) -> str:
         """Start the nodes and wait until they form a cluster."""
@@ -265,6 +268,18 @@ class RabbitMQ(Servers):
         connection = await self.connect(0)
         await connection.recreate_queue()
         connection.close()
+
+    async def celery_settings(self) -> dict[str, object]:
+        """Use a quorum queue and publisher confirms. The reply queues of `rpc://` are not durable."""
+        login = f"{self.client.user}:{self.client.password}@" if self.is_deployed else ""
+        tls = {"ca_certs": str(self.ca), "cert_reqs": ssl.CERT_REQUIRED, "server_hostname": LOOPBACK}
+        return {
+            "broker_url": f"amqp://{login}{LOOPBACK}:{self.ports[0]}",
+            "broker_use_ssl": self.is_deployed and tls,
+            "broker_transport_options": {"confirm_publish": True},
+            "task_default_queue_type": "quorum",
+            "result_backend": "rpc://",
+        }
 
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the nodes in round-robin order."""

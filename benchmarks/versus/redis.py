@@ -35,7 +35,7 @@ class Connection(Wire):
     async def call(self, *commands: bytes) -> list[Any]:
         """Send the commands in a pipeline and return their responses."""
         self._responses = []
-        self.transport.write(b"".join(commands))
+        self.write(b"".join(commands))
         await self.until(lambda: len(self._responses) >= len(commands))
         return self._responses
 
@@ -70,6 +70,8 @@ class Connection(Wire):
 
 class Redis(Servers):
     """The three Redis servers."""
+
+    can_run_celery = True
 
     async def start(self) -> str:
         """Start the primary, then its replicas, and wait until they follow it."""
@@ -116,6 +118,12 @@ class Redis(Servers):
             command(b"WAIT", b"2", b"0"),
         )
         connection.close()
+
+    async def celery_settings(self) -> dict[str, object]:
+        """Use the primary for tasks and results. Celery sends no `WAIT`, so a confirmed task may be on one disk."""
+        address = f"{LOOPBACK}:{self.ports[0]}/0"
+        deployed = f"rediss://:{self.client.password}@{address}?ssl_cert_reqs=required&ssl_ca_certs={self.ca}"
+        return dict.fromkeys(("broker_url", "result_backend"), deployed if self.is_deployed else f"redis://{address}")
 
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to the primary, the only server that accepts writes."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import platform
+import sys
+import traceback
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,7 +19,7 @@ BEGIN = "<!-- measured by make bench-versus: begin -->\n"
 BEGIN_SLOW = "<!-- measured by make bench-versus with slow syncs: begin -->\n"
 END = "<!-- end -->\n"
 Found = dict[str, dict[str, list[Figures]]]
-"""The results by system and load, one per round."""
+"""The results by system and load, one per round. A system lacks the loads that it cannot run."""
 
 CLIENT_CORES = 0.85
 """The client is single-threaded. Above this CPU use, the client is the bottleneck."""
@@ -57,6 +59,16 @@ class Setup(NamedTuple):
         )
 
 
+def print_progress(text: str) -> None:
+    """Print a progress message."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def describe(error: BaseException) -> str:
+    """Return an error's type, message and notes."""
+    return "".join(traceback.format_exception_only(error)).strip()
+
+
 def around(page: Path, marker: str) -> tuple[str, str]:
     """Return the text before and after a page's generated section. Exit if the page has none."""
     before, _, rest = page.read_text().partition(marker)
@@ -81,7 +93,7 @@ def brief(value: float) -> str:
     return f"{round(value, -digits):,.0f}" if value >= 100 else f"{value:.3g}"
 
 
-def tables(found: Found, loads: Iterable[Load], *, with_costs: bool = True) -> str:
+def tables(found: Found, loads: Iterable[Load], *, only_rates: bool = False) -> str:
     """Return the tables of throughput, Trimaran's relative speed, and cost per message."""
     ours, *peers = found
     loads = list(loads)
@@ -92,7 +104,7 @@ def tables(found: Found, loads: Iterable[Load], *, with_costs: bool = True) -> s
         "The rows at 1,000 a second show the end-to-end latency, p50 / p99."
         + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in rates else ""),
     ]
-    if peers and _short(ours) == "Trimaran":
+    if peers and _short(ours) == "Trimaran" and not only_rates:
         compared = {peer: found[peer] for peer in peers}
         title = (f"{_short(ours)} relative to", *(_short(peer) for peer in peers))
         parts += [
@@ -101,7 +113,7 @@ def tables(found: Found, loads: Iterable[Load], *, with_costs: bool = True) -> s
         ]
     # With one message in flight, the servers' idle work would dominate the cost.
     busy = [load for load in loads if load.connections * load.batch > 1]
-    if with_costs and busy:
+    if busy and not only_rates:
         parts += [
             _table(("CPU time and disk writes per message", *found), busy, found, _cost),
             "Totals for all three servers, with messages of 1 KiB.",
@@ -110,7 +122,10 @@ def tables(found: Found, loads: Iterable[Load], *, with_costs: bool = True) -> s
 
 
 def _table(head: Iterable[str], loads: Iterable[Load], found: Found, cell: Callable[[Load, list[Figures]], str]) -> str:
-    rows = [[load.name, *(cell(load, figures[load.name]) for figures in found.values())] for load in loads]
+    rows = [
+        [load.name, *(cell(load, each[load.name]) if load.name in each else "n/a" for each in found.values())]
+        for load in loads
+    ]
     lines = [list(head), ["---"] + ["---:"] * len(found), *rows]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
@@ -149,7 +164,7 @@ def _short(system: str) -> str:
 
 def drawing(found: Found, loads: Iterable[Load]) -> str:
     """Return an SVG bar chart of each load, in two columns. A thin line shows the range."""
-    loads = list(loads)
+    loads = [load for load in loads if any(load.name in results for results in found.values())]
     height = TITLE + BAR * len(found)
     parts = []
     for number, load in enumerate(loads):
@@ -173,6 +188,7 @@ def _bars(load: Load, found: Found) -> str:
             else _spread([f.per_s for f in rounds[load.name]])
         )
         for system, rounds in found.items()
+        if load.name in rounds
     }
     scale = (COLUMN - NAME - VALUE) / max(high for _, _, high in spans.values())
     lines = [f'<text x="0" y="20" font-weight="bold">{escape(load.name)}, {unit}</text>']

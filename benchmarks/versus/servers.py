@@ -6,13 +6,12 @@ import asyncio
 import os
 import secrets
 import signal
-import ssl
 import subprocess
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.versus.system import BARE, LOOPBACK, Client, Via, random_id
+from benchmarks.versus.system import BARE, LOOPBACK, Client, Via, random_id, trusting
 from trimaran.cluster.runtime.process import die_with_parent
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
@@ -39,12 +38,13 @@ class Servers:
     """The processes of one system. Each is a session leader, and its children belong to its session."""
 
     protocols: tuple[Via, ...] = ("http",)
-    can_deduplicate = can_encrypt = False
+    can_deduplicate = can_encrypt = can_run_celery = False
 
     def __init__(self, folder: Path, *, is_deployed: bool = False) -> None:
         self.folder = folder
         self.is_deployed = is_deployed
         self.client = BARE
+        self.ca: Path | None = None
         self.listeners: list[tuple[str, int]] = []
         self.ports: list[int] = []  # for clients
         self._started: list[subprocess.Popen[bytes]] = []
@@ -56,9 +56,9 @@ class Servers:
 
     def create_credentials(self) -> Certificate:
         """Give the clients a password, and return a certificate for the servers, of the same kind as Trimaran's."""
-        ca = create_ca(self.folder / "tls")
+        ca = self.ca = create_ca(self.folder / "tls")
         [own] = issue(ca.parent, ["server"], [LOOPBACK, "localhost"])
-        self.client = Client(ssl.create_default_context(cafile=ca), "versus", secrets.token_hex(), random_id)
+        self.client = Client(trusting(ca), "versus", secrets.token_hex(), random_id)
         return Certificate(own / CA_CERT, own / NODE_CERT, own / NODE_KEY)
 
     def launch(self, name: str, *argv: str | Path, environment: Mapping[str, str] | None = None) -> None:
@@ -84,7 +84,7 @@ class Servers:
             while True:
                 for process in self._started:
                     if process.poll() is not None:
-                        raise Missing(f"{process.args!r} has exited: {self._log_tail()}")
+                        raise Missing(f"{process.args!r} has exited:\n{self.log_tail()}")
                 try:
                     _, writer = await asyncio.open_connection(host, port)
                 except OSError:
@@ -101,7 +101,7 @@ class Servers:
                 if (self.folder / name).exists():
                     return (self.folder / name).read_text()
                 if have_exited:
-                    raise Missing(f"the program exited too early: {self._log_tail()}")
+                    raise Missing(f"the program exited too early:\n{self.log_tail()}")
                 await asyncio.sleep(POLL_S)
 
     async def stop(self) -> None:
@@ -112,9 +112,24 @@ class Servers:
                 process.wait()
         self._started.clear()
 
-    def _log_tail(self) -> str:
-        lines = [line for log in self.folder.glob("*.log") for line in log.read_text(errors="replace").splitlines()]
-        return " / ".join(lines[-3:])
+    async def celery_settings(self) -> dict[str, object]:
+        """Return the most durable settings with which Celery can use this system, if `can_run_celery`."""
+        raise NotImplementedError
+
+    def log_tail(self) -> str:
+        """Return the last lines of each process's log."""
+        return "\n".join(
+            f"    {log.name}: {line}"
+            for log in sorted(self.folder.glob("*.log"))
+            for line in log.read_text(errors="replace").strip().splitlines()[-3:]
+        )
+
+
+def cancel_on_sigterm() -> None:
+    """Let SIGTERM cancel the current task, so that it leaves no servers or files behind."""
+    this = asyncio.current_task()
+    assert this is not None
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, this.cancel)
 
 
 async def output(*argv: str | Path, environment: Mapping[str, str] | None = None) -> str:

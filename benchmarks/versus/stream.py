@@ -42,7 +42,7 @@ class Connection(Wire):
 
     async def greet(self) -> None:
         """Upgrade the connection."""
-        self.transport.write(HANDSHAKE.removesuffix(b"\r\n") + self.authorization + b"\r\n")
+        self.write(HANDSHAKE.removesuffix(b"\r\n") + self.authorization + b"\r\n")
         await self.until(lambda: self._is_upgraded)
 
     async def subscribe(self, queue: str, **body: object) -> None:
@@ -77,7 +77,7 @@ class Connection(Wire):
         await self.until(lambda: not self._unanswered)
 
     def _write(self, frames: list[list[Any]]) -> None:
-        self.transport.write(masked(BINARY, msgspec.msgpack.encode(frames)))
+        self.write(masked(BINARY, msgspec.msgpack.encode(frames)))
 
     def data_received(self, data: bytes) -> None:
         """Parse the response to the upgrade, and then WebSocket messages."""
@@ -103,7 +103,7 @@ class Connection(Wire):
 
     def _handle(self, first_byte: int, payload: bytes) -> None:
         if first_byte == PING:
-            self.transport.write(masked(PONG, payload))
+            self.write(masked(PONG, payload))
         elif first_byte == BINARY:
             for kind, _, content in msgspec.msgpack.decode(payload):
                 if kind == "ok":

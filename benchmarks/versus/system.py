@@ -22,6 +22,16 @@ def random_id() -> bytes:
     return b"%032x" % random.getrandbits(128)
 
 
+def trusting(ca: Path) -> ssl.SSLContext:
+    """Return a client's TLS context, with the same key exchange on every machine.
+
+    An `openssl.cnf` may prefer P-384, with which a handshake of OpenSSL 3.0 takes about five times as long.
+    """
+    context = ssl.create_default_context(cafile=ca)
+    context.set_ecdh_curve("prime256v1")
+    return context
+
+
 class Client(NamedTuple):
     """The settings of a system's clients. The defaults are those for a bare system."""
 
@@ -66,6 +76,7 @@ class System(Protocol):
     protocols: tuple[Via, ...]
     can_deduplicate: bool
     can_encrypt: bool
+    can_run_celery: bool
 
     def __init__(self, folder: Path, *, is_deployed: bool) -> None: ...
 
@@ -81,6 +92,12 @@ class System(Protocol):
 
     async def connect(self, number: int, via: Via = "http") -> Connection:
         """Connect to a server, in round-robin order if all of them accept requests."""
+
+    async def celery_settings(self) -> dict[str, object]:
+        """Return the most durable settings with which Celery can use this system, if `can_run_celery`."""
+
+    def log_tail(self) -> str:
+        """Return the last lines of each server's log."""
 
     async def stop(self) -> None:
         """Stop the servers."""
@@ -117,6 +134,12 @@ class Wire(asyncio.Protocol):
             wire.authorization = b"Authorization: Basic %b\r\n" % b64encode(f"{client.user}:{client.password}".encode())
         return wire
 
+    def write(self, data: bytes) -> None:
+        """Send data. Raises `ConnectionError` with the cause if the connection has failed."""
+        if self._failure is not None:
+            raise self._failure
+        self.transport.write(data)
+
     async def until(self, is_done: Callable[[], bool]) -> None:
         """Wait until `is_done` returns true. It is checked whenever data arrives."""
         while not is_done():
@@ -145,4 +168,4 @@ class Wire(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail the current wait and all later ones."""
-        self.fail(f"the server closed the connection: {exc}")
+        self.fail(f"{self.host.decode()} closed the connection" + (f": {exc!r}" if exc else ""))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from statistics import median
 
-from benchmarks.versus.loads import Load
+from benchmarks.versus.loads import LOADS, Load
 from benchmarks.versus.report import Found, Setup, speed_ratio
 
 BARE_RATIOS_MIN = {
@@ -25,6 +25,8 @@ SYNCS_MAX = 4
 
 def ratio_min(load: Load, setup: Setup) -> float | None:
     """Return Trimaran's least speed relative to the faster of RabbitMQ and NATS, or None if there is no target."""
+    if load not in LOADS:
+        return None
     is_latency_bound = load.work == "pace" or load.connections * load.batch == 1
     if setup.added_sync_ms:
         return 1.0 if is_latency_bound else None

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 from contextlib import closing
 from functools import cache
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
 from benchmarks.versus import sqs, stream
 from benchmarks.versus.http import Http
 from benchmarks.versus.servers import POLL_S, READY_S, Missing, Servers, output
-from benchmarks.versus.system import Client, Via, random_id
+from benchmarks.versus.system import Client, Via, random_id, trusting
 from trimaran import __version__
 from trimaran.api.access.sealing import SEAL_KEY, make
 from trimaran.cluster.runtime.process import python
@@ -79,7 +79,7 @@ class Trimaran(Servers):
     """The three Trimaran nodes."""
 
     protocols: tuple[Via, ...] = ("http", "stream", "sqs")
-    can_deduplicate = can_encrypt = True
+    can_deduplicate = can_encrypt = can_run_celery = True
     more_settings = ""
     """Tables that are appended to the settings of deployed nodes."""
 
@@ -122,7 +122,8 @@ class Trimaran(Servers):
             *(*COMMAND, "init", *(f"{name}={host}" for name, host in HOSTS.items()), "--dir", str(files)),
             *("--http-port", str(self._http_port), "--raft-port", str(self._raft_port), "--config-dir", "/FILES"),
         )
-        self._admin = self.client = Client(ssl.create_default_context(cafile=files / CA_CERT), new_id=random_id)
+        self.ca = files / CA_CERT
+        self._admin = self.client = Client(trusting(self.ca), new_id=random_id)
         for name in HOSTS:
             settings = files / name / "trimaran.toml"
             settings.write_text(settings.read_text().replace("/FILES", str(files / name)) + self.more_settings)
@@ -146,6 +147,18 @@ class Trimaran(Servers):
         with closing(await self.connect_as_admin()) as connection:
             await connection.status("DELETE", f"/v1/queues/{name}")
             await connection.request("PUT", f"/v1/queues/{name}", {})
+
+    async def celery_settings(self) -> dict[str, object]:
+        """Name all nodes. Celery creates queues, so it gets a key with the role `manager`."""
+        login = ""
+        if self.is_deployed:
+            key = await self._create_key({"roles": ["manager"]})
+            login = f"{key.user}:{quote(key.password, safe='')}@"
+        return {
+            "broker_url": ";".join(f"trimaran://{login}{host}:{self._http_port}" for host in HOSTS.values()),
+            "broker_use_ssl": self.is_deployed and {"ca_certs": str(self.ca)},
+            "result_backend": "rpc://",
+        }
 
     async def connect_as_admin(self) -> Connection:
         """Connect to the first node. No load uses this key."""
