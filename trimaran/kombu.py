@@ -19,6 +19,7 @@ from functools import lru_cache, partial
 from typing import Any
 from uuid import uuid4
 
+from kombu.entity import TRANSIENT_DELIVERY_MODE
 from kombu.transport import TRANSPORT_ALIASES, virtual
 from kombu.utils.json import loads
 
@@ -33,6 +34,7 @@ from trimaran.adapters.kombu_worker import adapt_worker
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
+from trimaran.client.leases import now_s
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options, encode_options
 from trimaran.client.prefetcher import Prefetcher
@@ -42,6 +44,10 @@ RETRY_TIMEOUT_S = 10.0
 """How long a request is retried before the error is raised to kombu, which then reconnects."""
 PROBE_TIMEOUT_S = 2.0
 """How long a new connection waits for one node before it tries the next."""
+ACK_WAIT_S = 0.05
+SETTINGS_CHECK_INTERVAL_S = 5.0
+LIMITS_ON_UNACKED = ("fifo", "concurrency_max", "group_concurrency_max", "messages_max", "bytes_max")
+WATCHED_S = 1.0
 CONTROL_REPLIES = re.compile(r"reply\..+\.pidbox")
 WORKER_EVENTS = re.compile(
     r"worker\.(online|heartbeat|offline)"
@@ -50,8 +56,6 @@ WORKER_EVENTS = re.compile(
 """The routing keys of a worker's own events. Others come from processes that may exit without flushing a buffer."""
 PART_OF = "kombu-part-of"
 """The attribute of each part of a control reply that exceeds one message: an id, and the length of the whole."""
-TRANSIENT = 1
-"""The AMQP delivery mode of messages that may be dropped."""
 REPLY_QUEUE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 """The name of a reply queue of Celery's `rpc://`. A result for a caller that has exited is dropped."""
 log = logging.getLogger("trimaran")
@@ -72,10 +76,13 @@ class Channel(Topology):
         """The control replies that have arrived in part."""
         self._consumers: dict[str, str] = {}
         """Queue names by consumer tag."""
-        self._callbacks: dict[str, tuple[Callable[[Any], None], bool]] = {}
-        """For each queue, its callback and whether messages are acked before the callback runs."""
+        self._callbacks: dict[str, tuple[str, Callable[[Any], None], bool]] = {}
+        """For each queue, its name in kombu, its callback, and whether messages are acked before the callback runs."""
         self._keep_alives: dict[str, Future[None]] = {}
-        self._restoring: set[asyncio.Task[None]] = set()
+        self.deferrable: set[str] = set()
+        """Internal: the receipts whose acks may wait for others."""
+        self._ack_timer: Future[None] | None = None
+        self._acked_s = self._settings_checked_s = float("-inf")
 
     def close(self) -> None:
         """Cancel the consumers, and release all unsettled messages."""
@@ -95,19 +102,18 @@ class Channel(Topology):
         self._inplace_augment_message(message, exchange, routing_key)
         body = encode(message)
         options = send_options(message, self._get_message_priority(message), self._transport_options)
+        is_transient = message["properties"].get("delivery_mode") == TRANSIENT_DELIVERY_MODE
         if exchange:
-            is_transient = message["properties"].get("delivery_mode") == TRANSIENT and "task" not in message["headers"]
-            self._publish(body, exchange, routing_key, options, is_transient=is_transient)
+            self._publish(body, exchange, routing_key, options, is_transient and "task" not in message["headers"])
             return
         try:
             self._queue(routing_key).send(body, **options)
         except NotFound:
-            properties = message["properties"]
-            is_late_reply = properties.get("correlation_id") and REPLY_QUEUE.fullmatch(routing_key)
-            if properties.get("delivery_mode") != TRANSIENT and (not is_late_reply or "task" in message["headers"]):
+            is_late_reply = message["properties"].get("correlation_id") and REPLY_QUEUE.fullmatch(routing_key)
+            if not is_transient and (not is_late_reply or "task" in message["headers"]):
                 raise
 
-    def _publish(self, body: str, exchange: str, routing_key: str, options: Options, *, is_transient: bool) -> None:
+    def _publish(self, body: str, exchange: str, routing_key: str, options: Options, is_transient: bool) -> None:
         """Publish to an exchange. A worker's own events and control replies are only buffered."""
         attributes = {LITERAL_KEY: routing_key} if has_wildcards(routing_key) else {}
         routing_key = routing_key or NO_KEY
@@ -131,10 +137,7 @@ class Channel(Topology):
 
     def encode_body(self, body: str | bytes, encoding: str | None = None) -> tuple[str, str | None]:
         """Leave text unencoded so that it is readable in the queue, and encode bytes as base64."""
-        if isinstance(body, str):
-            return body, None
-        encoded: tuple[str, str] = super().encode_body(body, "base64")
-        return encoded
+        return (body, None) if isinstance(body, str) else super().encode_body(body, "base64")
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         """Limit the number of unsettled messages on this channel to `prefetch_count`."""
@@ -150,7 +153,7 @@ class Channel(Topology):
             warn_celery_about_rules(info)
         target = self._queue(queue)
         self._consumers[consumer_tag] = queue
-        self._callbacks[target.name] = callback, no_ack
+        self._callbacks[target.name] = queue, callback, no_ack
         if (strategy := self._transport_options.get("queue_order_strategy")) in ("priority", "sorted"):
             names = sorted(self._consumers.values()) if strategy == "sorted" else self._consumers.values()
             self._prefetcher.ranks = {self._queue(name).name: rank for rank, name in enumerate(names)}
@@ -161,10 +164,11 @@ class Channel(Topology):
             self._keep_alives[consumer_tag] = LOOP.start(self._keep_alive(queue))
 
     def _on_fetched(self, error: Exception | None) -> None:
+        is_receiving = error is None and self._prefetcher.capacity > 0
+        for queue in self._temporary.intersection(self._consumers.values()):
+            self._watched_until_s[queue] = now_s() + WATCHED_S if is_receiving else 0
         if isinstance(error, NotFound):
-            task = asyncio.create_task(self._restore())
-            self._restoring.add(task)
-            task.add_done_callback(self._restoring.discard)
+            LOOP.start(self._restore())
         else:
             self._notify(error)
 
@@ -175,30 +179,27 @@ class Channel(Topology):
         """
         try:
             for queue in list(self._consumers.values()):
-                await self._declare_again(queue)
-        except TrimaranError as failure:
-            self._notify(failure)
-        else:
+                await self._refresh(queue)
             await self._prefetcher.resume()
+        except Exception as failure:
+            self._notify(failure)
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Stop a consumer, and delete its queue if that is exclusive or auto-delete."""
-        queue = self._consumers.pop(consumer_tag, None)
-        if queue is None:
+        if (queue := self._consumers.pop(consumer_tag, None)) is None:
             return
+        self.deferrable.clear()
         LOOP.run(self._prefetcher.remove_queue(self._queue(queue).core))
         self._parts.clear()
-        if keep_alive := self._keep_alives.pop(consumer_tag, None):
-            keep_alive.cancel()
+        for timer in filter(None, (self._ack_timer, self._keep_alives.pop(consumer_tag, None))):
+            timer.cancel()
         if queue in self._temporary:
             self.discard(queue)
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Return one message without waiting, or None if the queue is empty."""
         message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
-        if message is None:
-            return None
-        return self._to_kombu(message, no_ack)
+        return None if message is None else self._to_kombu(message, no_ack)
 
     def deliver(self) -> int:
         """Pass the prefetched messages to their callbacks, and return how many there were."""
@@ -219,7 +220,7 @@ class Channel(Topology):
                     self.basic_ack(receipt)
                     continue
             count += 1
-            callback, no_ack = self._callbacks[message.queue.name]
+            _, callback, no_ack = self._callbacks[message.queue.name]
             if (converted := self._to_kombu(message, no_ack, whole)) is not None:
                 callback(converted)
         if count:
@@ -252,7 +253,21 @@ class Channel(Topology):
         if multiple and delivery_tag in (delivered := list(self._prefetcher.unsettled)):
             receipts = delivered[: delivered.index(delivery_tag) + 1]
         for receipt in receipts:
-            self._settle(receipt, AsyncMessage.ack)
+            self._settle(receipt, self._ack_with_others if receipt in self.deferrable else AsyncMessage.ack)
+
+    async def _ack_with_others(self, message: AsyncMessage[str]) -> None:
+        """Ack a message. Acks in quick succession wait to share a request, unless that could hold up other messages."""
+        queue, *_ = self._callbacks[message.queue.name]
+        is_limited = queue not in self._infos or any(map(self._infos[queue]["settings"].get, LIMITS_ON_UNACKED))
+        previous_s, self._acked_s = self._acked_s, time.monotonic()
+        if self._acked_s - previous_s < ACK_WAIT_S and not is_limited:
+            if self._acked_s - self._settings_checked_s > SETTINGS_CHECK_INTERVAL_S:  # An operator may set a limit.
+                self._settings_checked_s = self._acked_s
+                LOOP.start(self._refresh(queue))
+            if self._ack_timer is None or self._ack_timer.done():
+                self._ack_timer = LOOP.start(asyncio.sleep(ACK_WAIT_S))
+            await asyncio.wait({asyncio.wrap_future(self._ack_timer)})
+        await message.ack()
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""
@@ -278,6 +293,7 @@ class Channel(Topology):
             self._settle(receipt, AsyncMessage.release).result()
 
     def _settle(self, receipt: str, action: Callable[[AsyncMessage[str]], Awaitable[None]]) -> Any:
+        self.deferrable.discard(receipt)
         return LOOP.start(self._prefetcher.settle(receipt, action))
 
 

@@ -7,10 +7,9 @@ import os
 import re
 import sys
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, ClassVar
 from uuid import uuid4
 
 from amqp.protocol import queue_declare_ok_t
@@ -24,6 +23,7 @@ from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError, Unavailable
+from trimaran.client.leases import now_s
 from trimaran.client.names import sanitize_name
 from trimaran.client.threads import call_in_thread
 
@@ -60,6 +60,9 @@ def has_wildcards(routing_key: str) -> bool:
 class Topology(virtual.Channel):
     """Maps queues to queues, exchanges to topics, and bindings to subscriptions."""
 
+    _watched_until_s: ClassVar[dict[str, float]] = {}
+    """Until when each temporary queue counts as watched: its consumer has just received, and will notice a deletion."""
+
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._client: Client = connection.cluster
@@ -77,8 +80,7 @@ class Topology(virtual.Channel):
 
     def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> dict[str, Any]:
         """Add kombu's queue options, such as `expires`, to `queue_arguments`."""
-        prepared: dict[str, Any] = to_rabbitmq_queue_arguments(arguments, **options)
-        return prepared
+        return dict(to_rabbitmq_queue_arguments(arguments, **options))
 
     def queue_declare(
         self,
@@ -91,21 +93,20 @@ class Topology(virtual.Channel):
     ) -> Any:
         """Create the queue if it does not exist. An existing queue keeps its settings."""
         queue = queue or f"amq.gen-{uuid4()}"
+        if passive:
+            return queue_declare_ok_t(queue, self._size(queue), 0)
+        if now_s() < self._watched_until_s.get(queue, 0) and _is_celery_reply_queue(queue):
+            return queue_declare_ok_t(queue, 0, 0)  # `rpc://` declares it for every task, and ignores the counts.
         settings = queue_settings(arguments or {})
         try:
-            info = self._queue(queue).info()
+            info = self._infos[queue] = self._queue(queue).info()
         except NotFound:
-            if passive:
-                raise
             self._create(queue, settings)
             ready = 0
         else:
             ready = info["ready"]
-            self._infos[queue] = info
-            if not passive and (expiry_ms := info["settings"].get(f"{EXPIRY}_ms")):
+            if expiry_ms := info["settings"].get(f"{EXPIRY}_ms"):
                 self._renew(queue, expiry_ms / 1000)
-        if passive:
-            return queue_declare_ok_t(queue, ready, 0)
         if ready and exclusive and queue not in self.connection.exclusive_queues:
             ready -= self._purge(queue)  # Discard the messages of a previous owner that died.
         if arguments and (arguments.get("x-max-length") or arguments.get("x-max-length-bytes")):
@@ -132,16 +133,14 @@ class Topology(virtual.Channel):
             del settings[newer[0]]
             self._create(queue, settings)
             warn_once(NEWER_SETTINGS[newer[0]])
-        self._renewed_s[queue] = time.monotonic()
+        self._renewed_s[queue] = now_s()
 
     def _renew(self, queue: str, expiry_s: float) -> None:
         """Make a declaration count as a use of the queue. The cluster's grace period covers those that are skipped."""
-        now_s = time.monotonic()
-        renewed_s = self._renewed_s.get(queue)
-        if renewed_s is None or now_s - renewed_s >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
+        if now_s() - self._renewed_s.get(queue, float("-inf")) >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
             with suppress(AccessDenied):  # This key may only send.
                 self._queue(queue).create(delete_unused_after=expiry_s)
-            self._renewed_s[queue] = now_s
+            self._renewed_s[queue] = now_s()
 
     def _expire_when_abandoned(self, queue: str) -> None:
         """Make the cluster delete a temporary queue if its consumer is killed. Until it has one, it must stay."""
@@ -157,10 +156,10 @@ class Topology(virtual.Channel):
             with suppress(TrimaranError):
                 await self._client.core.nodes.request("PATCH", self._queue(queue).core.path, {}, by_program=True)
 
-    async def _declare_again(self, queue: str) -> None:
-        """Create a missing queue and its bindings if it is restorable. Raises `NotFound` for other missing queues."""
+    async def _refresh(self, queue: str) -> None:
+        """Read a queue's description. If it is missing, restore it with its bindings, or else raise `NotFound`."""
         try:
-            await self._queue(queue).core.info()
+            self._infos[queue] = await self._queue(queue).core.info()
         except NotFound:
             if queue not in self._restorable or _EXITING.is_set():
                 raise
@@ -182,9 +181,8 @@ class Topology(virtual.Channel):
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         """Delete the queue, and the bindings that this connection declared for it."""
-        if if_empty and self._size(queue):
-            return
-        LOOP.run(self._delete(queue))
+        if not (if_empty and self._size(queue)):
+            LOOP.run(self._delete(queue))
 
     def discard(self, queue: str) -> None:
         """Internal: delete a temporary queue without waiting out an outage. It then expires instead."""
@@ -200,11 +198,11 @@ class Topology(virtual.Channel):
         self.connection.exclusive_queues.discard(queue)
         self._temporary.discard(queue)
         self._bounded.discard(self._queue(queue).name)
-        for known in (self._restorable, self._renewed_s, self._infos):
+        for known in (self._restorable, self._renewed_s, self._infos, self._watched_until_s):
             known.pop(queue, None)
 
     def _info(self, queue: str) -> dict[str, Any] | None:
-        """Return the queue's description as of its last declaration, or None if it does not exist."""
+        """Return the queue's description as it was last read, or None if it does not exist."""
         if queue not in self._infos:
             with suppress(NotFound):
                 self._infos[queue] = self._queue(queue).info()
@@ -212,8 +210,7 @@ class Topology(virtual.Channel):
 
     def _lease(self, queue: str) -> float | None:
         """Return the queue's lease setting in seconds."""
-        info = self._info(queue)
-        return None if info is None else lease_of(info)
+        return lease_of(info) if (info := self._info(queue)) else None
 
     def _size(self, queue: str) -> int:
         return int(self._queue(queue).info()["ready"])
@@ -284,11 +281,9 @@ class Topology(virtual.Channel):
     def _delete_stale_bindings(self, exchange: str) -> bool:
         """Delete the subscriptions that expired queues left behind, and return whether there were any."""
         path = f"{self._topic(exchange)}/subscriptions"
-        stale = [
-            each["subscription"]
-            for each in self._client.request("GET", path)["subscriptions"]
-            if not each["queue_exists"] and BINDING_NAME.fullmatch(each["subscription"])
-        ]
+        listed = self._client.request("GET", path)["subscriptions"]
+        unbound = [each["subscription"] for each in listed if not each["queue_exists"]]
+        stale = list(filter(BINDING_NAME.fullmatch, unbound))
         for name in stale:
             with suppress(NotFound):
                 # Check again just before deleting, because the queue's owner may have declared it again.

@@ -1,4 +1,4 @@
-"""Adapts Celery's worker: its failures, and mingle, the step in which a new worker learns which tasks are revoked."""
+"""Adapts Celery's worker: its acks, its failures, and mingle, in which a new worker learns which tasks are revoked."""
 
 import logging
 from contextlib import suppress
@@ -13,7 +13,9 @@ log = logging.getLogger("trimaran")
 
 @cache
 def adapt_worker() -> None:
-    """Enable mingle, which Celery limits to the transports that it knows, and pass on the tracebacks of tasks."""
+    """Enable mingle, which Celery limits to the transports that it knows, pass on tracebacks, and batch late acks."""
+    from celery.concurrency.prefork import TaskPool
+    from celery.signals import task_received
     from celery.worker.consumer.mingle import Mingle
     from celery.worker.request import Request
 
@@ -22,6 +24,13 @@ def adapt_worker() -> None:
             request.message.channel.set_traceback(request.message.delivery_tag, exc_info.traceback)
         return usual_on_failure(request, exc_info, *args, **kwargs)
 
+    def on_received(sender: Any, request: Any, **_: Any) -> None:
+        # In other pools, the next task could block or kill the process that holds the ack.
+        if request.task.acks_late and isinstance(sender.pool, TaskPool) and sender.prefetch_multiplier != 1:
+            with suppress(AttributeError):
+                request.message.channel.deferrable.add(request.message.delivery_tag)
+
+    task_received.connect(on_received, weak=False)
     usual_on_failure, Request.on_failure = Request.on_failure, on_failure
     usual = Mingle.send_hello
     Mingle.compatible_transports = {*Mingle.compatible_transports, "trimaran"}
