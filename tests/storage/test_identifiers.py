@@ -114,7 +114,8 @@ def test_rollback_forgets_the_new_dedup_id_and_restores_the_evicted_one():
     shard.do(with_id(1), BLOCK)
     assert shard.do(Transaction([with_id(2), Ack("q", [claim(9)])], [len(BLOCK)]), BLOCK).code == STALE_RECEIPT
     assert shard.store.key_index.count == 1
-    assert [shard.do(with_id(number), BLOCK).count for number in (1, 2)] == [0, 1]
+    committed = shard.do(Transaction([with_id(1), with_id(2)], [len(BLOCK)] * 2), BLOCK * 2)
+    assert [sent.count for sent in committed.outcomes] == [0, 1]
 
 
 def test_deleted_queue_leaves_no_dedup_id():
