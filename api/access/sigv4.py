@@ -1,4 +1,4 @@
-"""Verifies AWS Signature Version 4. The functions are pure: the current time is an argument.
+"""Verifies AWS Signature Version 4. The current time is an argument.
 
     canonical request = method \n path \n query \n headers \n names of signed headers \n SHA-256 of the body
     string to sign    = algorithm \n time \n scope \n SHA-256 of the canonical request
@@ -15,14 +15,15 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
+from operator import itemgetter
 from typing import NamedTuple
 from urllib.parse import quote, unquote_plus
 
-from multidict import MultiMapping
+from multidict import CIMultiDict, MultiMapping
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 SKEW = timedelta(minutes=15)
@@ -61,7 +62,7 @@ class HttpRequest(NamedTuple):
     """Paths of the same resource that the client may have signed before a proxy stripped the prefix."""
 
 
-class Claim(NamedTuple):
+class SignatureClaim(NamedTuple):
     """A request's unverified signature and its claimed signer. `expires_s` is set only for a presigned URL."""
 
     access_key_id: str
@@ -82,7 +83,7 @@ class Claim(NamedTuple):
 # --- parsing ----------------------------------------------------------------------------------------------------------
 
 
-def read(request: HttpRequest) -> Claim | None:
+def read(request: HttpRequest) -> SignatureClaim | None:
     """Parse the request's signature; return None if it is unsigned. Raises `SignatureError`."""
     if "authorization" in request.headers:
         return _read_header(request.headers)
@@ -92,7 +93,7 @@ def read(request: HttpRequest) -> Claim | None:
     return None
 
 
-def _read_header(headers: MultiMapping[str]) -> Claim:
+def _read_header(headers: MultiMapping[str]) -> SignatureClaim:
     algorithm, _, rest = headers["authorization"].strip().partition(" ")
     if algorithm != ALGORITHM:
         raise _incomplete(f"Unsupported AWS 'algorithm': '{algorithm[:40]}'.")
@@ -109,17 +110,7 @@ def _read_header(headers: MultiMapping[str]) -> Claim:
     return _claim(given["Credential"], given["SignedHeaders"], given["Signature"], _at(stamp), None)
 
 
-def with_signature(claim: Claim, signature: str, headers: MultiMapping[str]) -> Claim:
-    """Return the claim of a request whose Authorization differs from that of `claim` only in the signature.
-
-    Raises `SignatureError`.
-    """
-    at = _at(headers.get("x-amz-date", headers.get("date", "")))
-    _check_date(claim.date, at)
-    return Claim(*claim[:5], signature, at, None)
-
-
-def _read_query(given: dict[str, str]) -> Claim:
+def _read_query(given: dict[str, str]) -> SignatureClaim:
     if given.get("X-Amz-Algorithm") != ALGORITHM:
         raise _incomplete(f"Unsupported AWS 'algorithm': '{given.get('X-Amz-Algorithm', '')[:40]}'.")
     names = [f"X-Amz-{name}" for name in (*_PARTS, "Date")]
@@ -133,7 +124,7 @@ def _read_query(given: dict[str, str]) -> Claim:
     return _claim(credential, signed, signature, _at(stamp), int(expires))
 
 
-def _claim(credential: str, signed_headers: str, signature: str, at: datetime, expires_s: int | None) -> Claim:
+def _claim(credential: str, signed: str, signature: str, at: datetime, expires_s: int | None) -> SignatureClaim:
     scope = credential.split("/")
     if len(scope) != 5 or not all(scope) or not credential.isascii():
         elements = "keyid/date/region/service/term"
@@ -142,7 +133,7 @@ def _claim(credential: str, signed_headers: str, signature: str, at: datetime, e
     if terminator != "aws4_request":
         raise _mismatch("Credential should be scoped with a valid terminator: 'aws4_request'.")
     _check_date(date, at)
-    return Claim(access_key_id, date, region, service, signed_headers.split(";"), signature, at, expires_s)
+    return SignatureClaim(access_key_id, date, region, service, signed.split(";"), signature, at, expires_s)
 
 
 def _check_date(date: str, at: datetime) -> None:
@@ -173,7 +164,7 @@ def _stamp(at: datetime) -> str:
 
 
 def verify(
-    claim: Claim, request: HttpRequest, secret: str, service: str, now: datetime, *, native: bool = False
+    claim: SignatureClaim, request: HttpRequest, secret: str, service: str, now: datetime, *, native: bool = False
 ) -> None:
     """Verify the signature of a request to `service` with the key's `secret`, at time `now`. Raises `SignatureError`.
 
@@ -187,14 +178,50 @@ def verify(
     for name in (*_MUST_BE_SIGNED, *semantic):
         if name not in claim.signed_headers and name in headers:
             raise _mismatch(f"'{name}' must be a 'SignedHeader' in the AWS Authorization.")
-    claimed = claim.signature.encode("utf-8", "replace")
-    for canonical in _canonical_requests(request, claim.signed_headers, native):
-        if hmac.compare_digest(_signature(claim, canonical, secret).encode(), claimed):
-            return
-    raise _mismatch(
-        "The request signature we calculated does not match the signature you provided. Check your AWS Secret "
-        "Access Key and signing method. Consult the service documentation for details."
-    )
+    heads = _canonical_heads(request, claim.signed_headers, native)
+    if not _matcher(heads, secret, claim.scope, claim.at)(claim.signature, request.body):
+        raise _mismatch(
+            "The request signature we calculated does not match the signature you provided. Check your AWS Secret "
+            "Access Key and signing method. Consult the service documentation for details."
+        )
+
+
+class Verifier:
+    """Verifies requests that differ from a verified one only in the body and in the values of the `varying` headers.
+
+    While the time and the signed values repeat, it reuses the hash states of the text before the body. It keeps no
+    verdict: each signature is computed from its request's body, and each time is compared with the clock.
+    """
+
+    def __init__(
+        self, claim: SignatureClaim, request: HttpRequest, secret: str, varying: list[str], *, native: bool
+    ) -> None:
+        """`varying` has lowercase names. Raises `ValueError` unless the signature and the time are among them."""
+        signed = [name.lower() for name in claim.signed_headers]
+        if len(set(signed)) < len(signed):
+            raise ValueError("a header is signed repeatedly, so the templates could take megabytes")
+        blanks = {name: "\0" for name in signed if name in varying}  # the HTTP parser refuses this character
+        headers = CIMultiDict(request.headers)
+        headers.update(blanks)
+        heads = _canonical_heads(request._replace(headers=headers), claim.signed_headers, native)
+        self._templates = [head.replace("%", "%%").replace("\0", "%s") for head in dict.fromkeys(heads)]
+        time_header = "x-amz-date" if "x-amz-date" in headers else "date"
+        self._pick = itemgetter(*map(varying.index, ("authorization", time_header, *blanks)))
+        self._claim = claim
+        self._secret = secret
+        self._covered: list[str] = []
+
+    def accepts(self, values: list[str], body: bytes, now: datetime) -> bool:
+        """Whether a request is valid. Its value for Authorization is only the signature. Raises `SignatureError`."""
+        signature, *covered = self._pick(values)
+        if covered != self._covered:
+            at = _at(covered[0])
+            _check_date(self._claim.date, at)
+            trimmed = tuple([" ".join(value.split()) for value in covered[1:]])
+            self._matches = _matcher([each % trimmed for each in self._templates], self._secret, self._claim.scope, at)
+            self._at = at
+            self._covered = covered
+        return abs(now - self._at) <= SKEW and self._matches(signature, body)
 
 
 def _is_semantic(name: str, headers: MultiMapping[str]) -> bool:
@@ -202,52 +229,62 @@ def _is_semantic(name: str, headers: MultiMapping[str]) -> bool:
     return _SEMANTIC_HEADER.fullmatch(name) is not None or (name == "content-type" and "ce-specversion" in headers)
 
 
-def check_service(claim: Claim, service: str) -> None:
+def check_service(claim: SignatureClaim, service: str) -> None:
     """Check that the signature is scoped to `service`. Raises `SignatureError`."""
     if claim.service != service:
         raise _mismatch(f"Credential should be scoped to correct service: '{service}'.")
 
 
-def _check_time(claim: Claim, now: datetime) -> None:
+def _check_time(claim: SignatureClaim, now: datetime) -> None:
     """Check that `now` is within 15 minutes of the signing time. A presigned URL is valid until it expires instead."""
     stamp = _stamp(claim.at)
     if claim.at - now > SKEW:
-        earliest = (now + SKEW).strftime(_STAMP)
-        present = now.strftime(_STAMP)
-        raise _mismatch(f"Signature not yet current: {stamp} is still later than {earliest} ({present} + 15 min.)")
+        limit = (now + SKEW).strftime(_STAMP)
+        raise _mismatch(f"Signature not yet current: {stamp} is still later than {limit} ({now:{_STAMP}} + 15 min.)")
     if claim.expires_s is not None and now - claim.at > timedelta(seconds=claim.expires_s):
         raise SignatureError("RequestExpiredException", "Request has expired.")
     if claim.expires_s is None and now - claim.at > SKEW:
-        latest = (now - SKEW).strftime(_STAMP)
-        present = now.strftime(_STAMP)
-        raise _mismatch(f"Signature expired: {stamp} is now earlier than {latest} ({present} - 15 min.)")
+        limit = (now - SKEW).strftime(_STAMP)
+        raise _mismatch(f"Signature expired: {stamp} is now earlier than {limit} ({now:{_STAMP}} - 15 min.)")
 
 
-def _signature(claim: Claim, canonical: str, secret: str) -> str:
-    digest = hashlib.sha256(canonical.encode("utf-8", "surrogateescape")).hexdigest()
-    to_sign = "\n".join((ALGORITHM, _stamp(claim.at), claim.scope, digest))
-    key = _signing_key(secret, claim.date, claim.region, claim.service)
-    return hmac.digest(key, to_sign.encode(), "sha256").hex()
+def _matcher(heads: Iterable[str], secret: str, scope: str, at: datetime) -> Callable[[str, bytes], bool]:
+    """Return a function that checks whether a signature is that of a body with one of these canonical heads."""
+    hashed_heads = [hashlib.sha256(head.encode("utf-8", "surrogateescape")) for head in heads]
+    keyed = _keyed_mac(secret, scope)
+    start = f"{ALGORITHM}\n{_stamp(at)}\n{scope}\n"
+
+    def matches(signature: str, body: bytes) -> bool:
+        body_digest = hashlib.sha256(body).hexdigest().encode()
+        for hashed_head in hashed_heads:
+            canonical = hashed_head.copy()
+            canonical.update(body_digest)
+            mac = keyed.copy()
+            mac.update((start + canonical.hexdigest()).encode())
+            if signature.isascii() and hmac.compare_digest(mac.hexdigest(), signature):
+                return True
+        return False
+
+    return matches
 
 
 @lru_cache(maxsize=4096)  # a signing key lasts a day, and each process with a temporary key has its own
-def _signing_key(secret: str, date: str, region: str, service: str) -> bytes:
+def _keyed_mac(secret: str, scope: str) -> hmac.HMAC:
     key = f"AWS4{secret}".encode()
-    for part in (date, region, service, "aws4_request"):
+    for part in scope.split("/"):
         key = hmac.digest(key, part.encode(), "sha256")
-    return key
+    return hmac.new(key, digestmod="sha256")
 
 
-def _canonical_requests(request: HttpRequest, signed: Sequence[str], native: bool) -> Iterator[str]:
-    """Yield the canonical request for each host and path that the client may have signed."""
-    body_digest = hashlib.sha256(request.body).hexdigest()
+def _canonical_heads(request: HttpRequest, signed: Sequence[str], native: bool) -> Iterator[str]:
+    """Yield the canonical request up to the body's hash, for each host and path that the client may have signed."""
     values = request.headers.getall
     lines = [_canonical_header(name, *values(name, ())) for name in signed]
     for host in (None, *request.other_hosts):
         if host is not None:
             lines = [f"host:{host}" if name == "host" else line for name, line in zip(signed, lines, strict=True)]
         for target in _canonical_targets(request.target, tuple(request.other_paths), native):
-            yield "\n".join((request.method.upper(), target, *lines, "", ";".join(signed), body_digest))
+            yield "\n".join((request.method.upper(), target, *lines, "", ";".join(signed), ""))
 
 
 @lru_cache(maxsize=256)
@@ -267,8 +304,6 @@ def _canonical_targets(target: str, other_paths: tuple[str, ...], native: bool) 
 
 def _canonical_path(path: str) -> str:
     """Remove dot segments and empty segments, and encode the path a second time, as all services but S3 do."""
-    if path == "/":
-        return path
     kept: list[str] = []
     for segment in path.split("/"):
         if segment == "..":

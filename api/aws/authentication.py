@@ -19,7 +19,7 @@ from trimaran.api.access.first_key import keyless_callers, keyless_remedy
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import AccessErrors, AccessKey, Grant
-from trimaran.api.access.sigv4 import Claim, SignatureError
+from trimaran.api.access.sigv4 import SignatureClaim, SignatureError
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
 from trimaran.api.aws.names import DEFAULT_LOCATION
 from trimaran.api.http.memory_budget import reservation_of
@@ -31,7 +31,7 @@ class Sender(NamedTuple):
     """The sender of a request: its rights, and its signature's claim if a signature was required."""
 
     grant: Grant
-    claim: Claim | None
+    claim: SignatureClaim | None
 
 
 ANONYMOUS = Sender(Grant(AccessKey("anonymous", "", grants=())), None)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 from msgspec.structs import replace
 
-from trimaran.api.aws.errors import AwsError, common, sqs
+from trimaran.api.aws.errors import AwsError, common, sqs, unavailable
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, no_such_queue
 from trimaran.api.aws.protocols import SQS
 from trimaran.api.aws.sns.subscription_names import SubscriptionNames
@@ -26,7 +26,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.rights import Need
 
 
-class IdempotencyKey(NamedTuple):
+class IdempotencyKey(msgspec.Struct, frozen=True):
     """An idempotency key: an operation takes effect once under `name`, however often it is retried.
 
     `fingerprint` is a digest of the request. A different request under the same name does not count as a retry.
@@ -53,7 +53,7 @@ def _hash(name: str) -> bytes:
     return hashlib.blake2b(name.encode(), digest_size=16, person=b"sqs").digest()
 
 
-class Invocation(NamedTuple):
+class Invocation(msgspec.Struct, frozen=True):
     """A request's trace, the id that the SDK sends with every retry of the call, and a digest of the request."""
 
     trace: Mapping[str, str] = {}
@@ -64,9 +64,6 @@ class Invocation(NamedTuple):
     def idempotency_key(self, part: str) -> IdempotencyKey | None:
         """Return the idempotency key for one part of the call, or None if the client sent no invocation id."""
         return None if self.id is None else IdempotencyKey(f"{part}\n{self.id}", self.fingerprint)
-
-
-_NO_INVOCATION = Invocation()
 
 
 class Submit(Protocol):
@@ -97,7 +94,7 @@ class Call(msgspec.Struct, frozen=True):
     push_sender: Sender
     subscription_names: SubscriptionNames
     base: str
-    invocation: Invocation = _NO_INVOCATION
+    invocation: Invocation = Invocation()
     pauses: bool = True
     location: Location = DEFAULT_LOCATION
     is_for_dotnet: bool = False
@@ -199,9 +196,7 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     ),
     refusals.QUOTA_EXCEEDED: lambda refusal: sqs("OverLimit", quota_detail(refusal)),
     refusals.SHARE_EXCEEDED: lambda refusal: sqs("OverLimit", quota_detail(refusal)),
-    refusals.SETTINGS_CHANGED: lambda _: common(
-        "ServiceUnavailableException", "Other requests keep changing the queue. Retry the request."
-    ),
+    refusals.SETTINGS_CHANGED: lambda _: unavailable("Other requests keep changing the queue. Retry the request."),
     refusals.SETTING_FIXED: lambda refusal: sqs(
         "InvalidAttributeValue", f"{refusal.detail} of a queue cannot be changed."
     ),
@@ -235,21 +230,17 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.REDRIVE_PURGED: lambda _: sqs("UnsupportedOperation", "The queue was purged."),
     refusals.REDRIVE_FILTER: lambda _: invalid("The filter is invalid."),
     refusals.MALFORMED: lambda _: invalid("One or more parameters are invalid."),
-    refusals.DAMAGED: lambda _: common(
-        "ServiceUnavailableException", "A message was corrupted in transit. Retry the request."
-    ),
-    refusals.STALE_OPERATION: lambda _: common(
-        "ServiceUnavailableException", "The request expired before it was applied. Retry it."
-    ),
+    refusals.DAMAGED: lambda _: unavailable("A message was corrupted in transit. Retry the request."),
+    refusals.STALE_OPERATION: lambda _: unavailable("The request expired before it was applied. Retry it."),
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("The request was sent before with other parameters."),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sqs("RequestThrottled", "Rate exceeded."),
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sqs("UnsupportedOperation", upgrade_detail(refusal)),
     **dict.fromkeys(_ACCESS_KEY_REFUSALS, lambda _: common("AccessDeniedException", "Access denied.")),
     **dict.fromkeys(_NON_SQS_REFUSALS, lambda _: sqs("UnsupportedOperation", "SQS does not have this operation.")),
     refusals.DIFFERENT_SHARDS: lambda refusal: invalid(different_shards(refusal)),
-    refusals.MOVED: lambda _: common("ServiceUnavailableException", "The queue is moving to another shard."),
-    refusals.SHARD_MAP_CHANGED: lambda _: common("ServiceUnavailableException", "The shards are being changed."),
-    refusals.CLUSTER_PAUSED: lambda _: common("ServiceUnavailableException", "The cluster is paused after a restore."),
+    refusals.MOVED: lambda _: unavailable("The queue is moving to another shard."),
+    refusals.SHARD_MAP_CHANGED: lambda _: unavailable("The shards are being changed."),
+    refusals.CLUSTER_PAUSED: lambda _: unavailable("The cluster is paused after a restore."),
     STORE_FULL: lambda refusal: sqs("OverLimit", out_of_space(refusal)),
 }
 """The SQS error for each refusal code."""

@@ -36,7 +36,7 @@ from trimaran.api.aws.authentication import (
     has_url_token,
 )
 from trimaran.api.aws.calls import Call, IdempotencyKey, Invocation, Submit
-from trimaran.api.aws.errors import AwsError, common, of_signature, xml_safe
+from trimaran.api.aws.errors import AwsError, common, of_signature, unavailable, xml_safe
 from trimaran.api.aws.names import is_host, is_queue_path, location_of
 from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect, Rendered, new_request_id
 from trimaran.api.aws.shapes import Shape
@@ -161,7 +161,7 @@ def error_response(error: Exception, dialect: Dialect, request_id: str) -> web.R
     elif isinstance(error, SignatureError):
         refusal = of_signature(error)
     elif isinstance(error, ClusterError):
-        refusal = common("ServiceUnavailableException", f"The cluster is unavailable: {error.detail}.")
+        refusal = unavailable(f"The cluster is unavailable: {error.detail}.")
     elif isinstance(error, Problem):
         refusal = _translate_problem(error)
     else:
@@ -201,11 +201,7 @@ async def _parameters(request: web.Request, body: bytes) -> dict[str, str]:
 
 def _translate_problem(problem: Problem) -> AwsError:
     """Translate an error that occurred while the body was read."""
-    shapes = {
-        408: "RequestTimeoutException",
-        413: "RequestEntityTooLargeException",
-        503: "ServiceUnavailableException",
-    }
+    shapes = {408: "RequestTimeoutException", 413: "RequestEntityTooLargeException", 503: "ServiceUnavailableException"}
     return common(shapes.get(problem.status, "SerializationException"), str(problem))
 
 
@@ -243,9 +239,7 @@ def read_invocation(headers: MultiMapping[str], body: bytes, query_part: str = "
     trace = w3c_trace_of(headers)
     if (x_ray := _header(headers, X_RAY_HEADER)) is not None:
         trace[X_RAY_ATTRIBUTE] = x_ray
-    invocation_id = _header(headers, _INVOCATION)
-    if invocation_id is None:
-        invocation_id = _header(headers, _PHP_INVOCATION)
+    invocation_id = _header(headers, _INVOCATION if _INVOCATION in headers else _PHP_INVOCATION)
     if invocation_id is None:
         return Invocation(trace)
     whole = body + query_part.encode("utf-8", "surrogateescape")
@@ -255,7 +249,7 @@ def read_invocation(headers: MultiMapping[str], body: bytes, query_part: str = "
 def _header(headers: Mapping[str, str], name: str) -> str | None:
     """Return a header whose value is stored in the cluster. Raises `AwsError` if it is not valid UTF-8."""
     value = headers.get(name)
-    if value is not None and xml_safe(value) != value:
+    if value is not None and not value.isprintable() and xml_safe(value) != value:
         raise common("SerializationException", f"The header {name} is not valid text. Send it in ASCII, or omit it.")
     return value
 

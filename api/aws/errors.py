@@ -127,6 +127,11 @@ def common(shape: str, message: str) -> AwsError:
     return AwsError(shape, *COMMON[shape], message)
 
 
+def unavailable(message: str) -> AwsError:
+    """Create the error after which SDKs retry."""
+    return common("ServiceUnavailableException", message)
+
+
 def of_signature(error: SignatureError) -> AwsError:
     """Return the error for an invalid request signature."""
     return common(error.name, str(error))

@@ -68,7 +68,7 @@ SQS = Service("sqs", "2012-11-05", "http://queue.amazonaws.com/doc/2012-11-05/",
 SNS = Service("sns", "2010-03-31", "http://sns.amazonaws.com/doc/2010-03-31/", sns_shapes.SHAPES, _missing_in_sns)
 
 
-class Rendered(NamedTuple):
+class Rendered(msgspec.Struct, frozen=True):
     """An encoded response."""
 
     status: int

@@ -18,8 +18,8 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.protocols import new_request_id
 from trimaran.api.gateway.batcher import Batcher, Part
 from trimaran.api.hot_path import native, sqs
-from trimaran.api.hot_path.shapes import HEAD_BYTES_MAX, Shortcuts, is_exactly
-from trimaran.api.hot_path.shortcut import Content, Headers, Shortcut
+from trimaran.api.hot_path.shapes import HEAD_BYTES_MAX, KnownHead, Shortcuts, is_exactly
+from trimaran.api.hot_path.shortcut import Content, Layout, Shortcut
 from trimaran.api.http.connection import Connection
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.meter import ABANDONED, PROBLEM
@@ -55,7 +55,7 @@ class HotConnection(Connection):
 
     __slots__ = (
         *("_batcher", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_shortcuts"),
-        *("_content", "_headers", "_is_hot", "_shortcut", "_started_s", "grant"),
+        *("_content", "_held_head", "_is_hot", "_layout", "_shortcut", "_started_s", "_values", "grant"),
     )
 
     def __init__(self, server: GuardedServer, shortcuts: Shortcuts, batcher: Batcher, **options: Any) -> None:
@@ -69,6 +69,7 @@ class HotConnection(Connection):
         itself becomes idle one event-loop iteration later, and by then a fast client has sent its next request.
         """
         self._is_hot = False
+        self._layout: Layout | None = None
         self._hot_task: asyncio.Task[None] | None = None
         self._body_timer: asyncio.TimerHandle | None = None
 
@@ -80,17 +81,20 @@ class HotConnection(Connection):
             return
         held = b"" if self._body_timer is None else self._take_pending()
         may_bypass = self._is_parser_idle and not (self.writing_paused or self._close or self._force_close)
-        if may_bypass and (known := self._shortcuts.find(self._remote, held + data)) is not None:
-            shortcut, values, body = known
+        known = may_bypass and (self._held_head if held else self._shortcuts.find(self._remote, data, self._layout))
+        if known and known[0].is_current():
+            shortcut, values, head_bytes = known
+            body = (held + data)[head_bytes:]
             text = values[shortcut.length_at]
             if text.isdecimal() and len(body) <= (length := int(text)) <= self._server.hot_bytes_max:
                 if len(body) < length and not (held or self._server.drain.begun.is_set()):
                     self._end_head()
                     self._pending_data = data
+                    self._held_head: KnownHead = known
                     self._body_timer = self._loop.call_later(BODY_WAIT_S, lambda: self._parse(self._take_pending()))
                     return
-                if len(body) == length and (headers := shortcut.authenticate(values, body)) is not None:
-                    self._enter_hot_path(shortcut, headers, body)
+                if len(body) == length and shortcut.is_authentic(values, body):
+                    self._enter_hot_path(shortcut, values, body)
                     return
         if held:  # separately, because aiohttp discards a valid request if the same read also has malformed data
             self._parse(held)
@@ -137,11 +141,12 @@ class HotConnection(Connection):
 
     # --- serving ------------------------------------------------------------------------------------------------------
 
-    def _enter_hot_path(self, shortcut: Shortcut, headers: Headers, body: bytes) -> None:
+    def _enter_hot_path(self, shortcut: Shortcut, values: list[str], body: bytes) -> None:
         self._end_head()
         self._is_hot = self._request_in_progress = True
         self._shortcut = shortcut
-        self._headers = headers
+        self._layout = shortcut.layout
+        self._values = values
         self._content = body
         self._started_s: float | None = time.monotonic()
         self.grant = grant = shortcut.grant
@@ -154,7 +159,7 @@ class HotConnection(Connection):
 
     def prepare(self) -> Part | None:
         """See `Member`."""
-        return self._shortcut.part(self._headers, self._content)
+        return self._shortcut.part(self._values, self._content)
 
     def run_alone(self) -> None:
         """See `Member`."""
@@ -164,7 +169,7 @@ class HotConnection(Connection):
         try:
             if time_slice.is_used_up():
                 await time_slice.wait_for_next()
-            self._respond(await self._shortcut.serve(self._headers, self._content, self.reservation))
+            self._respond(await self._shortcut.serve(self._values, self._content, self.reservation))
         except asyncio.CancelledError:
             pass  # the connection is lost; a task that stored the error would form a reference cycle with it
         except Exception as error:

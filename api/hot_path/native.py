@@ -56,16 +56,18 @@ class _Send(_Native):
     status = 201
     may_batch = True
 
-    def part(self, headers: Headers, body: bytes) -> SendPart | None:
+    def part(self, values: list[str], body: bytes) -> SendPart | None:
         messages, _ = send.batch_of(send.parse_send(body, self._form))
         if self.reads_headers:
+            headers = self.headers(values)
             return send.part_of(self._queue, messages, trace_of(headers), self._key(headers, body))
         return send.part_of(self._queue, messages)
 
     def content(self, part: SendPart, result: Sent) -> Content:
         return encode(send.SentOut(send.sent_messages(result)), self._type)
 
-    async def serve(self, headers: Headers, body: bytes, reservation: Reservation) -> Content:
+    async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
+        headers = self.headers(values)
         messages = send.batch_of(send.parse_send(body, self._form))
 
         def submit(*arguments: Any, **options: Any) -> Any:  # as in the route, the key is checked after the messages
@@ -75,10 +77,10 @@ class _Send(_Native):
 
 
 class _Receive(_Native):
-    async def serve(self, headers: Headers, body: bytes, reservation: Reservation) -> Content:
+    async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = parse(body, receive.ReceiveIn, self._form)
         operation = receive.receive_of(self._queue, params, self._form)
-        caller = self._submitter, self._key(headers, body), self.app[DRAIN]
+        caller = self._submitter, self._key(self.headers(values), body), self.app[DRAIN]
         return encode(
             await receive.receive(*caller, operation, params, reservation, raw=self._type == MSGPACK), self._type
         )
@@ -87,15 +89,15 @@ class _Receive(_Native):
 class _Ack(_Native):
     may_batch = True
 
-    def part(self, headers: Headers, body: bytes) -> AckPart | None:
-        return None if "Idempotency-Key" in headers else settle.part_of(self._queue, body, self._form)
+    def part(self, values: list[str], body: bytes) -> AckPart | None:
+        return None if "Idempotency-Key" in self.headers(values) else settle.part_of(self._queue, body, self._form)
 
     def content(self, part: AckPart, result: dict[str, Missed]) -> Content:
         return encode(settle.acked(part, result), self._type)
 
-    async def serve(self, headers: Headers, body: bytes, reservation: Reservation) -> Content:
+    async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = parse(body, settle.AckIn, self._form)
-        submit = partial(submit_with, self._submitter, reservation, self._key(headers, body))
+        submit = partial(submit_with, self._submitter, reservation, self._key(self.headers(values), body))
         return encode(await settle.ack(submit, self._queue, params, self.client), self._type)
 
 

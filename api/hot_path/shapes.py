@@ -13,10 +13,11 @@ from functools import lru_cache
 
 from aiohttp import web
 
-from trimaran.api.hot_path.shortcut import Shortcut
+from trimaran.api.hot_path.shortcut import Layout, Shortcut
 
+KnownHead = tuple[Shortcut, list[str], int]
 SHORTCUTS_MAX = 4096
-"""Most shortcuts in the cache. Each takes 3 to 12 KiB."""
+"""Most shortcuts in the cache. Each takes 3 to 12 KiB, plus its `sigv4.Verifier` if it is signed."""
 HEAD_BYTES_MAX = 4096
 FIXED_HEADERS = (
     "Accept|Authorization|Connection|Content-Type|Host|Origin|Proxy-Connection|Sec-Fetch-Site|User-Agent|"
@@ -25,9 +26,8 @@ FIXED_HEADERS = (
 """The headers whose values belong to the shape. A shortcut must read any other value that matters from each request."""
 _BEFORE_SIGNATURE = r"[Aa]uthorization: AWS4-[ -~]*, ?Signature=(?=[0-9a-f]{64}\r)"
 """Only the digits of a signature vary. A parameter after them would change the claim."""
-_VARYING = re.compile(
-    rf"\r\n((?!(?i:{FIXED_HEADERS}):)[\w-]++: |{_BEFORE_SIGNATURE})([!-~][ -~]*+)(?<! )(?=\r\n)", re.ASCII
-)
+_VALUE = r"([!-~][ -~]*+)(?<! )"
+_VARYING = re.compile(rf"\r\n((?!(?i:{FIXED_HEADERS}):)[\w-]++: |{_BEFORE_SIGNATURE}){_VALUE}(?=\r\n)", re.ASCII)
 
 
 class Shortcuts:
@@ -38,12 +38,16 @@ class Shortcuts:
         self._make = make
         self._known: OrderedDict[tuple[str, ...], Shortcut] = OrderedDict()
 
-    def find(self, remote: str, data: bytes) -> tuple[Shortcut, list[str], bytes] | None:
-        """Return the shortcut, the varying values and the data after the head, if `data` begins with a known head."""
+    def find(self, remote: str, data: bytes, layout: Layout | None) -> KnownHead | None:
+        """Return the shortcut, the varying values and the length of the head, if `data` begins with a known one."""
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
-        shape, values = _split(remote, data[:end])
-        shortcut = self._known.get(shape)
-        return (shortcut, values, data[end:]) if shortcut is not None and shortcut.is_current() else None
+        found = layout and layout(data[:end].decode("latin-1"))
+        shape, values = _separate(remote, list(found.groups())) if found else _split(remote, data[:end])
+        if (shortcut := self._known.get(shape)) is None:
+            return self.find(remote, data, None) if found else None
+        if shortcut.is_signed and shortcut.layout is None:  # other heads are short, or repeat exactly
+            shortcut.layout = _layout_of(shape)
+        return shortcut, values, end
 
     def learn(self, remote: str, data: bytes, request: web.Request) -> None:
         """Cache a shortcut for a request that was served. `data` must be exactly that request (`is_exactly`)."""
@@ -58,10 +62,23 @@ class Shortcuts:
 
 @lru_cache(maxsize=256)  # the heads of receives and acks often repeat exactly
 def _split(remote: str, head: bytes) -> tuple[tuple[str, ...], list[str]]:
-    parts = _VARYING.split(head.decode("latin-1"))
+    return _separate(remote, _VARYING.split(head.decode("latin-1")))
+
+
+def _separate(remote: str, parts: list[str]) -> tuple[tuple[str, ...], list[str]]:
     values = parts[2::3]
     del parts[2::3]
     return (*parts, remote), values
+
+
+def _layout_of(shape: tuple[str, ...]) -> Layout:
+    """Return a faster equivalent of `_VARYING` for the heads that have their varying values on the same lines.
+
+    A connection tries the layout of its previous request. A wrong layout is harmless, because it yields no known shape.
+    """
+    first, *others = ["(" + r"\r".join([r"[^\r]*+"] * (fixed.count("\r") + 1)) + ")" for fixed in shape[::2]]
+    lines = [r"([^\r]*=)([0-9a-f]{64})" if prefix[-1] == "=" else f"([^ ]*+ ){_VALUE}" for prefix in shape[1:-1:2]]
+    return re.compile(first + "".join(map(r"\r\n{}{}".format, lines, others))).fullmatch
 
 
 def is_exactly(data: bytes, request: web.BaseRequest) -> bool:

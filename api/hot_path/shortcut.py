@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
@@ -20,7 +21,8 @@ from trimaran.api.http.memory_budget import Reservation
 
 Headers = CIMultiDict[str]
 Content = bytes | ChunkedJson
-_LENGTH = "content-length"
+Layout = Callable[[str], re.Match[str] | None]
+"""Splits a head into its fixed text and its varying values. See `api.hot_path.shapes`."""
 
 
 class Shortcut(ABC):
@@ -35,6 +37,7 @@ class Shortcut(ABC):
     may_batch = False
     reads_headers = True
     """Whether `part` and `serve` need the varying headers."""
+    layout: Layout | None = None
 
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
         """Raises `ValueError` if the request's length, or the signature that authenticates it, is not varying."""
@@ -44,43 +47,40 @@ class Shortcut(ABC):
         self.app = request.app
         self.client = request.app[CLIENT]
         names = [prefix.partition(":")[0].lower() for prefix in prefixes]
-        self.length_at = names.index(_LENGTH)
+        self.length_at = names.index("content-length")
         """The position of Content-Length among the varying values."""
         self._names = list(map(istr, names))
         signed = http_request(request, b"")
         self._fixed = Headers((name, value) for name, value in signed.headers.items() if name.lower() not in names)
-        self._signed = signed._replace(headers=self._fixed)
-        self._claim = None
+        self.is_signed = "authorization" in names
+        self._verifier = None
         if self.grant.key is not None and not request.headers.get("Authorization", "").lower().startswith("basic "):
-            self._signature_at = names.index("authorization")
-            self._claim = sigv4.read(signed)
-            if self._claim is not None and self._claim.service == SERVICE:
-                self._signed = self._signed._replace(target=request.rel_url.raw_path)
+            if not self.is_signed or (claim := sigv4.read(signed)) is None:
+                raise ValueError("the signature is not varying")
+            if native := claim.service == SERVICE:
+                signed = signed._replace(target=request.rel_url.raw_path)
+            self._verifier = sigv4.Verifier(claim, signed, self.grant.key.secret, names, native=native)
 
     def is_current(self) -> bool:
         """Whether the shortcut is still valid. A change of access keys or quotas ends it, as does its key's expiry."""
         return self.client.shard_0.access_index() == self.grant.access_index and not self.grant.has_expired()
 
-    def authenticate(self, values: list[str], body: bytes) -> Headers | None:
-        """Return the headers of a request with these varying values, or None if its signature is not valid."""
-        if self._claim is None and not self.reads_headers:
+    def is_authentic(self, values: list[str], body: bytes) -> bool:
+        """Whether a request with these varying values has a valid signature, or needs none."""
+        try:
+            return self._verifier is None or self._verifier.accepts(values, body, datetime.now(UTC))
+        except sigv4.SignatureError:
+            return False
+
+    def headers(self, values: list[str]) -> Headers:
+        """Return the headers of a request with these varying values."""
+        if not self.reads_headers:
             return self._fixed
         headers = self._fixed.copy()
         headers.extend(zip(self._names, values, strict=True))
-        if self._claim is not None and self.grant.key is not None:
-            method, target, _, _, hosts, paths = self._signed
-            signed = sigv4.HttpRequest(method, target, headers, body, hosts, paths)
-            service = self._claim.service
-            try:
-                claim = sigv4.with_signature(self._claim, values[self._signature_at], headers)
-                sigv4.verify(
-                    claim, signed, self.grant.key.secret, service, datetime.now(UTC), native=service == SERVICE
-                )
-            except sigv4.SignatureError:
-                return None
         return headers
 
-    def part(self, headers: Headers, body: bytes) -> Part | None:
+    def part(self, values: list[str], body: bytes) -> Part | None:
         """Return a request's part of a batch. It runs alone after None or any exception."""
         return None
 
@@ -89,7 +89,7 @@ class Shortcut(ABC):
         raise NotImplementedError
 
     @abstractmethod
-    def serve(self, headers: Headers, body: bytes, reservation: Reservation) -> Awaitable[Content]:
+    def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Awaitable[Content]:
         """Execute a request alone, and return the response body. Raises the same errors as the route's handler."""
 
     @abstractmethod

@@ -9,23 +9,19 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.aws import endpoint
+from trimaran.api.aws.calls import Invocation
 from trimaran.api.aws.protocols import JSON_TYPE, REQUEST_ID, SQS, SQS_JSON, action_of_target, new_request_id
 from trimaran.api.aws.sqs import send, settle, shapes
 from trimaran.api.gateway.batcher import Part
 from trimaran.api.gateway.context import CONTEXT
-from trimaran.api.hot_path.shortcut import Content, Headers, Shortcut
+from trimaran.api.hot_path.shortcut import Content, Shortcut
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.problem import SERVER
 
 _BATCHED = ("SendMessage", "DeleteMessage")
-_ALONE = (
-    "SendMessageBatch",
-    "ReceiveMessage",
-    "DeleteMessageBatch",
-    "ChangeMessageVisibility",
-    "ChangeMessageVisibilityBatch",
-)
-TARGETS = frozenset(f"AmazonSQS.{action}" for action in (*_BATCHED, *_ALONE))
+_WITH_BATCH_ACTION = (*_BATCHED, "ChangeMessageVisibility")
+_ACTIONS = ("ReceiveMessage", *_WITH_BATCH_ACTION, *(f"{action}Batch" for action in _WITH_BATCH_ACTION))
+TARGETS = frozenset(f"AmazonSQS.{action}" for action in _ACTIONS)
 """The values of `X-Amz-Target` that have shortcuts."""
 
 
@@ -42,23 +38,26 @@ class SqsShortcut(Shortcut):
         self.may_batch = self._action in _BATCHED
         self._new_call = endpoint.call_factory(request, self.grant, SQS.name, self._action)
 
-    def part(self, headers: Headers, body: bytes) -> Part | None:
+    def part(self, values: list[str], body: bytes) -> Part | None:
         """See `Shortcut`."""
         params = SQS_JSON.read(self._action, body)
         if type(params) is shapes.DeleteMessage:
             return settle.part_of(params)
         assert type(params) is shapes.SendMessage
         ids = self.app[CONTEXT].known_message_ids()
-        return None if ids is None else send.part_of(params, endpoint.read_invocation(headers, body), ids)
+        return None if ids is None else send.part_of(params, endpoint.read_invocation(self.headers(values), body), ids)
 
     def content(self, part: Part, result: Any) -> Content:
         """See `Shortcut`."""
         return msgspec.json.encode(send.sent_shape(part, result)) if isinstance(part, send.MessagePart) else b""
 
-    async def serve(self, headers: Headers, body: bytes, reservation: Reservation) -> Content:
+    async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         """See `Shortcut`."""
         params = SQS_JSON.read(self._action, body)
-        call = self._new_call(reservation, endpoint.read_invocation(headers, body))
+        # A receive uses its invocation only to repeat an attempt.
+        is_plain_receive = type(params) is shapes.ReceiveMessage and params.receive_request_attempt_id is None
+        invocation = Invocation() if is_plain_receive else endpoint.read_invocation(self.headers(values), body)
+        call = self._new_call(reservation, invocation)
         return (await endpoint.execute(call, reservation, SQS_JSON, self._action, params, "")).body
 
     def refusal(self, error: Exception) -> web.Response:

@@ -9,7 +9,7 @@ import pytest
 from multidict import CIMultiDict
 
 from tests.access.fakes import ADMIN, NOW_S, SECRET
-from trimaran.api.access.sigv4 import ALGORITHM, HttpRequest, SignatureError, read, verify, with_signature
+from trimaran.api.access.sigv4 import ALGORITHM, HttpRequest, SignatureError, Verifier, read, verify
 
 STAMP, SCOPE = "20231114T221320Z", "20231114/local/trimaran/aws4_request"
 WEEK_S = 7 * 24 * 3600
@@ -126,8 +126,18 @@ def test_signature_that_is_malformed_is_explained(malformed, text):
 
 
 def test_signature_of_a_later_request_reuses_the_claim_only_on_the_same_day():
-    claim = read(request_of(signed()))
-    later = claim._replace(signature="new", at=claim.at.replace(hour=23))
-    assert with_signature(claim, "new", CIMultiDict(Date="Tue, 14 Nov 2023 23:13:20 GMT")) == later
+    headers = signed()
+    headers["Date"] = headers.pop("X-Amz-Date")
+    first, now = request_of(headers), datetime.fromtimestamp(NOW_S, UTC)
+    verifier = Verifier(read(first), first, SECRET, ["date", "authorization"], native=False)
+    assert verifier.accepts(["Tue, 14 Nov 2023 22:13:20 GMT", signature("/", "")], b"", now)
+    assert not verifier.accepts(["Tue, 14 Nov 2023 22:13:21 GMT", signature("/", "")], b"", now)
     with pytest.raises(SignatureError, match="Date in Credential"):
-        with_signature(claim, "new", CIMultiDict({"X-Amz-Date": "20231115T000000Z"}))
+        verifier.accepts(["20231115T000000Z", signature("/", "")], b"", now)
+
+
+def test_verifier_keeps_no_template_that_repeats_a_header():
+    first = request_of(signed())
+    claim = read(first)._replace(signed_headers=["accept", "Accept", "host"])
+    with pytest.raises(ValueError, match="signed repeatedly"):
+        Verifier(claim, first, SECRET, ["x-amz-date", "authorization"], native=False)

@@ -35,12 +35,12 @@ from tests.api.wires import (
     still_clock,
     with_headers,
 )
+from tests.storage.harness import identifiers_of
 from trimaran.api import app
 from trimaran.api.aws.sqs import receive as sqs_receive
 from trimaran.api.gateway.receipts import receipt
 from trimaran.api.native.messages import receive
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.keys import idempotency_record_key
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
@@ -257,8 +257,9 @@ async def test_hot_path_never_disagrees_with_the_parser(
             other.close()
         await idle()
         assert hot.client.applied == usual.client.applied
-        records = idempotency_record_key(b"")
-        assert list(hot.client.store.scan(records)) == list(usual.client.store.scan(records))
+        stored = identifiers_of(hot.client.store, b"k")
+        assert stored == identifiers_of(usual.client.store, b"k")
+        assert stored, "no idempotency key was compared"
         counted = [node._server.meter.read(0) for node in (hot, usual)]
         assert (counted[0].requests, counted[0].refusals) == (counted[1].requests, counted[1].refusals)
         assert hot.budget.held == usual.budget.held == 0

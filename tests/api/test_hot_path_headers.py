@@ -138,6 +138,21 @@ async def test_hot_path_stores_the_x_ray_header_of_each_request(node: Gateway) -
     assert [each["Attributes"]["AWSTraceHeader"] for each in document(wire)["Messages"]] == ["Root=1", "Root=2"]
 
 
+async def test_hot_path_recognizes_the_retry_of_a_receive_whose_attempt_id_is_spent(node: Gateway) -> None:
+    async def call(action: str, invocation: str, **params: object) -> dict:
+        [wire] = await together(
+            node, [sqs(action, f"amz-sdk-invocation-id: {invocation}", QueueUrl="q.fifo", **params)]
+        )
+        return document(wire)
+
+    await call("CreateQueue", "1", QueueName="q.fifo", Attributes={"FifoQueue": "true"})
+    await call("SendMessage", "2", MessageBody="x", MessageGroupId="g", MessageDeduplicationId="d")
+    await call("ReceiveMessage", "3", ReceiveRequestAttemptId="a", VisibilityTimeout=1)
+    node.client.pass_time(1000)
+    first, retry = [await call("ReceiveMessage", "4", ReceiveRequestAttemptId="a") for _ in range(2)]
+    assert first == retry != {}
+
+
 async def test_hot_path_leaves_an_invalid_x_ray_header_to_the_usual_path(node: Gateway) -> None:
     asked = sqs("DeleteMessage", "X-Amzn-Trace-Id: Root=1", ReceiptHandle=HANDLE)
     assert [await served(node, asked) for _ in range(2)] == [(200, "usual"), (200, "hot")]

@@ -5,8 +5,9 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable
 
+from trimaran.api.aws.calls import REFUSALS as SQS_REFUSALS
 from trimaran.api.aws.calls import Call, IdempotencyKey, different_shards, out_of_space
-from trimaran.api.aws.errors import AwsError, common, sns
+from trimaran.api.aws.errors import AwsError, common, sns, unavailable
 from trimaran.api.aws.sns.checks import invalid
 from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.cluster.leader.disk_space import STORE_FULL
@@ -61,8 +62,8 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     refusals.SUBSCRIPTION_FORBIDDEN: lambda _: common(
         "AccessDeniedException", "The subscription leads to an endpoint that the access key does not manage."
     ),
-    refusals.SUBSCRIPTION_CHANGED: lambda _: common(
-        "ServiceUnavailableException", "Another request changed the subscription. Retry the request."
+    refusals.SUBSCRIPTION_CHANGED: lambda _: unavailable(
+        "Another request changed the subscription. Retry the request."
     ),
     refusals.QUEUE_NOT_FOUND: lambda _: invalid("Endpoint Reason: the queue does not exist"),
     refusals.QUEUE_LIMIT: lambda refusal: sns(
@@ -91,17 +92,11 @@ REFUSALS: dict[str, Callable[[Refused], AwsError]] = {
     ),
     refusals.DEDUP_ID_REQUIRED: lambda _: no_dedup_id(),
     refusals.GROUP_REQUIRED: lambda _: invalid("The MessageGroupId parameter is required for FIFO topics"),
-    refusals.DAMAGED: lambda _: common(
-        "ServiceUnavailableException", "A message was corrupted in transit. Retry the request."
-    ),
-    refusals.STALE_OPERATION: lambda _: common(
-        "ServiceUnavailableException", "The request expired before it was applied. Retry it."
-    ),
     refusals.IDEMPOTENCY_MISMATCH: lambda _: invalid("the request was sent before with other parameters"),
     refusals.IDEMPOTENCY_WINDOW_FULL: lambda _: sns("ThrottledException", "Rate exceeded"),
     refusals.UPGRADE_NOT_FINISHED: lambda refusal: sns("InvalidParameterException", upgrade_detail(refusal)),
     refusals.DIFFERENT_SHARDS: lambda refusal: sns("InvalidParameterException", different_shards(refusal)),
-    refusals.CLUSTER_PAUSED: lambda _: common("ServiceUnavailableException", "The cluster is paused after a restore."),
+    **{code: SQS_REFUSALS[code] for code in (refusals.DAMAGED, refusals.STALE_OPERATION, refusals.CLUSTER_PAUSED)},
     STORE_FULL: lambda refusal: sns("ThrottledException", out_of_space(refusal)),
 }
 """The SNS error for each refusal code. Other codes are reported as an invalid parameter."""

@@ -110,11 +110,8 @@ async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: 
     """Submit a publish. From level 8 on, a FIFO topic stores the message ids, and returns them for duplicates."""
     idempotency_key = call.invocation.idempotency_key(f"{operation.topic} {operation.count}")
     if is_fifo(operation.topic):
-        outcome = (
-            await call.submit_unmetered(
-                msgspec.structs.replace(operation, external_ids=message_ids), block, idempotency_key
-            )
-        ).outcome
+        with_ids = msgspec.structs.replace(operation, external_ids=message_ids)
+        outcome = (await call.submit_unmetered(with_ids, block, idempotency_key)).outcome
         if not (isinstance(outcome, Refused) and outcome.code == refusals.UPGRADE_NOT_FINISHED):
             return outcome
     return (await call.submit_unmetered(operation, block, idempotency_key)).outcome
@@ -149,9 +146,7 @@ def _with_dedup_ids(topic: TopicInfo, messages: dict[str, TopicMessage]) -> dict
 
 
 def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str]:
-    """Yield an id for each message. An SDK's retry gets the same ids, because the first attempt's are already
-    stored.
-    """
+    """Yield an id for each message. An SDK's retry gets the same ids, because the first attempt's are stored."""
     for entry in entries:
         if call.invocation.id is None:
             yield str(uuid.uuid4())

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from trimaran.api.aws.calls import Call
-from trimaran.api.aws.errors import AwsError, common, sns
+from trimaran.api.aws.errors import AwsError, sns, unavailable
 from trimaran.api.aws.names import is_fifo
 from trimaran.api.aws.sns import shapes
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, refused, token
@@ -124,7 +124,7 @@ async def _edit_policy(call: Call, arn: str, edit: Callable[[str, str], str]) ->
             return
         if outcome.code != refusals.SETTINGS_CHANGED:
             raise refused(outcome)
-    raise common("ServiceUnavailableException", "Other requests keep changing the topic's policy. Retry the request.")
+    raise unavailable("Other requests keep changing the topic's policy. Retry the request.")
 
 
 async def put_data_protection_policy(call: Call, request: shapes.PutDataProtectionPolicy) -> None:

@@ -39,7 +39,7 @@ NAMES_MAX = 1000
 BODY_ENCODING = "body_encoding"
 """The attribute that is set to `base64` when SQS cannot carry a body unchanged: binary data, or control characters."""
 
-_LEGAL_BYTES = bytes({*range(256)} - {*range(0x20)} | {0x09, 0x0A, 0x0D})
+_CONTROLS_TO_SPACES = bytes(byte if byte in b"\t\n\r" else max(byte, 0x20) for byte in range(256))
 _FFFE = b"\xef\xbf\xbe"
 """U+FFFE in UTF-8. It and U+FFFF are the only characters besides control characters that XML forbids."""
 _FFFF = b"\xef\xbf\xbf"
@@ -57,7 +57,7 @@ _FIFO_ID = re.compile(r"[A-Za-z0-9!-/:-@\[-`{-~]{1,128}", re.ASCII)
 def is_legal(encoded: bytes | memoryview) -> bool:
     """Whether UTF-8 text contains only characters that XML 1.0 allows."""
     data = bytes(encoded)
-    if data.translate(None, _LEGAL_BYTES):
+    if data.translate(_CONTROLS_TO_SPACES) != data:
         return False
     return data.isascii() or (_FFFE not in data and _FFFF not in data)
 
@@ -84,7 +84,7 @@ def encode_message(request: shapes.Sendable, trace: Mapping[str, str] | None = N
     if not is_legal(body):
         raise sqs("InvalidMessageContents", _ILLEGAL)
     if not (request.message_attributes or request.message_system_attributes or trace):
-        return _check_size(EncodedMessage(body, b"", len(body), md5_of_body(body)))
+        return EncodedMessage(body, b"", _check_size(len(body)), md5_of_body(body))
 
     attributes = _attributes(request.message_attributes or {})
     system = _system_attributes(request.message_system_attributes or {})
@@ -92,16 +92,9 @@ def encode_message(request: shapes.Sendable, trace: Mapping[str, str] | None = N
     system_values = {name: str(attribute.value) for name, attribute in system.items()}
     if trace and not system:
         system_values = to_system(trace, values)
-    return _check_size(
-        EncodedMessage(
-            body,
-            encode_properties(Properties(False, values, types, system_values)),
-            size_of(request),
-            md5_of_body(body),
-            md5_of_attributes(attributes),
-            md5_of_attributes(system),
-        )
-    )
+    properties = encode_properties(Properties(False, values, types, system_values))
+    size = _check_size(size_of(request))
+    return EncodedMessage(body, properties, size, md5_of_body(body), *map(md5_of_attributes, (attributes, system)))
 
 
 def size_of(request: shapes.Sendable) -> int:
@@ -114,10 +107,10 @@ def size_of(request: shapes.Sendable) -> int:
     return binary_bytes + sum(len(text) if text.isascii() else len(text.encode()) for text in texts)
 
 
-def _check_size(message: EncodedMessage) -> EncodedMessage:
-    if message.size > MESSAGE_BYTES_MAX:
+def _check_size(size: int) -> int:
+    if size > MESSAGE_BYTES_MAX:
         raise too_long(MESSAGE_BYTES_MAX)
-    return message
+    return size
 
 
 def _attributes(given: Mapping[str, shapes.AttributeValue]) -> dict[str, Attribute]:
@@ -233,17 +226,16 @@ class AttributeSelection(NamedTuple):
 
     def select_system(self, attributes: Mapping[str, str]) -> dict[str, str]:
         """Return the requested system attributes."""
-        if self.all_system:
-            return dict(attributes)
-        return {name: value for name, value in attributes.items() if name in self.system}
+        return {name: value for name, value in attributes.items() if self.all_system or name in self.system}
 
     def select_custom(self, attributes: Mapping[str, Attribute]) -> dict[str, Attribute]:
         """Return the requested message attributes."""
         return {
-            name: value
-            for name, value in attributes.items()
-            if name in self.names or (self.prefixes and name.startswith(self.prefixes))
+            name: value for name, value in attributes.items() if name in self.names or name.startswith(self.prefixes)
         }
+
+
+_NO_ATTRIBUTES = AttributeSelection(frozenset(), False, frozenset(), ())
 
 
 def read_selection(request: shapes.ReceiveMessage) -> AttributeSelection:
@@ -252,6 +244,8 @@ def read_selection(request: shapes.ReceiveMessage) -> AttributeSelection:
     if len(names) > NAMES_MAX:
         raise invalid(f"Number of MessageAttributeNames [{len(names)}] exceeds the allowed maximum [{NAMES_MAX}].")
     system = {*(request.attribute_names or ()), *(request.message_system_attribute_names or ())}
+    if not (names or system):
+        return _NO_ATTRIBUTES
     everything = any(name.lower() in ("all", "*") for name in names)
     prefixes = [""] if everything else [name[:-2] for name in names if name.endswith(".*")]
     return AttributeSelection(

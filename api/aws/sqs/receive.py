@@ -29,6 +29,8 @@ from trimaran.storage.properties import decode_properties
 
 _, WAIT_S_MAX = INTEGERS["ReceiveMessageWaitTimeSeconds"]
 RECEIVE_MAX = 10
+_MESSAGES_RANGE = f"Must be between 1 and {RECEIVE_MAX}, if provided."
+_WAIT_RANGE = f"Must be >= 0 and <= {WAIT_S_MAX}, if provided."
 _MS = 1000
 _DEFAULT_OPTIONS = MessageMetadata()
 
@@ -39,10 +41,8 @@ async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.
     max_messages = request.max_number_of_messages
     wait_s = request.wait_time_seconds
     visibility_s = request.visibility_timeout
-    check_range(
-        max_messages, "MaxNumberOfMessages", 1, RECEIVE_MAX, f"Must be between 1 and {RECEIVE_MAX}, if provided."
-    )
-    check_range(wait_s, "WaitTimeSeconds", 0, WAIT_S_MAX, f"Must be >= 0 and <= {WAIT_S_MAX}, if provided.")
+    check_range(max_messages, "MaxNumberOfMessages", 1, RECEIVE_MAX, _MESSAGES_RANGE)
+    check_range(wait_s, "WaitTimeSeconds", 0, WAIT_S_MAX, _WAIT_RANGE)
     check_visibility(visibility_s)
     selection = read_selection(request)
     idempotency_key: IdempotencyKey | None = None
@@ -56,9 +56,9 @@ async def receive_message(call: Call, request: shapes.ReceiveMessage) -> shapes.
     if idempotency_key is not None and outcome.until_ms and not outcome.deliveries:
         # The attempt leased messages earlier, but all those leases have ended. An empty receive has no `until_ms`.
         outcome, block = await call.do(operation, idempotency_key=call.invocation.idempotency_key(f"{queue} receive"))
-    parts = await _stored_messages(call, queue, outcome, block, ids)
-    messages = await _to_sqs_messages(queue, outcome, iter(parts), selection, call.location.at(request.queue_url), ids)
-    return shapes.Received(messages=messages or None)
+    parts = iter(await _stored_messages(call, queue, outcome, block, ids))
+    location = call.location.at(request.queue_url) if selection.system else call.location
+    return shapes.Received(messages=await _to_sqs_messages(queue, outcome, parts, selection, location, ids) or None)
 
 
 async def _stored_messages(

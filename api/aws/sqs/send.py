@@ -85,11 +85,9 @@ def _counted_sizes(messages: list[EncodedMessage]) -> list[int]:
 
 def _options(queue: str, request: shapes.Sendable) -> Options:
     """Validate a message's delay, group and deduplication id for its queue's type. Raises `AwsError`."""
-    if (request.delay_seconds, request.message_group_id, request.message_deduplication_id) == _NONE and not is_fifo(
-        queue
-    ):
-        return _PLAIN
     delay_s = request.delay_seconds
+    if (delay_s, request.message_group_id, request.message_deduplication_id) == _NONE and not is_fifo(queue):
+        return _PLAIN
     check_range(delay_s, "DelaySeconds", 0, DELAY_S_MAX, f"DelaySeconds must be >= 0 and <= {DELAY_S_MAX}.")
     check_fifo_id("MessageGroupId", request.message_group_id)
     check_fifo_id("MessageDeduplicationId", request.message_deduplication_id)
@@ -165,9 +163,8 @@ async def _send_all(
         plain = all(run.options is _PLAIN for run in runs)
         counted = _counted_sizes([messages[entry_id][0] for entry_id in pending])
         operation = Send(queue, len(pending), [] if plain else runs, counted, _dedup_window_ms(queue))
-        outcome = (
-            await call.submit(operation, block, call.invocation.idempotency_key(f"{queue} {len(pending)}"))
-        ).outcome
+        key = call.invocation.idempotency_key(f"{queue} {len(pending)}")
+        outcome = (await call.submit(operation, block, key)).outcome
         if isinstance(outcome, Sent):
             return dict(zip(pending, _ids_and_times(outcome), strict=True))
         if outcome.code != refusals.BODY_TOO_LARGE:

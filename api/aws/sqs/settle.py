@@ -27,8 +27,7 @@ async def delete_message(call: Call, request: shapes.DeleteMessage) -> None:
     queue = queue_of_url(request.queue_url)
     call.require(Need(Right.RECEIVE, queue))
     handle = await _check_queue_and_handle(call, queue, request.receipt_handle)
-    expired = await _delete(call, queue, [handle])
-    if expired:
+    if await _delete(call, queue, [handle]):
         raise _expired(handle)
 
 
@@ -109,11 +108,8 @@ async def change_message_visibility_batch(
     done: list[shapes.DoneEntry] = []
     for visibility_s, ids in by_timeout.items():
         handles = {entry_id: valid[entry_id] for entry_id in ids if entry_id in valid}
-        stale = (
-            await _settle(call, list(handles.values()), _visibility_operation(queue, visibility_s))
-            if handles
-            else set()
-        )
+        operation = _visibility_operation(queue, visibility_s)
+        stale = await _settle(call, list(handles.values()), operation) if handles else set()
         for entry_id, handle in handles.items():
             if handle in stale:
                 failures.append(failed(entry_id, _not_in_flight(handle)))
