@@ -34,7 +34,6 @@ from trimaran.adapters.kombu_worker import adapt_worker
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
-from trimaran.client.leases import now_s
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import Options, encode_options
 from trimaran.client.prefetcher import Prefetcher
@@ -45,9 +44,10 @@ RETRY_TIMEOUT_S = 10.0
 PROBE_TIMEOUT_S = 2.0
 """How long a new connection waits for one node before it tries the next."""
 ACK_WAIT_S = 0.05
+"""The longest wait of an ack for others. If a worker is killed meanwhile, those tasks run again."""
 SETTINGS_CHECK_INTERVAL_S = 5.0
 LIMITS_ON_UNACKED = ("fifo", "concurrency_max", "group_concurrency_max", "messages_max", "bytes_max")
-WATCHED_S = 1.0
+"""The queue settings with which an unacked message can hold up others."""
 CONTROL_REPLIES = re.compile(r"reply\..+\.pidbox")
 WORKER_EVENTS = re.compile(
     r"worker\.(online|heartbeat|offline)"
@@ -80,7 +80,7 @@ class Channel(Topology):
         """For each queue, its name in kombu, its callback, and whether messages are acked before the callback runs."""
         self._keep_alives: dict[str, Future[None]] = {}
         self.deferrable: set[str] = set()
-        """Internal: the receipts whose acks may wait for others."""
+        """Internal: the receipts whose acks may wait: Celery's late acks, and those of `rpc://` results."""
         self._ack_timer: Future[None] | None = None
         self._acked_s = self._settings_checked_s = float("-inf")
 
@@ -164,9 +164,6 @@ class Channel(Topology):
             self._keep_alives[consumer_tag] = LOOP.start(self._keep_alive(queue))
 
     def _on_fetched(self, error: Exception | None) -> None:
-        is_receiving = error is None and self._prefetcher.capacity > 0
-        for queue in self._temporary.intersection(self._consumers.values()):
-            self._watched_until_s[queue] = now_s() + WATCHED_S if is_receiving else 0
         if isinstance(error, NotFound):
             LOOP.start(self._restore())
         else:
@@ -220,7 +217,9 @@ class Channel(Topology):
                     self.basic_ack(receipt)
                     continue
             count += 1
-            _, callback, no_ack = self._callbacks[message.queue.name]
+            queue, callback, no_ack = self._callbacks[message.queue.name]
+            if no_ack and queue == self._reply_queue:
+                self.deferrable.add(receipt)
             if (converted := self._to_kombu(message, no_ack, whole)) is not None:
                 callback(converted)
         if count:
@@ -267,7 +266,9 @@ class Channel(Topology):
             if self._ack_timer is None or self._ack_timer.done():
                 self._ack_timer = LOOP.start(asyncio.sleep(ACK_WAIT_S))
             await asyncio.wait({asyncio.wrap_future(self._ack_timer)})
-        await message.ack()
+        if not (queue == self._reply_queue and self._exiting.is_set()):  # The exit deletes that queue.
+            with suppress(NotFound):
+                await message.ack()
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""

@@ -1,4 +1,4 @@
-"""The requests that the kombu transport saves for Celery: single late acks, and declarations of the reply queue."""
+"""Batched acks in the kombu transport: the late acks of a Celery worker, and those of `rpc://` results."""
 
 import signal
 import subprocess
@@ -10,16 +10,13 @@ import pytest
 from celery.app.task import Context
 from celery.concurrency import get_implementation
 from celery.signals import task_received
-from kombu import Queue
 
 from tests.client import test_kombu, test_kombu_celery
-from tests.client.test_kombu import TIMEOUT_S, queue_names
+from tests.client.test_kombu import TIMEOUT_S
 from tests.processes.servers import kill_group
 from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
-from trimaran import Client
 from trimaran.adapters.kombu_worker import adapt_worker
 from trimaran.client.background import LOOP
-from trimaran.client.leases import now_s
 
 cluster = test_kombu.cluster
 scenario = test_kombu.scenario
@@ -27,9 +24,8 @@ app = test_kombu_celery.app
 
 
 @pytest.fixture(autouse=True)
-def long_intervals(monkeypatch):
+def long_wait(monkeypatch):
     monkeypatch.setattr("trimaran.kombu.ACK_WAIT_S", 3600)
-    monkeypatch.setattr("trimaran.kombu.WATCHED_S", 3600)
 
 
 def run_tasks(scenario, count, *, acks_late=True, pool="prefork", multiplier=4, group=None):
@@ -132,38 +128,51 @@ def test_prefork_worker_sends_its_waiting_acks_at_shutdown(app, cluster, shutdow
     assert queue.info()["backlog"] <= 2, "only the prefetched tasks may be unfinished"
 
 
+def test_plain_kombu_acks_do_not_wait(scenario):
+    scenario.send("q", 1, 2, 3)
+    scenario.consumer("q", prefetch=1).consume(no_ack=True)
+    for _ in range(3):
+        scenario.next()
+    wait_for_unacked(scenario, 0)
+
+
 @pytest.fixture
-def call(app, scenario):
-    """Return a function that gets a task's `rpc://` result, and returns whether the reply queue was declared."""
+def call(app):
+    """Return a function that sends a task, stores its `rpc://` result as a worker would, and gets that."""
 
     def call():
-        with pytest.MonkeyPatch.context() as patch:
-            names = []
-            usual = Client.queue
-            patch.setattr(Client, "queue", lambda self, name, *rest: names.append(name) or usual(self, name, *rest))
-            result = app.send_task("greet")
-        assert Queue("celery")(scenario.connection).get(no_ack=True)
+        result = app.send_task("greet")
         app.backend.store_result(result.id, 7, "SUCCESS", request=Context(reply_to=app.thread_oid))
         assert result.get(timeout=TIMEOUT_S) == 7
-        return app.thread_oid in names
 
     app.conf.result_backend = "rpc://"
-    yield call
-    app.backend.result_consumer.stop()
+    return call
 
 
-def test_reply_queue_is_declared_again_only_after_a_pause(call, monkeypatch):
-    assert [call(), call()] == [True, False]
-    monkeypatch.setattr("trimaran.adapters.kombu_topology.now_s", lambda: now_s() + 3601)
-    assert call()
-
-
-def test_reply_queue_is_declared_again_after_its_deletion(call, app, cluster):
+def test_acks_of_results_wait_and_ignore_a_deleted_reply_queue(call, app, cluster, caplog):
+    replies = cluster.queue(app.thread_oid)
+    for _ in range(4):
+        call()
+    eventually_blocking(lambda: replies.info()["leased"] == 3, timeout_s=TIMEOUT_S)
+    replies.delete()
     call()
-    eventually_blocking(lambda: not cluster.queue(app.thread_oid).info()["backlog"])
-    cluster.queue(app.thread_oid).delete()
-    eventually_blocking(lambda: app.thread_oid in queue_names(cluster))
-    assert call()
-    app.backend.result_consumer.cancel_for("any")
-    assert app.thread_oid not in queue_names(cluster)
-    assert call()
+    app.backend.result_consumer.stop()
+    assert "could not settle" not in caplog.text
+
+
+CALLER = """
+import atexit, sys, threading
+atexit.register(threading.Event().wait, 0.5)  # The acks' wait ends after the clients have closed.
+import celery, celery.app.task, trimaran.kombu
+trimaran.kombu.ACK_WAIT_S = 0.3
+app = celery.Celery(broker=sys.argv[1], backend="rpc://")
+for result in [app.send_task("greet") for _ in range(3)]:
+    app.backend.store_result(result.id, 7, "SUCCESS", request=celery.app.task.Context(reply_to=app.thread_oid))
+    result.get()
+"""
+
+
+@pytest.mark.extended
+def test_caller_exits_silently_while_acks_wait(app, cluster):
+    done = subprocess.run([sys.executable, "-c", CALLER, app.conf.broker_url], capture_output=True, timeout=60)
+    assert (done.returncode, done.stderr, test_kombu.queue_names(cluster)) == (0, b"", ["celery"])

@@ -7,9 +7,10 @@ import os
 import re
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, ClassVar
+from typing import Any
 from uuid import uuid4
 
 from amqp.protocol import queue_declare_ok_t
@@ -23,7 +24,6 @@ from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError, Unavailable
-from trimaran.client.leases import now_s
 from trimaran.client.names import sanitize_name
 from trimaran.client.threads import call_in_thread
 
@@ -47,8 +47,6 @@ BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
 """The names of the subscriptions that `queue_bind` creates."""
 _DELETE_AT_EXIT: dict[tuple[int, str], Callable[..., Client]] = {}
 """Queues that end with a process, by process id and name, each with a function that creates a client for it."""
-_EXITING = threading.Event()
-"""Set before those queues are deleted, so that their consumers do not create them again."""
 log = logging.getLogger("trimaran")
 
 
@@ -60,8 +58,8 @@ def has_wildcards(routing_key: str) -> bool:
 class Topology(virtual.Channel):
     """Maps queues to queues, exchanges to topics, and bindings to subscriptions."""
 
-    _watched_until_s: ClassVar[dict[str, float]] = {}
-    """Until when each temporary queue counts as watched: its consumer has just received, and will notice a deletion."""
+    _exiting = threading.Event()
+    """Set before this process's queues are deleted at exit, so that their consumers do not use them again."""
 
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
@@ -73,6 +71,7 @@ class Topology(virtual.Channel):
         """The settings of the declared queues that their consumer creates again: expiring ones, and Celery's."""
         self._bounded: set[str] = set()
         """The cluster's names of the queues that were declared with a maximum length."""
+        self._reply_queue: str | None = None
         self._renewed_s: dict[str, float] = {}
         self._infos: dict[str, dict[str, Any]] = {}
 
@@ -95,8 +94,6 @@ class Topology(virtual.Channel):
         queue = queue or f"amq.gen-{uuid4()}"
         if passive:
             return queue_declare_ok_t(queue, self._size(queue), 0)
-        if now_s() < self._watched_until_s.get(queue, 0) and _is_celery_reply_queue(queue):
-            return queue_declare_ok_t(queue, 0, 0)  # `rpc://` declares it for every task, and ignores the counts.
         settings = queue_settings(arguments or {})
         try:
             info = self._infos[queue] = self._queue(queue).info()
@@ -117,7 +114,9 @@ class Topology(virtual.Channel):
             self._temporary.add(queue)
         if exclusive:
             self.connection.exclusive_queues.add(queue)
-        if exclusive or (auto_delete and _is_celery_reply_queue(queue)):
+        if auto_delete and _is_celery_reply_queue(queue):
+            self._reply_queue = queue
+        if exclusive or queue == self._reply_queue:
             self._delete_at_exit(queue)
         return queue_declare_ok_t(queue, ready, 0)
 
@@ -133,14 +132,14 @@ class Topology(virtual.Channel):
             del settings[newer[0]]
             self._create(queue, settings)
             warn_once(NEWER_SETTINGS[newer[0]])
-        self._renewed_s[queue] = now_s()
+        self._renewed_s[queue] = time.monotonic()
 
     def _renew(self, queue: str, expiry_s: float) -> None:
         """Make a declaration count as a use of the queue. The cluster's grace period covers those that are skipped."""
-        if now_s() - self._renewed_s.get(queue, float("-inf")) >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
+        if time.monotonic() - self._renewed_s.get(queue, float("-inf")) >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
             with suppress(AccessDenied):  # This key may only send.
                 self._queue(queue).create(delete_unused_after=expiry_s)
-            self._renewed_s[queue] = now_s()
+            self._renewed_s[queue] = time.monotonic()
 
     def _expire_when_abandoned(self, queue: str) -> None:
         """Make the cluster delete a temporary queue if its consumer is killed. Until it has one, it must stay."""
@@ -161,7 +160,7 @@ class Topology(virtual.Channel):
         try:
             self._infos[queue] = await self._queue(queue).core.info()
         except NotFound:
-            if queue not in self._restorable or _EXITING.is_set():
+            if queue not in self._restorable or self._exiting.is_set():
                 raise
             try:
                 await call_in_thread(lambda: self._create_and_bind(queue), "trimaran-restore")
@@ -198,7 +197,7 @@ class Topology(virtual.Channel):
         self.connection.exclusive_queues.discard(queue)
         self._temporary.discard(queue)
         self._bounded.discard(self._queue(queue).name)
-        for known in (self._restorable, self._renewed_s, self._infos, self._watched_until_s):
+        for known in (self._restorable, self._renewed_s, self._infos):
             known.pop(queue, None)
 
     def _info(self, queue: str) -> dict[str, Any] | None:
@@ -339,7 +338,7 @@ def _is_celery_reply_queue(queue: str) -> bool:
 
 @atexit.register
 def _delete_own_queues() -> None:
-    _EXITING.set()
+    Topology._exiting.set()
     for (process, name), create_client in list(_DELETE_AT_EXIT.items()):
         if process == os.getpid():
             try:
