@@ -124,7 +124,7 @@ def _claims(pairs: Iterable[tuple[int, int]]) -> list[Claim]:
     return claims
 
 
-def encode_list(claims: list[Claim], messages_max: int) -> Iterator[list[Claim]]:
+def split_claims(claims: list[Claim], messages_max: int) -> Iterator[list[Claim]]:
     """Split claims, in order, into lists of at most `messages_max` messages."""
     pairs = ((claim.message_id + at, claim.token) for claim in claims for at in range(claim.count))
     while piece := list(islice(pairs, messages_max)):

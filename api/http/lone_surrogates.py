@@ -22,18 +22,18 @@ _T = TypeVar("_T")
 
 
 def decode_repaired(
-    data: bytes, decode: Callable[[bytes], _T], essence: Callable[[_T], object], *, in_json: bool
+    data: bytes, decode: Callable[[bytes], _T], exact_parts: Callable[[_T], object], *, in_json: bool
 ) -> _T | None:
-    """Decode `data` with U+FFFD for each lone surrogate. Return None if that fails, or affects the `essence`.
+    """Decode `data` with U+FFFD for each lone surrogate. Return None if that fails, or affects the `exact_parts`.
 
-    `essence` returns the parts of a result that must be exact. They are unaffected if another replacement leaves them
+    `exact_parts` returns the parts of a result that must be exact. They are unaffected if another replacement leaves them
     equal.
     """
     if len(data) > REPAIR_BYTES_MAX or (repaired := _replaced(data, "\ufffd", in_json)) == data:
         return None
     try:
         decoded = decode(repaired)
-        return decoded if essence(decoded) == essence(decode(_replaced(data, "\ufffc", in_json))) else None
+        return decoded if exact_parts(decoded) == exact_parts(decode(_replaced(data, "\ufffc", in_json))) else None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
 

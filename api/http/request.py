@@ -67,7 +67,7 @@ class RequestBody(msgspec.Struct, forbid_unknown_fields=True):
         """
         return 1
 
-    def essence(self) -> RequestBody:
+    def without_free_text(self) -> RequestBody:
         """Return the request without its informative texts, in which lone surrogates are replaced and not refused."""
         return self
 
@@ -309,9 +309,9 @@ def _decoded(data: bytes, kind: type[_W], form: ModuleType) -> _W:
     except RecursionError:
         raise too_deep() from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        essence = getattr(kind, "essence", RequestBody.essence)
-        if essence is not RequestBody.essence:
-            repaired: _W | None = decode_repaired(data, _decoder(kind, form), essence, in_json=form is msgspec.json)
+        exact_parts = getattr(kind, "without_free_text", RequestBody.without_free_text)
+        if exact_parts is not RequestBody.without_free_text:
+            repaired: _W | None = decode_repaired(data, _decoder(kind, form), exact_parts, in_json=form is msgspec.json)
             if repaired is not None:
                 return repaired
         if form is msgspec.msgpack:

@@ -103,7 +103,7 @@ class Jobs:
         self._target = target
         self._return_waiting()
         if not target.window.is_in_outage:
-            self.set_aside.clear_all()
+            self.set_aside.allow_early_retries()
 
     def add(self, jobs: list[Job]) -> None:
         """Start jobs, as far as there are free slots. The others wait for one."""

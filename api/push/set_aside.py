@@ -56,14 +56,14 @@ class SetAside:
     def remove(self, message_id: int, *, has_succeeded: bool) -> None:
         """Forget a message whose request has ended outside an outage."""
         if self._entries.pop(message_id, None) is not None and has_succeeded:
-            self.clear_all()
+            self.allow_early_retries()
 
     def note_running(self, message_id: int, running_s: float) -> None:
         """Record that a request for a message of the list is still in flight."""
         if running_s > 2 * self._entries[message_id].failed_after_s + 1:
             self.remove(message_id, has_succeeded=True)
 
-    def clear_all(self) -> None:
+    def allow_early_retries(self) -> None:
         """Let all messages be brought forward."""
         if self._entries and not next(reversed(self._entries.values())).is_cleared:
             for entry in self._entries.values():

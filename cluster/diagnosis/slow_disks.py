@@ -15,7 +15,7 @@ REMEDY = (
 
 
 def find_slow_disks(reports: Iterable[Report]) -> Iterator[Finding]:
-    """Yield a finding for each node on which a replica's syncs are lastingly slow."""
+    """Yield a finding for each node on which a replica's syncs are persistently slow."""
     slow_ms = {node_of(report.node): report.slow_sync_ms for report in reports if report.slow_sync_ms}
     for node, sync_ms in sorted(slow_ms.items()):
         what = f"The disk of {node} is slow: each of its latest syncs took at least {sync_ms} ms"

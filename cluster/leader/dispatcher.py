@@ -101,7 +101,7 @@ class Dispatcher:
         """Whether `pop_timed_out` may return any receives."""
         return bool(self._expired) or self.next_deadline_s <= now_s
 
-    def has_line(self, queue: str) -> bool:
+    def has_waiting_receives(self, queue: str) -> bool:
         """Whether any receive is waiting for the queue."""
         return queue in self._lines
 

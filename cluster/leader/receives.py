@@ -73,7 +73,7 @@ class Receives:
     @property
     def next_ms(self) -> float:
         """Cluster time at which a queue must be rechecked: 0 for immediately, inf for never."""
-        if self._more_ready and any(map(self.dispatcher.has_line, self._more_ready)):
+        if self._more_ready and any(map(self.dispatcher.has_waiting_receives, self._more_ready)):
             return 0
         return min(self._revisits.values()) if self._revisits else inf
 
@@ -127,7 +127,7 @@ class Receives:
         for queue in [queue for queue, at_ms in self._revisits.items() if at_ms <= now_ms]:
             del self._revisits[queue]
             self._more_ready.add(queue)
-        for queue in sorted(filter(self.dispatcher.has_line, self._more_ready)):
+        for queue in sorted(filter(self.dispatcher.has_waiting_receives, self._more_ready)):
             for receive in self.dispatcher.first_per_filter(queue):
                 found = self._takeable(receive)
                 woken += self.dispatcher.wake(
@@ -148,7 +148,7 @@ class Receives:
         incoming: dict[str, int] = {}
         served: list[GatewayRequest] = []
         for send in sends:
-            if self.dispatcher.has_line(send.queue) and (messages := _count_immediate(send)):
+            if self.dispatcher.has_waiting_receives(send.queue) and (messages := _count_immediate(send)):
                 incoming[send.queue] = incoming.get(send.queue, 0) + messages
         for name, messages in incoming.items():
             queue = find_queue(self._state, name)
@@ -195,7 +195,7 @@ class Receives:
             receive = request.receive
             assert receive is not None, "only receives wait"
             end_s = request.arrived_s + receive.wait_ms / 1000
-            # A receive with a filter does not wait longer, because only new receives keep the filter's index alive.
+            # A receive with a filter waits at most `WAIT_MS_MAX`, because only new receives keep its index alive.
             is_long = receive.wait_ms > WAIT_MS_MAX and not receive.filter
             if is_long and end_s > now_s and last_index - request.index < QUIET_ENTRIES_MAX:
                 if receive.queue not in is_idle:

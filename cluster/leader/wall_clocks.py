@@ -42,7 +42,7 @@ class WallClocks:
         self._compared_s = self._clock.uptime_s()
         self._differing_since_s: dict[str, float] = {}
         self.skews_s: dict[str, int] = {}
-        """How far each wall clock that lastingly differs is ahead of the calendar."""
+        """How far each wall clock that persistently differs is ahead of the calendar."""
 
     def record(self, node: str, wall_ms: int, cluster_ms: int) -> None:
         """Record that `node` read `wall_ms` at a cluster time between `cluster_ms` and now.

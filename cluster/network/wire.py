@@ -209,7 +209,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     size limit, and not to the disk.
     blank_peers, initialized_peers: while it knows no leader, the connected replicas whose hellos say so. Gateways
     cannot connect between a blank node and any other, so they learn of each other only from these.
-    clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it lastingly differs.
+    clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it persistently differs.
     slow_sync_ms: while its disk is slow, the least that each of its latest syncs has taken.
     is_stopping: whether it only waits for its node's gateways and pusher to finish.
     key_record: in shard 0, the applied record of storage keys and seal keys, as of `access_index`.

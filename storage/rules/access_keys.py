@@ -52,7 +52,7 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     """Create a key. The first must be an admin key without a trust, so that keys can be managed without an issuer."""
     if level_of(operation) > work.level:
-        # A release whose highest level is the current one refuses this operation in the same way.
+        # An older release, which supports no higher level, refuses this operation in the same way.
         return Refused(MALFORMED)
     access = _access(work)
     if work.state.get(keys.access_key(operation.id)) is not None:

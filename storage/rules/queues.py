@@ -70,7 +70,7 @@ def _may_create_or_delete(operation: QueueOperation) -> bool:
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
     if level_of(operation) > work.level:
-        # A release whose highest level is the current one refuses this operation in the same way.
+        # An older release, which supports no higher level, refuses this operation in the same way.
         return Refused(MALFORMED)
     name = operation.queue
     settings = operation.settings

@@ -74,7 +74,7 @@ class Scene:
     def wait_until_idle(self):
         """Wait until nothing is leased, and a receive is waiting at the leader."""
         dispatcher = self.client.node.shard._replica.leadership.receives.dispatcher
-        eventually_blocking(lambda: not self.queue.info()["leased"] and dispatcher.has_line(QUEUE))
+        eventually_blocking(lambda: not self.queue.info()["leased"] and dispatcher.has_waiting_receives(QUEUE))
 
 
 @pytest.fixture(

@@ -17,9 +17,9 @@ from trimaran.api.gateway.receipts import (
     Lease,
     ParsedReceipts,
     Receipts,
-    encode_list,
     read_receipt,
     read_receipts,
+    split_claims,
     stale_pairs,
 )
 from trimaran.api.gateway.submit import Submit, submit
@@ -77,7 +77,7 @@ class NackIn(RequestBody):
     give_up: Annotated[bool, describe("Dead-letter the messages now, even if attempts remain.")] = False
     traceback: Annotated[str, describe(f"Where it failed. At most its last {TRACEBACK_BYTES_MAX} bytes stay.")] = ""
 
-    def essence(self) -> NackIn:
+    def without_free_text(self) -> NackIn:
         """Omit the reason and the traceback."""
         return msgspec.structs.replace(self, reason="", traceback="")
 
@@ -247,7 +247,7 @@ def _pieces(whole: Ack | Nack | Extend, spans_max: int) -> list[Ack | Nack | Ext
     """Split an operation. The gateways of all releases must agree on the result (`cluster.client.settle_retries`)."""
     replace = msgspec.structs.replace
     if isinstance(whole, Nack):
-        return [replace(whole, claims=claims) for claims in encode_list(whole.claims, NACKS_PER_OPERATION)]
+        return [replace(whole, claims=claims) for claims in split_claims(whole.claims, NACKS_PER_OPERATION)]
     if len(whole.claims) <= SPANS_MAX:
         return [whole]
     pieces: list[Ack | Nack | Extend] = []

@@ -92,9 +92,9 @@ class _SettleSteps(RequestBody):
     nacks: _Steps[NacksIn] = []
     extends: _Steps[ExtendsIn] = []
 
-    def essence(self) -> RequestBody:
+    def without_free_text(self) -> RequestBody:
         """Omit the reasons of the nacks."""
-        return msgspec.structs.replace(self, nacks=[nack.essence() for nack in self.nacks])
+        return msgspec.structs.replace(self, nacks=[nack.without_free_text() for nack in self.nacks])
 
 
 class TransactionIn(_SettleSteps):

@@ -51,8 +51,8 @@ _Number = Annotated[int, msgspec.Meta(ge=0, le=WORKFLOW_NODES_MAX - 1)]
 
 
 class _Node(RequestBody):
-    chain: Annotated[_Number, describe("The next so many nodes run one after the other.")] | UnsetType = UNSET
-    group: Annotated[_Number, describe("The next so many nodes run in parallel.")] | UnsetType = UNSET
+    chain: Annotated[_Number, describe("How many of the next nodes run in sequence.")] | UnsetType = UNSET
+    group: Annotated[_Number, describe("How many of the next nodes run in parallel.")] | UnsetType = UNSET
     allow_failures: Annotated[bool, describe("The group succeeds even if members fail.")] = False
     queue: Annotated[QueueName, describe("The step's queue. By default, that in the path.")] | UnsetType = UNSET
     name: _Label = ""
