@@ -364,7 +364,7 @@ class Gateways:
         if report.serving or not (report.map_version or shard_of(self._node)):
             return REPORT_S
         is_copying = shard_of(self._node) and self._node not in self._lifecycle.replica.engine.membership.voters
-        return REPORT_S if is_copying or report.trouble is not None else SHARDED_REPORT_S
+        return REPORT_S if is_copying or report.not_ready_reason is not None else SHARDED_REPORT_S
 
     def next_wakeup(self) -> float:
         """Return the monotonic time in seconds at which reports or digests next need a tick."""
@@ -392,9 +392,9 @@ class Gateways:
         reachable = sum(name == self._node or self._peers.reachable(name) for name in voters)
         has_quorum = report.has_quorum and 2 * reachable > len(voters)
         has_no_leader = report.leader is None and not report.is_removed
-        trouble = (self._cause() if has_no_leader else None) or report.trouble
+        reason = (self._cause() if has_no_leader else None) or report.not_ready_reason
         if self._checks is not None and not report.is_removed:
-            trouble = self._checks.trouble or trouble  # a wrong seal key may be the reason why there is no leader
+            reason = self._checks.trouble or reason  # a wrong seal key may be the reason why there is no leader
         # A leader that has just lost its majority has not stepped down yet, but gateways should not wait for it.
         serving = report.serving and has_quorum
         if has_no_leader:
@@ -409,7 +409,7 @@ class Gateways:
             report,
             has_quorum=has_quorum,
             serving=serving,
-            trouble=trouble,
+            not_ready_reason=reason,
             checks=self._checks,
             is_stopping=is_stopping,
             silent_gateways=sum(left < 0 for left in self._heartbeats_left.values()),
@@ -432,8 +432,8 @@ class Gateways:
 def _urgent_fields(report: Report) -> tuple[object, ...]:
     """Return the fields of a report whose changes must be sent to gateways immediately."""
     return (
-        *(report.leader, report.term, report.serving, report.has_quorum, report.trouble),
-        *(report.members_version, report.is_removed, report.access_index, report.cluster, report.shortage),
+        *(report.leader, report.term, report.serving, report.has_quorum, report.not_ready_reason),
+        *(report.members_version, report.is_removed, report.access_index, report.cluster, report.full_reason),
         *(report.level, report.map_version, report.store_state, report.fenced, report.calendar_offset_ms),
     )
 

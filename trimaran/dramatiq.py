@@ -299,9 +299,9 @@ class TrimaranResults(ResultBackend):
                 raise (ResultTimeout if block else ResultMissing)(message) from None
             if "note" in status:
                 return self.unwrap_result(self.encoder.decode(from_note(status["note"])))
-            fate = status.get("fate", {})
-            if status["state"] == "dead" or fate["event"] != "acked":
-                reason = status.get("reason") or fate.get("reason") or f"the message was {fate['event']}"
+            final = status.get("fate", {})
+            if status["state"] == "dead" or final["event"] != "acked":
+                reason = status.get("reason") or final.get("reason") or f"the message was {final['event']}"
                 kind, colon, text = reason.partition(": ")
                 raise ResultFailure(f"actor raised {reason}", kind, text) if colon else ResultFailure(reason)
             if status["message_id"] == previous_id:

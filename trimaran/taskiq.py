@@ -229,8 +229,8 @@ class TrimaranResults(AsyncResultBackend[Any]):
             raise LookupError(f"task {task_id} has no result: it has not finished, or its result has expired")
         if "note" in status:
             return TaskiqResult[Any].model_validate_json(status["note"])
-        fate = status.get("fate", {})
-        reason = status.get("reason") or fate.get("reason") or f"the message was {fate['event']}"
+        final = status.get("fate", {})
+        reason = status.get("reason") or final.get("reason") or f"the message was {final['event']}"
         return _failure(TaskFailed(task_id, reason))
 
     async def _find(self, task_id: str) -> dict[str, Any] | None:

@@ -57,9 +57,9 @@ def check_seal_key(
         node.name for node in status.nodes if derives_certificates and UNKNOWN_AUTHORITY in (node.trouble or "")
     ]
     is_outvoted = 2 * max([len(rejected), *differing.values()]) > len(status.nodes)
-    trouble = check_against_keys(seal, keys) or (OUTVOTED if is_outvoted and not keys else None)
-    if trouble is not None:
-        return SelfChecks(own, trouble, [_wrong(status.node, trouble, str(seal.path or "its seal key file"))])
+    reason = check_against_keys(seal, keys) or (OUTVOTED if is_outvoted and not keys else None)
+    if reason is not None:
+        return SelfChecks(own, reason, [_wrong(status.node, reason, str(seal.path or "its seal key file"))])
     notices = [_wrong(name, OUTVOTED, "its seal key file") for name in rejected]
     same = 1 + sum(each == own for each in others.values())
     if differing and not keys and 2 * same <= len(status.nodes):
@@ -108,9 +108,9 @@ def _unopened(node: str, keys: Sequence[AccessKey]) -> Notice:
     return Notice(WRONG_SEAL_KEY, "critical", what, remedy, node)
 
 
-def _wrong(node: str, trouble: str, file: str) -> Notice:
+def _wrong(node: str, reason: str, file: str) -> Notice:
     remedy = (
         f"On {node}, replace {file} with the cluster's seal key; no restart is needed. "
         "If every copy is lost, see trimaran keys reset --help."
     )
-    return Notice(WRONG_SEAL_KEY, "critical", f"{node} is not ready: {trouble}", remedy, node)
+    return Notice(WRONG_SEAL_KEY, "critical", f"{node} is not ready: {reason}", remedy, node)

@@ -95,7 +95,7 @@ async def show(visit: Visit) -> web.Response:
     history = await visit.get(f"{path}/history", returns=HistoryOut)
     message = None
     why = []
-    fate = history.get("fate")
+    final = history.get("fate")
     if history["here"]:
         try:
             message = await visit.get(path, returns=ListedOut)
@@ -110,13 +110,13 @@ async def show(visit: Visit) -> web.Response:
     histories = await _histories(visit, queue, history)
     responses = [each["failed_response"] for _, each in histories if "failed_response" in each]
     timeline = _timeline(histories, message)
-    last_error = history.get("traceback") or error_block(_last_reason(timeline, message, fate))
+    last_error = history.get("traceback") or error_block(_last_reason(timeline, message, final))
     _add_error_blocks(timeline, last_error)
     return await visit.render(
         "message.html",
         last_error=last_error,
         error_title="Traceback" if "traceback" in history else "Last error",
-        note_title="Progress" if fate is None else "Note of the ack",
+        note_title="Progress" if final is None else "Note of the ack",
         failed_response=responses[-1] if responses else None,
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
@@ -126,9 +126,9 @@ async def show(visit: Visit) -> web.Response:
         queue=queue,
         id=message_id,
         message=message,
-        why=why or [_describe_final_state(fate)],
-        note=await _note(visit, queue, message_id) if fate is None or fate["event"] == "acked" else "",
-        moved_to=fate if fate is not None and "message_id" in fate else None,
+        why=why or [_describe_final_state(final)],
+        note=await _note(visit, queue, message_id) if final is None or final["event"] == "acked" else "",
+        moved_to=final if final is not None and "message_id" in final else None,
         timeline=fold_events(timeline),
         forgotten=history["forgotten"],
         delays=DELAYS,
@@ -175,15 +175,15 @@ def _describe_time(until: str) -> str:
     return f"{clock(until)} UTC, in {span(remaining_ms)}" if remaining_ms > 0 else "now"
 
 
-def _describe_final_state(fate: FinalStateOut | None) -> str:
-    if fate is None:
+def _describe_final_state(final: FinalStateOut | None) -> str:
+    if final is None:
         return "The message is no longer in the queue."
-    if fate["event"] == "forgotten":
+    if final["event"] == "forgotten":
         return "The message is no longer in the queue. It was acked, or its history has expired."
-    when = f", {clock(fate['timestamp'])} UTC" if "timestamp" in fate else ""
-    to = fate.get("queue", "another queue")
-    description = _EVENTS.get(fate["event"], fate["event"]).format(who="its consumer", queue=to, here="")
-    reason = f": {error_line(fate['reason'])}" if fate.get("reason") else ""
+    when = f", {clock(final['timestamp'])} UTC" if "timestamp" in final else ""
+    to = final.get("queue", "another queue")
+    description = _EVENTS.get(final["event"], final["event"]).format(who="its consumer", queue=to, here="")
+    reason = f": {error_line(final['reason'])}" if final.get("reason") else ""
     return sentence(f"The message is no longer in the queue. {description}{reason}{when}")
 
 
@@ -238,9 +238,9 @@ def _timeline(histories: list[tuple[str, HistoryOut]], message: ListedOut | None
     return [{"gap": 0, "reason": ""} | event for event in timeline]
 
 
-def _last_reason(timeline: list[dict[str, Any]], message: ListedOut | None, fate: FinalStateOut | None) -> str:
+def _last_reason(timeline: list[dict[str, Any]], message: ListedOut | None, final: FinalStateOut | None) -> str:
     """Return the reason of the latest failure. A dead letter keeps its own after the history has dropped it."""
-    recorded = message["dead"] if message is not None and "dead" in message else fate
+    recorded = message["dead"] if message is not None and "dead" in message else final
     reasons = (event["reason"] for event in reversed(timeline) if event["reason"])
     return next(reasons, "" if recorded is None else recorded.get("reason", ""))
 

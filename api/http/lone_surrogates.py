@@ -26,7 +26,7 @@ def decode_repaired(
 ) -> _T | None:
     """Decode `data` with U+FFFD for each lone surrogate. Return None if that fails, or affects the `exact_parts`.
 
-    `exact_parts` returns the parts of a result that must be exact. They are unaffected if another replacement leaves them
+    `exact_parts` selects the parts that must not change. They are unaffected if another replacement leaves them
     equal.
     """
     if len(data) > REPAIR_BYTES_MAX or (repaired := _replaced(data, "\ufffd", in_json)) == data:

@@ -126,10 +126,10 @@ async def _seal_key_reasons(request: web.Request) -> list[str]:
     cache = request.config_dict[KEYS]
     try:
         async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
-            trouble = check_against_keys(cache.seal_file, (await cache.current(local=True)).keys.values())
+            reason = check_against_keys(cache.seal_file, (await cache.current(local=True)).keys.values())
     except TimeoutError:
         return []
-    return [] if trouble is None else [f"shard 0: {trouble}"]
+    return [] if reason is None else [f"shard 0: {reason}"]
 
 
 async def _may_see_cluster(request: web.Request) -> bool:

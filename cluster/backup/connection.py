@@ -168,7 +168,7 @@ class BackupConnection(ShardRouter):
         healthy = [
             report.node
             for report in reports
-            if report.level_max >= BACKUP_LEVEL and report.has_quorum and report.trouble is None
+            if report.level_max >= BACKUP_LEVEL and report.has_quorum and report.not_ready_reason is None
         ]
         sources = sorted(healthy, key=lambda name: (name == leader, node_of(name) != self.node, name))
         cause = f"shard {shard} {_NO_LEADER}" if shard else f"the cluster {_NO_LEADER}"

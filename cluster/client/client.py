@@ -32,7 +32,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.merging import Merged, MergePart, Merging
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.diagnosis.full_stores import describe_shortage
+from trimaran.cluster.diagnosis.full_stores import describe_full_stores
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
@@ -381,7 +381,7 @@ class ShardClient(ControlClient):
             self._fail(call, REFUSED_WHEN_RESENT)
         else:
             if refusal.code == STORE_FULL:
-                refusal = replace(refusal, detail=describe_shortage(self.reports_by_node().values()))
+                refusal = replace(refusal, detail=describe_full_stores(self.reports_by_node().values()))
             self._complete(call, Reply(refusal, memoryview(b"")))
 
     def _complete(self, call: _Call, reply: Reply) -> None:

@@ -266,8 +266,8 @@ class ControlClient:
             raise ClusterError("not_done", "no leader is known") from None
         response = await self._request(ScrubRequest, timeout_ms, self.links.leader.connection)
         assert isinstance(response, ScrubResponse)
-        if response.trouble is not None:
-            raise ClusterError("not_done", response.trouble)
+        if response.error is not None:
+            raise ClusterError("not_done", response.error)
         return response.asked_ms
 
     async def resync(self, nodes: list[str], source: str, *, timeout_ms: int) -> None:
@@ -332,8 +332,8 @@ class ControlClient:
         """Return the digest of this node's own replica. Raises `ClusterError`."""
         response = await self._request(DigestRequest, timeout_ms)
         assert isinstance(response, DigestResponse)
-        if response.trouble is not None:
-            raise ClusterError("not_done", response.trouble)
+        if response.error is not None:
+            raise ClusterError("not_done", response.error)
         return ShardDigest(self.links.shard, response.applied_index, response.digest.hex(), response.records)
 
     async def metrics(self, name: str, own: GatewayMetrics, *, timeout_ms: int) -> MetricsResponse:

@@ -209,7 +209,7 @@ class ShardRouter:
     def _on_report(self, name: str, report: Report) -> None:
         # The history needs these reports too, because the copies of the first split are members of shard 0.
         self.own_history.on_report(name, report)
-        if not self._has_read_map and name == self.node and report.trouble is None:
+        if not self._has_read_map and name == self.node and report.not_ready_reason is None:
             self._has_read_map = not self.is_map_outdated
         if not report.map_version:
             return

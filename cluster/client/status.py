@@ -28,12 +28,14 @@ def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatu
     """Build the status of one member from its latest report."""
     link = links.of(member.name)
     report = link.report if link is not None else None
-    trouble = report.trouble or report.shortage if report is not None else link.cause or None if link else None
+    reason = (
+        report.not_ready_reason or report.full_reason if report is not None else link.cause or None if link else None
+    )
     is_reachable = link is not None and report is not None and now_s - link.heard_s < STALE_S
     if link is not None and link.commit_s and not is_reachable:
-        trouble = f"its disk is slow (its last commit took {link.commit_s} s)" + (f"; {trouble}" if trouble else "")
-    elif report is not None and report.silent_gateways and not (report.trouble or report.is_stopping):
-        trouble = f"{report.silent_gateways} of its gateways stopped responding, frozen or overloaded"
+        reason = f"its disk is slow (its last commit took {link.commit_s} s)" + (f"; {reason}" if reason else "")
+    elif report is not None and report.silent_gateways and not (report.not_ready_reason or report.is_stopping):
+        reason = f"{report.silent_gateways} of its gateways stopped responding, frozen or overloaded"
     return NodeStatus(
         member.name,
         member.address,
@@ -42,10 +44,10 @@ def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatu
         member.held_index if is_reachable else None,  # a new leader assumes 0 for a member that it has never reached
         member.copy_percent,
         report.scrub if report is not None else None,
-        trouble,
+        reason,
         report.release if report is not None else None,
         report.level_max if report is not None else None,
-        (report and report.shortage) or UNSET,
+        (report and report.full_reason) or UNSET,
     )
 
 
@@ -53,9 +55,9 @@ def _shard_status(links: Links) -> ShardStatus:
     report = links.own.report
     if report is None:
         return ShardStatus(0, None, 0, 0, 0, NO_SHARD)
-    trouble = report.trouble
-    if trouble is None and not report.has_quorum:
-        trouble = NO_MAJORITY
+    reason = report.not_ready_reason
+    if reason is None and not report.has_quorum:
+        reason = NO_MAJORITY
     return ShardStatus(
-        0, report.leader, report.term, report.commit_index, report.applied_index, trouble, report.shortage
+        0, report.leader, report.term, report.commit_index, report.applied_index, reason, report.full_reason
     )

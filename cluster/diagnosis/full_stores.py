@@ -34,9 +34,10 @@ def find_full_stores(
         yield Finding(code, "warning", f"{each.name}{about}: {each.shortage}", remedy, node=each.name)
 
 
-def describe_shortage(reports: Iterable[Report]) -> str:
+def describe_full_stores(reports: Iterable[Report]) -> str:
     """Name the limits that the replicas of a shard have reached, without naming nodes. Empty if none is known."""
-    return "; ".join(sorted({each.shortage for each in reports if each.shortage and each.is_at_size_limit is not None}))
+    reasons = {each.full_reason for each in reports if each.full_reason and each.is_at_size_limit is not None}
+    return "; ".join(sorted(reasons))
 
 
 def _remedy(reports: Iterable[Report | None]) -> str:

@@ -20,5 +20,5 @@ class OwnReplicas:
         """Record a report, if it is from a data replica of this node."""
         if node_of(name) == self._node and shard_of(name):
             self.latest[name] = report
-            if report.trouble is None:
+            if report.not_ready_reason is None:
                 self.were_ready.add(name)

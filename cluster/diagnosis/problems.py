@@ -170,7 +170,7 @@ def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[F
     reachable = sum(node.reachable for node in voters)
     needed = len(voters) // 2 + 1
     if not unreachable or (reachable < needed and shard.trouble is None):
-        # If too few nodes are reachable but the replica has no trouble, it has a quorum, and the gateway is merely
+        # If too few nodes are reachable but the replica is ready, it has a quorum, and the gateway is merely
         # still connecting.
         return
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"

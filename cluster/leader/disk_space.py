@@ -93,7 +93,7 @@ class ClusterDiskSpace:
         return 0.0 if self.has_local_space else ELECTION_DELAY_S
 
     @property
-    def shortage(self) -> str | None:
+    def full_reason(self) -> str | None:
         """A sentence that names the limit which this replica has reached, or None if it has enough free space."""
         if self.has_local_space:
             return None
@@ -111,7 +111,9 @@ class ClusterDiskSpace:
             self._since_s = now_s
             if had_space:
                 part, remedy = ("disk", DISK_REMEDY) if size_limit is None else ("store", SIZE_LIMIT_REMEDY)
-                _log.warning(f"this node's {part} is full", free_bytes=free_bytes, cause=self.shortage, remedy=remedy)
+                _log.warning(
+                    f"this node's {part} is full", free_bytes=free_bytes, cause=self.full_reason, remedy=remedy
+                )
             else:
                 _log.info("this node's disk has free space again", free_bytes=free_bytes)
 

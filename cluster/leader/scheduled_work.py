@@ -84,10 +84,10 @@ class ScheduledWork:
         return
         yield
 
-    def due(self, now_ms: int, trouble: str) -> list[bytes]:
+    def due(self, now_ms: int, blocked_reason: str) -> list[bytes]:
         """Return the items to propose now. No more of the same kind are returned until `done` is called.
 
-        `trouble` is the reason why schedules cannot send messages, or empty if they can.
+        `blocked_reason` is the reason why schedules cannot send messages, or empty if they can.
         """
         if now_ms < self.next_ms():
             return []
@@ -100,7 +100,7 @@ class ScheduledWork:
         if due_ms is not None and due_ms <= now_ms:
             self._running_timers = True
             items.append(encode_item(0, 0, RunTimers(TIMER_STEPS_MAX)))
-        items.extend(self._occurrences.due(now_ms, trouble))
+        items.extend(self._occurrences.due(now_ms, blocked_reason))
         if self._step is not None:
             items.append(encode_item(0, 0, self._step))
             self._step = None

@@ -194,19 +194,19 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     """A replica's status, which it sends to gateways on every change and periodically.
 
     serving: whether it is the leader and accepts operations. has_quorum: whether it is in contact with a majority.
-    trouble: why it is not ready, in one sentence, or None.
+    not_ready_reason: one sentence, or None if it is ready.
     members: the membership in effect here. members_version: a counter that increases when that changes.
     is_removed: whether it has been permanently removed from the cluster.
     access_index: the last applied entry that created or revoked an access key.
-    shortage: why it should not be sent new messages although it is ready (its disk is full), or None.
+    full_reason: why it has no space for new messages although it is ready, or None.
     level: the level that it has applied. level_max: the highest level that its `release` supports.
     has_old_idempotency_keys: whether idempotency records from before a store migration may still exist.
     checks: None until the node has published any. Release 0.1.0 never does.
     map_version: in shard 0, the version of the applied shard map.
     fenced: for a copy that has applied the fence of its split, the index of that entry and the ID of its store.
     snapshot_error: the latest failure of the snapshot transfer that it is retrying, or None.
-    store_state: None from releases up to 0.2.0. So is is_at_size_limit: whether a `shortage` is due to the store's
-    size limit, and not to the disk.
+    store_state: None from releases up to 0.2.0. So is is_at_size_limit: whether it is full because of the store's
+    size limit, and not of the disk.
     blank_peers, initialized_peers: while it knows no leader, the connected replicas whose hellos say so. Gateways
     cannot connect between a blank node and any other, so they learn of each other only from these.
     clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it persistently differs.
@@ -226,14 +226,14 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     applied_index: int
     serving: bool
     has_quorum: bool
-    trouble: str | None
+    not_ready_reason: str | None
     cluster: str = ""
     members_version: int = 0
     members: list[MemberReport] = []
     is_removed: bool = False
     scrub: ScrubReport = ScrubReport()
     access_index: int = 0
-    shortage: str | None = None
+    full_reason: str | None = None
     release: str = FIRST_RELEASE
     level: int = LEVEL_MIN
     level_max: int = LEVEL_MIN
@@ -303,13 +303,13 @@ class MemberChangeResponse(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
 
 class DigestResponse(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """The digest of the state as of `applied_index`. If it could not be computed, `trouble` has the reason."""
+    """The digest of the state as of `applied_index`. If it could not be computed, `error` has the reason."""
 
     number: int
     applied_index: int
     digest: bytes
     records: int
-    trouble: str | None = None
+    error: str | None = None
 
 
 class ScrubRequest(msgspec.Struct, array_like=True, frozen=True, tag=4):
@@ -319,10 +319,10 @@ class ScrubRequest(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class ScrubResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """Confirms that a scrub pass will start after `asked_ms`, unless `trouble` gives a reason why it cannot."""
+    """Confirms that a scrub pass will start after `asked_ms`, unless `error` gives a reason why it cannot."""
 
     number: int
-    trouble: str | None
+    error: str | None
     asked_ms: int = 0
 
 

@@ -598,7 +598,7 @@ class Replica:
             is_removed=engine.is_removed,
             scrub=self._outbox.calendar.convert(scrub),
             access_index=self._access_index,
-            shortage=disk_space.shortage,
+            full_reason=disk_space.full_reason,
             release=__version__,
             level=self._levels.level,
             level_max=self._levels.level_max,

@@ -148,10 +148,10 @@ class RepairStub:
 
     def report(self) -> Report:
         """Return the report for gateways."""
-        trouble = f"this replica's store is unusable and is waiting to be repaired from the other nodes: {self._cause}"
+        reason = f"this replica's store is unusable and is waiting to be repaired from the other nodes: {self._cause}"
         scrub = self._counters.report(None, {self.name: self._cause})
         cluster = self.engine.membership.cluster
-        report = Report(self.name, None, 0, 0, 0, False, True, trouble, cluster, scrub=scrub, store_state="unusable")
+        report = Report(self.name, None, 0, 0, 0, False, True, reason, cluster, scrub=scrub, store_state="unusable")
         return msgspec.structs.replace(report, release=__version__, level_max=LEVEL_MAX)
 
     def next_wakeup(self) -> float:

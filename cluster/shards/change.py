@@ -88,7 +88,9 @@ class ChangeRunner:
 
         def have_applied() -> bool:
             found = [reports().get(name) for name in change.added]
-            return all(each is not None and each.trouble is None and each.applied_index >= index for each in found)
+            return all(
+                each is not None and each.not_ready_reason is None and each.applied_index >= index for each in found
+            )
 
         return await _within(LAG_S, have_applied, 10 * POLL_S)
 
@@ -163,7 +165,7 @@ class ChangeRunner:
                 self._added.add(name)
         reports = client.reports()
         now_s = time.monotonic()
-        failing = [name for name in change.added if name not in reports or reports[name].shortage]
+        failing = [name for name in change.added if name not in reports or reports[name].full_reason]
         if not failing:
             self._healthy_s = now_s
         elif now_s - self._healthy_s > UNREACHABLE_S:

@@ -162,7 +162,9 @@ async def shard_bytes(router: ShardRouter, shard: int) -> int:
     client = router.client_of(shard)
     found = await client.resources(timeout_ms=TIMEOUT_MS)
     reports = client.reports()
-    sizes = [each.store_bytes for name, each in found.items() if name in reports and reports[name].trouble is None]
+    sizes = [
+        each.store_bytes for name, each in found.items() if name in reports and reports[name].not_ready_reason is None
+    ]
     if not sizes:
         raise ClusterError("not_done", f"no replica of shard {shard} is ready")
     return min(sizes)

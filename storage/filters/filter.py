@@ -61,12 +61,12 @@ class Mismatch(NamedTuple):
 class MatchResult(NamedTuple):
     """Whether a filter matches a message, and the steps that evaluation took.
 
-    `given_up` means that evaluation exceeded the step limit, which counts as no match.
+    `timed_out` means that evaluation exceeded the step limit, which counts as no match.
     """
 
     matched: bool
     steps: int
-    given_up: bool = False
+    timed_out: bool = False
 
 
 class Filter:
@@ -95,7 +95,7 @@ class Filter:
         try:
             return MatchResult(self._check.matches(fields, counter), self._check.cost + FILTER_STEPS_MAX - counter.left)
         except _StepLimitError:
-            return MatchResult(False, FILTER_STEPS_MAX, given_up=True)
+            return MatchResult(False, FILTER_STEPS_MAX, timed_out=True)
 
     def explain(self, fields: Fields | None) -> Mismatch | None:
         """Describe the first key that does not match, or return None if the filter matches."""
@@ -105,8 +105,8 @@ class Filter:
         """Like `explain`, but also return the steps that it took."""
         if fields is None:
             return Mismatch("", "a body that is one JSON object of moderate size and depth", "something else"), 1
-        matched, steps, given_up = self.evaluate(fields)
-        if given_up:
+        matched, steps, timed_out = self.evaluate(fields)
+        if timed_out:
             wanted = f"at most {FILTER_STEPS_MAX} steps to search its arrays and long strings"
             return Mismatch("", wanted, "more"), steps
         if matched:

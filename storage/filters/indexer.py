@@ -79,14 +79,14 @@ class _Progress:
         self.filter_indexes = filter_indexes
         self.position = self.filters = self.pass_count = 0
         self.matches: dict[int, int] = {}
-        self.given_up: dict[int, int] = {}
+        self.timed_out: dict[int, int] = {}
 
     @classmethod
     def from_record(cls, found: PartlyIndexed) -> _Progress:
         """Resume from the progress that an earlier leader stored."""
         progress = cls(found.chunk_id, found.index, found.filter_indexes)
         progress.position = found.position
-        progress.given_up = dict(found.given_up)
+        progress.timed_out = dict(found.timed_out)
         progress.matches = {number: bits_of(bitmap) for number, bitmap in found.matches.items()}
         return progress
 
@@ -95,7 +95,7 @@ class _Progress:
         before = (1 << self.position) - 1
         matches = {number: bytes_of(bits & before) for number, bits in self.matches.items()}
         return PartlyIndexed(
-            self.chunk_id, self.index, self.filter_indexes, self.position, matches, dict(self.given_up)
+            self.chunk_id, self.index, self.filter_indexes, self.position, matches, dict(self.timed_out)
         )
 
     def is_for(self, chunk_id: int, index: int, filter_indexes: list[int]) -> bool:
@@ -199,7 +199,7 @@ class Indexer:
                 pass_budget.read(0)  # `_match_new` will match this chunk against all indexes
             else:
                 found = [self._match_chunk(queue, chunk_id, chunk, 0, numbers, pass_budget)]
-            yield [each for each in found if each.matches or each.given_up], chunk_id + chunk.count
+            yield [each for each in found if each.matches or each.timed_out], chunk_id + chunk.count
         yield [], end
 
     def _match_chunk(
@@ -219,7 +219,7 @@ class Indexer:
                 del self._progress[next(iter(self._progress))]
             raise
         matches = {number: bytes_of(bits) for number, bits in progress.matches.items()}
-        return Matched(chunk_id, chunk.count, index, matches, progress.given_up)
+        return Matched(chunk_id, chunk.count, index, matches, progress.timed_out)
 
     def _match_remaining(
         self, queue: Queue, chunk_id: int, chunk: Chunk, progress: _Progress, pass_budget: _PassBudget
@@ -241,8 +241,8 @@ class Indexer:
                 pass_budget.spend(verdict.steps)
                 if verdict.matched:
                     progress.matches[number] = progress.matches.get(number, 0) | 1 << at
-                if verdict.given_up:
-                    progress.given_up[number] = chunk_id + at
+                if verdict.timed_out:
+                    progress.timed_out[number] = chunk_id + at
             progress.position = at + 1
             progress.filters = 0
 

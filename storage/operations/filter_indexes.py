@@ -23,7 +23,7 @@ class Matched(msgspec.Struct, array_like=True, frozen=True):
     """The log index since which the chunk awaited indexing; 0 if it was matched only for backfilling indexes."""
     matches: dict[int, bytes]
     """For each filter index number, a bitmap that starts at the first message."""
-    given_up: dict[int, int] = {}
+    timed_out: dict[int, int] = {}
     """For each filter index number, the last message whose matching timed out. It counts as not matching."""
 
 

@@ -28,7 +28,7 @@ def clock_ms(state: State) -> int:
 def dead_lettered_count(state: State) -> int:
     """Count the messages ever dead-lettered, including those of deleted queues."""
     found = state.get(keys.SHARD_KEY)
-    return 0 if found is None else records.decode_shard(found).given_up
+    return 0 if found is None else records.decode_shard(found).dead_lettered
 
 
 def queue_count(state: State) -> int:

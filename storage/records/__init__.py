@@ -347,7 +347,7 @@ class Shard(msgspec.Struct, array_like=True):
     """The number of redrives ever started."""
     topics: int = 0
     registrations: int = 0
-    given_up: int = 0
+    dead_lettered: int = 0
     """The number of messages ever dead-lettered, including those of deleted queues."""
     quotas: int = 0
 

@@ -47,7 +47,7 @@ class PartlyIndexed(msgspec.Struct, array_like=True, frozen=True):
     position: int
     """Messages before this position have been matched for all of `filter_indexes`."""
     matches: dict[int, bytes]
-    given_up: dict[int, int]
+    timed_out: dict[int, int]
     """For each filter index, the id of the last message whose matching timed out."""
 
 

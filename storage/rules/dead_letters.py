@@ -136,7 +136,7 @@ def _replace_tracebacks(chunk: OpenChunk, segment: Segment, traceback: str) -> N
 def _record(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
     _replace_tracebacks(chunk, segment, traceback)
     chunk.queue.counts.given_up += segment.count
-    chunk.work.shard.given_up += segment.count
+    chunk.work.shard.dead_lettered += segment.count
 
 
 def available_dead_letter_queue(work: Work, queue: Queue, count: int, size: int) -> Queue | None:

@@ -205,8 +205,8 @@ def step_indexing(work: UnitOfWork, operation: StepIndexing) -> Outcome:
     for filter_index in queue.filter_indexes:
         if filter_index.number in operation.behind:
             filter_index.indexed_id = min(max(filter_index.indexed_id, operation.upto), filter_index.until_id)
-        given_up = [each.given_up.get(filter_index.number, 0) for each in operation.matched]
-        filter_index.timed_out_id = max(given_up, default=0) or filter_index.timed_out_id
+        timed_out = [each.timed_out.get(filter_index.number, 0) for each in operation.matched]
+        filter_index.timed_out_id = max(timed_out, default=0) or filter_index.timed_out_id
     _update_backlog(work, queue)
     work.more_ready.add(queue.name)
     return Done()

@@ -70,7 +70,7 @@ class BackedUpCluster(DiskCluster):
     def view(self) -> View:
         reports = [replica.report() for replica in self.replicas.values()]
         leader = next((report.node for report in reports if report.serving), None)
-        healthy = [report.node for report in reports if report.trouble is None and report.has_quorum]
+        healthy = [report.node for report in reports if report.not_ready_reason is None and report.has_quorum]
         outdated = [report.node for report in reports if report.level_max < 8]
         sources = sorted(set(healthy) - set(outdated), key=lambda name: (name == leader, name))
         return View("c", leader, sources, outdated, "the cluster has no leader")

@@ -127,7 +127,7 @@ class OfflineRouter(ShardRouter):
 
     def lose_majority(self, shard: int, survivor: str) -> None:
         self.stop(*REPLICAS[shard])
-        self.report(survivor, leader=None, serving=False, has_quorum=False, trouble="no leader is known")
+        self.report(survivor, leader=None, serving=False, has_quorum=False, not_ready_reason="no leader is known")
 
     async def submit_to(self, shard: int, operation: Operation, block: bytes = b"", *, timeout_ms: int) -> Reply:
         if self.client_of(shard).leader_report() is None:

@@ -23,7 +23,7 @@ from trimaran.storage.records.shards import Change, DataShard, Step, Task
 
 OWN = "n1.2.2"
 LEADERLESS = {"leader": None, "serving": False}
-EMPTY = {"store_state": "empty", "trouble": "it is empty"}
+EMPTY = {"store_state": "empty", "not_ready_reason": "it is empty"}
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ async def test_no_signal_shows_a_node_as_ready_while_a_replica_lacks_data(sharde
     assert len(await passed(sharded)) == 5
     restart(sharded)
     if state is not None:
-        router.report(OWN, store_state=state, trouble="it lacks data")
+        router.report(OWN, store_state=state, not_ready_reason="it lacks data")
     assert (await ask(node, "GET", "/readyz")).status == 503
     assert await passed(sharded) == {"traffic", "send"}
     assert (await scrape(node)).by("trimaran_ready") == {"": 0}
@@ -101,7 +101,7 @@ async def test_empty_node_names_the_last_copy_and_stays_unready_without_a_leader
     node, router = sharded
     assert await readiness(node, "startup") == []
     router.report_all(2, **LEADERLESS, **EMPTY)
-    router.report("n3.2.2", **LEADERLESS, store_state="intact", trouble="no leader is known")
+    router.report("n3.2.2", **LEADERLESS, store_state="intact", not_ready_reason="no leader is known")
     assert await passed(sharded) == {"traffic", "send"}
     (trouble,) = await readiness(node, "all")
     assert "keep the data of n3" in trouble
@@ -132,7 +132,7 @@ async def test_start_of_an_empty_node_ends_only_if_more_nodes_must_start(
 ) -> None:
     router = sharded[1]
     router.stop(*REPLICAS[0])
-    fields = {"store_state": "new", "leader": "n2", "serving": False, "trouble": "it is empty"} | own
+    fields = {"store_state": "new", "leader": "n2", "serving": False, "not_ready_reason": "it is empty"} | own
     router.report("n1", initialized_peers=initialized, blank_peers=blank, **fields)
     assert starts_within_an_hour(sharded) == is_started
 

@@ -198,9 +198,9 @@ async def test_stopped_node_is_reported_with_the_shards_that_have_no_spare(shard
 async def test_rollout_waits_for_own_replicas_but_not_for_other_shards_or_disk_space(sharded: Sharded) -> None:
     node, router = sharded
     router.stop(*REPLICAS[3])
-    router.report("n1.1.1", shortage="the disk is full")
+    router.report("n1.1.1", full_reason="the disk is full")
     assert await readiness(node, "rollout") == await readiness(node, "send") == []
-    router.report("n1.2.2", trouble="this replica is catching up")
+    router.report("n1.2.2", not_ready_reason="this replica is catching up")
     assert await readiness(node, "rollout") == ["shard 2: this replica is catching up"]
     router.report("n1.2.2", has_quorum=False)
     assert await readiness(node, "rollout") == ["shard 2: its replica cannot reach a majority"]
@@ -212,7 +212,7 @@ async def test_rollout_waits_for_own_replicas_but_not_for_other_shards_or_disk_s
 
 async def test_startup_check_waits_once_and_then_ignores_an_outage(sharded: Sharded) -> None:
     node, router = sharded
-    router.report("n1", trouble="this replica is catching up")
+    router.report("n1", not_ready_reason="this replica is catching up")
     assert await readiness(node, "startup") == ["shard 0: this replica is catching up"]
     router.report("n1")
     router.stop("n1.2.2")

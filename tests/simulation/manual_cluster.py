@@ -49,7 +49,7 @@ class ManualCluster(Run):
         assert client is not None
         report = client.links.own.report
         assert report is not None
-        return report.trouble or ""
+        return report.not_ready_reason or ""
 
     def violated(self, check: str, detail: str) -> None:
         """Record a violated invariant without ending the run."""

@@ -111,10 +111,10 @@ def fetch(client: Client, result_id: str, outbox: str | None = None) -> tuple[Re
         completion = client.request("GET", f"/v1/queues/{queue}/await?message_id={number}")
     except NotFound:
         raise missing from None
-    fate = completion.get("fate", {})
-    if message is None and "queue" in fate and "message_id" in fate:
+    final = completion.get("fate", {})
+    if message is None and "queue" in final and "message_id" in final:
         # The message has moved to a dead-letter queue.
-        message = _message(client, fate["queue"], fate["message_id"])
+        message = _message(client, final["queue"], final["message_id"])
     try:
         record: Record = json.loads(completion.get("note", "{}"))
         if message is not None:
@@ -128,13 +128,13 @@ def fetch(client: Client, result_id: str, outbox: str | None = None) -> tuple[Re
     if "return" in record:
         return record, "SUCCESSFUL"
     # The task was acked without its result, because the disks were full. The note is from an earlier attempt.
-    if fate.get("event") == "acked":
+    if final.get("event") == "acked":
         raise missing
     if not record.get("finished_at") or record.get("recorded_attempts", attempts) < attempts:
         # The last attempt could not record its end, or the task was removed while it waited.
-        reason = completion.get("reason") or fate.get("reason") or f"the task was {fate.get('event')}"
+        reason = completion.get("reason") or final.get("reason") or f"the task was {final.get('event')}"
         record["errors"].append([_exception_path(reason), reason])
-        record["finished_at"] = fate.get("timestamp") or record.get("last_attempted_at")
+        record["finished_at"] = final.get("timestamp") or record.get("last_attempted_at")
     return record, "FAILED"
 
 

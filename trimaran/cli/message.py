@@ -245,10 +245,10 @@ def await_(
     if json:
         print_json(result)
         return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
-    fate = result.get("fate") or FinalStateOut(event=result["state"])
-    reason = result.get("reason") or fate.get("reason", "")
+    final = result.get("fate") or FinalStateOut(event=result["state"])
+    reason = result.get("reason") or final.get("reason", "")
     why = f": {printable(reason)}" if reason else ""
-    print_line(f"message {message_id} is {fate['event']}{why}")
+    print_line(f"message {message_id} is {final['event']}{why}")
     if "note" in result:
         print_line(f"  {printable(result['note'])}")
     return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED

@@ -160,8 +160,8 @@ def receive(
         if not (messages or follow):
             if last.get("indexing"):
                 print_stderr("the filter has not been applied to all messages yet: retry, or add --wait")
-            if given_up := last.get("given_up"):
-                print_stderr(f"the filter timed out on message {given_up['message_id']}: {given_up['detail']}")
+            if timed_out := last.get("given_up"):
+                print_stderr(f"the filter timed out on message {timed_out['message_id']}: {timed_out['detail']}")
             print_stderr(f"no message is available in {printable(queue)}")
             return Exit.NOTHING_RECEIVED
         for message in messages:

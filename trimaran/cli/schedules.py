@@ -167,5 +167,5 @@ def _row(schedule: ScheduleOut) -> list[Any]:
     when = f"{schedule['cron']} {schedule['time_zone']}" if "cron" in schedule else f"every {schedule['every_ms']} ms"
     to = schedule["queue"] if "queue" in schedule else f"topic {schedule['topic']}"
     following = "paused" if schedule["paused"] else (schedule["next"] or ["never"])[0]
-    trouble = schedule["last_error"]["detail"] if "last_error" in schedule else None
-    return [schedule["schedule"], when, to, following, schedule["sent"], trouble]
+    last_error = schedule["last_error"]["detail"] if "last_error" in schedule else None
+    return [schedule["schedule"], when, to, following, schedule["sent"], last_error]

@@ -58,7 +58,7 @@ class SelfChecker:
         self._other_notices = other_notices
         self._tls_files = TlsFileCheck(config)
         self._numbers = count(1)
-        self._trouble: str | None = None
+        self._not_ready_reason: str | None = None
 
     async def run(self) -> None:
         """Check until cancelled."""
@@ -76,8 +76,8 @@ class SelfChecker:
         derives = bool(self._derived_from)
         seal = self._ring.seal_file
         checks = check_seal_key(seal, keys, client.status(), client.shard_0.self_checks(), derives_certificates=derives)
-        if checks.trouble != self._trouble:
-            self._trouble = checks.trouble
+        if checks.trouble != self._not_ready_reason:
+            self._not_ready_reason = checks.trouble
             if checks.trouble is None:
                 _log.info("the seal key is correct now")
             else:

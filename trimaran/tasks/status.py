@@ -62,16 +62,16 @@ async def observe(client: BaseClient, queue: str, job: int | str, wait_s: float 
     note = found.get("note")
     if found["state"] != "gone":
         return JobState(_STATES[found["state"]], queue, job_id, note, found.get("reason", ""))
-    fate = found["fate"]
-    if fate.get("queue") == queue and fate["message_id"] != job_id:  # The job was redriven, and has a new id.
-        return await observe(client, queue, fate["message_id"], wait_s)
+    final = found["fate"]
+    if final.get("queue") == queue and final["message_id"] != job_id:  # The job was redriven, and has a new id.
+        return await observe(client, queue, final["message_id"], wait_s)
     # A worker may have finished the job in the other queue, for example by a late ack.
-    if fate.get("state") == "acked":
+    if final.get("state") == "acked":
         with suppress(NotFound):
-            if (later := await observe(client, fate["queue"], fate["message_id"])).note is not None:
+            if (later := await observe(client, final["queue"], final["message_id"])).note is not None:
                 return later
-    status = _FINAL_STATES.get(fate["event"], "unknown")
-    reason = fate.get("reason") or (FORGOTTEN if status == "unknown" else f"the job was {fate['event']}")
+    status = _FINAL_STATES.get(final["event"], "unknown")
+    reason = final.get("reason") or (FORGOTTEN if status == "unknown" else f"the job was {final['event']}")
     return JobState(status, queue, job_id, note if status == "succeeded" else None, reason)
 
 

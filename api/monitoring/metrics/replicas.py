@@ -118,12 +118,12 @@ def replica_metrics(replica: ReplicaScrape) -> Iterator[Metric]:
     if replica.is_copy:
         return
     yield gauge("trimaran_queues", "Number of queues.", value=shard.queues)
-    given_up = counters(
+    dead_lettered = counters(
         "trimaran_given_up",
         "Messages dead-lettered in all queues, including deleted ones. Every node reports the same value.",
     )
-    given_up.add_metric([], shard.given_up)
-    yield given_up
+    dead_lettered.add_metric([], shard.given_up)
+    yield dead_lettered
 
 
 def _store(shard: ShardMetrics) -> Iterator[Metric]:

@@ -38,11 +38,11 @@ _DESCRIPTIONS = {
 }
 
 
-def redact(fate: FinalState, grant: Grant) -> FinalState:
+def redact(final: FinalState, grant: Grant) -> FinalState:
     """Remove the destination queue from a final state if the access key may not see that queue."""
-    if not fate.queue or grant.may(Right.LOOK, fate.queue):
-        return fate
-    return FinalState(fate.what, fate.at_ms, fate.why)
+    if not final.queue or grant.may(Right.LOOK, final.queue):
+        return final
+    return FinalState(final.what, final.at_ms, final.why)
 
 
 def not_found(refusal: Refused, *, grant: Grant) -> Problem:
@@ -50,34 +50,34 @@ def not_found(refusal: Refused, *, grant: Grant) -> Problem:
     problem = refused(refusal)
     if refusal.final_state is None:
         return problem
-    fate = redact(refusal.final_state, grant)
-    is_hidden = fate.what == history.MOVED and not fate.queue
-    sentence, remedy = _HIDDEN if is_hidden else _DESCRIPTIONS[fate.what]
-    at = f" at {timestamp(fate.at_ms)}" if fate.at_ms else ""
-    path = f"/v1/queues/{fate.queue}/messages/{fate.message_id}"
-    named = {"at": at, "why": f" ({fate.why})" if fate.why else "", "queue": fate.queue, "path": path}
+    final = redact(refusal.final_state, grant)
+    is_hidden = final.what == history.MOVED and not final.queue
+    sentence, remedy = _HIDDEN if is_hidden else _DESCRIPTIONS[final.what]
+    at = f" at {timestamp(final.at_ms)}" if final.at_ms else ""
+    path = f"/v1/queues/{final.queue}/messages/{final.message_id}"
+    named = {"at": at, "why": f" ({final.why})" if final.why else "", "queue": final.queue, "path": path}
     detail = sentence.format_map(named)
-    if fate.queue:
-        detail += f", and is message {fate.message_id} there: {fate.state}"
-    if fate.state == DELETED:
+    if final.queue:
+        detail += f", and is message {final.message_id} there: {final.state}"
+    if final.state == DELETED:
         detail = f"{sentence.format_map(named)}, which has been deleted"
         remedy = _RESEND
     problem.document |= {"detail": f"{detail}.", "remedy": remedy.format_map(named)}
-    if fate.what != NEVER_SENT:
-        problem.document |= {"title": "The message is no longer in the queue", "fate": final_state_out(fate)}
+    if final.what != NEVER_SENT:
+        problem.document |= {"title": "The message is no longer in the queue", "fate": final_state_out(final)}
     return problem
 
 
-def final_state_out(fate: FinalState) -> FinalStateOut:
+def final_state_out(final: FinalState) -> FinalStateOut:
     """Return a final state as a response object."""
-    out = FinalStateOut(fate.what)
-    if fate.at_ms:
-        out.timestamp = timestamp(fate.at_ms)
-    if fate.why:
-        out.reason = fate.why
-    if fate.queue:
-        out.queue = fate.queue
-        out.message_id = fate.message_id
-        out.state = fate.state
-        out.link = f"/v1/queues/{fate.queue}/messages/{fate.message_id}"
+    out = FinalStateOut(final.what)
+    if final.at_ms:
+        out.timestamp = timestamp(final.at_ms)
+    if final.why:
+        out.reason = final.why
+    if final.queue:
+        out.queue = final.queue
+        out.message_id = final.message_id
+        out.state = final.state
+        out.link = f"/v1/queues/{final.queue}/messages/{final.message_id}"
     return out

@@ -107,7 +107,10 @@ class DataShardClient(ShardClient):
         now_s = time.monotonic()
         leader = links.leader.name if links.leader is not None else None
         ranked = [
-            ((report.trouble is None, link is links.own, name == leader, report.applied_index), link.connection)
+            (
+                (report.not_ready_reason is None, link is links.own, name == leader, report.applied_index),
+                link.connection,
+            )
             for name, report in links.reports().items()
             if shard_of(name) == links.shard
             and (link := links.of(name)) is not None
@@ -123,7 +126,9 @@ class DataShardClient(ShardClient):
         link = self.links.of(name)
         if link is None or link.report is None or time.monotonic() - link.heard_s >= STALE_S:
             return "this node's replica does not respond"
-        return link.report.trouble or (None if link.report.has_quorum else "its replica cannot reach a majority")
+        return link.report.not_ready_reason or (
+            None if link.report.has_quorum else "its replica cannot reach a majority"
+        )
 
     def replicas_by_node(self, addresses: Mapping[str, str], settled: Collection[str]) -> list[NodeStatus]:
         """Return the status of the replicas in `addresses`, each under the name of its node.
@@ -147,14 +152,14 @@ class DataShardClient(ShardClient):
         reports = {name: report for name, report in links.reports().items() if shard_of(name) == links.shard}
         if links.leader is not None and (report := reports.get(links.leader.name)) is not None:
             leader = node_of(report.node)
-            trouble = None
+            reason = None
         else:
             report = max(reports.values(), key=lambda each: each.applied_index, default=None)
             has_quorum = any(each.has_quorum for each in reports.values())
             leader = None
-            trouble = "no leader is known" if has_quorum else self._no_majority
+            reason = "no leader is known" if has_quorum else self._no_majority
         if report is None:
-            return ShardStatus(links.shard, None, 0, 0, 0, trouble)
+            return ShardStatus(links.shard, None, 0, 0, 0, reason)
         return ShardStatus(
-            links.shard, leader, report.term, report.commit_index, report.applied_index, trouble, report.shortage
+            links.shard, leader, report.term, report.commit_index, report.applied_index, reason, report.full_reason
         )

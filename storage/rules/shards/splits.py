@@ -103,7 +103,7 @@ def _end(work: UnitOfWork, placement: Placement, operation: EndSplit) -> Placeme
         if work.state.get(keys.KEY_RECORD) is not None:
             work.state.delete(keys.KEY_RECORD)
         # The earlier dead letters stay in the parent's count.
-        work.shard.given_up = 0
+        work.shard.dead_lettered = 0
     cleanup = placement.cleanup if operation.steps == placement.steps else b""
     return Placement(operation.shard, operation.steps, operation.change, None, cleanup)
 

@@ -14,14 +14,14 @@ from tests.shards.offline import MAP, NODES, REPLICAS, OfflineRouter
 from trimaran.api.aws.calls import out_of_space
 from trimaran.api.http.problem import refused
 from trimaran.cli.upgrade import reasons_against_stopping
-from trimaran.cluster.diagnosis.full_stores import describe_shortage
+from trimaran.cluster.diagnosis.full_stores import describe_full_stores
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL, ClusterDiskSpace
 from trimaran.cluster.network.wire import MemberReport
 from trimaran.storage.operations.refusals import Refused
 
 STATES = ("intact", "damaged", "partial", "empty", "down")
-LEADERLESS = {"leader": None, "serving": False, "trouble": "no leader is known"}
+LEADERLESS = {"leader": None, "serving": False, "not_ready_reason": "no leader is known"}
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def only(router: OfflineRouter, severity: str = "critical") -> Finding:
 def full(size_limit: int | None) -> dict[str, Any]:
     space = ClusterDiskSpace(1000)
     space.measured(999, 0.0, size_limit)
-    return {"shortage": space.shortage, "is_at_size_limit": size_limit is not None}
+    return {"full_reason": space.full_reason, "is_at_size_limit": size_limit is not None}
 
 
 @pytest.mark.parametrize("is_survivor", [True, False])
@@ -103,7 +103,7 @@ async def test_empty_replica_of_release_0_2_0_is_not_taken_for_the_last_copy(
     router: OfflineRouter, trouble: str
 ) -> None:
     router.stop("n4.3.3")
-    router.report("n2.3.3", **LEADERLESS | {"trouble": trouble}, store_state=None)
+    router.report("n2.3.3", **LEADERLESS | {"not_ready_reason": trouble}, store_state=None)
     router.report("n3.3.3", **LEADERLESS, store_state="intact")
     assert "Keep the data of n3," in only(router).remedy
     assert "on n3 run trimaran recover" in only(router).remedy
@@ -138,7 +138,7 @@ async def test_shard_whose_majority_was_on_removed_nodes_points_to_its_recovery(
     ("fields", "cause"),
     [
         ({"has_quorum": False}, "cannot reach a majority"),
-        ({"trouble": "the histories conflict"}, "n2: the histories conflict"),
+        ({"not_ready_reason": "the histories conflict"}, "n2: the histories conflict"),
         ({}, "the elections time out"),
     ],
 )
@@ -171,7 +171,7 @@ async def test_leader_that_has_just_lost_its_majority_is_not_blamed(router: Offl
 
 
 async def test_leader_that_accepts_no_requests_is_reported(router: OfflineRouter) -> None:
-    router.report("n1", serving=False, trouble="the replicas have not agreed")
+    router.report("n1", serving=False, not_ready_reason="the replicas have not agreed")
     assert "the replicas have not agreed" in only(router).remedy
 
 
@@ -203,7 +203,7 @@ async def test_full_store_is_critical_and_names_its_limit(
     router.report(second, **full(size_limit))
     (found,) = router.problems()
     assert (warning.node, found.code, found.severity) == ("n2", "store-full", "critical")
-    refusal = Refused(STORE_FULL, 1000, detail=describe_shortage(router.client_of(shard).reports().values()))
+    refusal = Refused(STORE_FULL, 1000, detail=describe_full_stores(router.client_of(shard).reports().values()))
     for text in (found.what, warning.what, str(refused(refusal)), out_of_space(refusal)):
         assert ("--store-bytes-max (67108864 bytes)" in text) == bool(size_limit) == ("disk is full" not in text)
     for remedy in (found.remedy, warning.remedy):
@@ -214,7 +214,7 @@ async def test_full_store_is_critical_on_the_leader_or_with_another_node_down(ro
     router.report("n1.1.1", **full(None))
     assert only(router).code == "store-full"
     router.report("n1.1.1")
-    router.report("n2.1.1", shortage="the disk is full")
+    router.report("n2.1.1", full_reason="the disk is full")
     router.stop("n3.1.1")
     assert "--store-bytes-max" in only(router).remedy, "release 0.2.0 does not say which limit it has reached"
 

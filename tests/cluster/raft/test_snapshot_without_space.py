@@ -52,7 +52,7 @@ class SmallDisk(DiskCluster):
         return find_queue(self.lifecycles[self.small].store, name) is not None
 
     def is_back(self):
-        return self.replicas[self.small].report().trouble is None and self.has_queue("new")
+        return self.replicas[self.small].report().not_ready_reason is None and self.has_queue("new")
 
     def reported_damage(self):
         return self.replicas[self.leader]._health.damaged_nodes
@@ -103,7 +103,7 @@ def test_follower_without_space_keeps_store_and_approves_no_reset_until_majority
     (other,) = ward.silent = set(ward.names) - {ward.small, ward.leader}
     wait_for_request(ward)
     assert ward.has_queue("old")
-    assert "deletes its outdated messages" in ward.replicas[ward.small].report().trouble
+    assert "deletes its outdated messages" in ward.replicas[ward.small].report().not_ready_reason
 
     ward._mail.clear()
     ward.replicas[ward.small]._health.on_reset_request(other, ResetRequest(0, 1, 0, "damaged"))
@@ -129,4 +129,4 @@ def test_follower_whose_disk_is_too_small_for_the_snapshot_alone_deletes_its_sto
     replica = ward.replicas[ward.small]
     ward.run(5.0)
     assert ward.replicas[ward.small] is replica
-    assert "more disk space" in replica.report().trouble
+    assert "more disk space" in replica.report().not_ready_reason

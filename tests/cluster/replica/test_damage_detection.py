@@ -150,7 +150,7 @@ def test_damaged_single_replica_reports_it_and_keeps_serving(tmp_path: Path) -> 
     (remedy,) = (each["remedy"] for each in logs if each["event"] == "the store is damaged")
     assert remedy.startswith("there is no other voter to repair it from")
     report = cluster.replicas["a"].report()
-    assert (report.trouble, report.scrub.damages, report.scrub.damaged_messages) == (None, 1, 1)
+    assert (report.not_ready_reason, report.scrub.damages, report.scrub.damaged_messages) == (None, 1, 1)
     received = cluster.do(Receive("q", 100, 60_000, 77))
     assert isinstance(received, Received)
     assert sum(delivery.count for delivery in received.deliveries) == 8

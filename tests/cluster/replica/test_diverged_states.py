@@ -78,7 +78,7 @@ def test_migration_keeps_the_most_advanced_state_and_never_serves_another(cluste
 
     def has_converged():
         for name, replica in cluster.replicas.items():
-            if replica.report().serving or replica.report().trouble is None:
+            if replica.report().serving or replica.report().not_ready_reason is None:
                 assert find_queue(cluster.lifecycles[name].store, "at-5")
         return is_healthy(cluster)
 
@@ -127,7 +127,7 @@ def test_migration_waits_briefly_for_a_member_that_starts_late(cluster):
     cluster.start("a", "b")
     cluster.run(migration.WAIT_S - 1)
     assert not any(replica.report().serving for replica in cluster.replicas.values())
-    assert "have not agreed on one state" in cluster.replicas["a"].report().trouble
+    assert "have not agreed on one state" in cluster.replicas["a"].report().not_ready_reason
     cluster.start("c")
     cluster.run_until(lambda: is_healthy(cluster), 60)
     assert surviving_states(cluster) == {5}
@@ -170,7 +170,9 @@ def test_migration_loser_that_is_recovered_by_force_adopts_its_own_state(cluster
     )
     store.close()
     cluster.start("a")
-    cluster.run_until(lambda: cluster.replicas["a"].report().serving and cluster.replicas["a"].report().trouble is None)
+    cluster.run_until(
+        lambda: cluster.replicas["a"].report().serving and cluster.replicas["a"].report().not_ready_reason is None
+    )
     assert find_migration(cluster.lifecycles["a"].store).adopted_index == 3
 
 

@@ -78,7 +78,7 @@ def test_level_stays_after_an_upgrade_so_that_a_node_can_go_back(with_queue):
     install(cluster, 8, *cluster.names)
     assert levels(cluster) == {7}
     install(cluster, 7, "b")
-    assert cluster.replicas["b"].report().trouble is None
+    assert cluster.replicas["b"].report().not_ready_reason is None
 
 
 def test_raise_level_names_the_members_that_are_old_or_disconnected():

@@ -32,7 +32,7 @@ def test_readiness_fails_until_a_wiped_replica_counts_towards_the_quorum() -> No
     replica, seen = cluster.replicas[wiped], set()
     for _ in range(300):
         cluster.run(STEP_S)
-        seen.add((replica.report().trouble is None, replica.engine.is_trusted))
+        seen.add((replica.report().not_ready_reason is None, replica.engine.is_trusted))
     assert (True, True) in seen, "it becomes fit"
     assert (False, False) in seen, "it was not at first"
     assert (True, False) not in seen, "it said it was fit while its word did not count"
@@ -47,7 +47,7 @@ def test_readiness_reports_why_a_snapshot_transfer_fails(monkeypatch: pytest.Mon
             break
         cluster.run(STEP_S)
     assert not replica.engine.is_trusted
-    assert replica.report().trouble == "there is no room"
+    assert replica.report().not_ready_reason == "there is no room"
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_readiness_fails_until_a_restarted_replica_has_caught_up(tuning: Tuning)
                 cluster.start(name)
         cluster._deliver()
         report = cluster.replicas[behind].report()
-        reasons.add(report.trouble)
-        assert report.trouble is not None or report.applied_index >= needed_index
-    assert report.trouble is None
+        reasons.add(report.not_ready_reason)
+        assert report.not_ready_reason is not None or report.applied_index >= needed_index
+    assert report.not_ready_reason is None
     assert f"this replica is catching up{'' if tuning.cache_bytes else ' from a snapshot'}" in reasons

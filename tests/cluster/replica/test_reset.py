@@ -77,7 +77,7 @@ def test_unopenable_store_is_repaired(cluster: DiskCluster, what: str) -> None:
     DAMAGE_AT_REST[what](state_of(cluster.path(wrong)))
     cluster.start(wrong)
     assert isinstance(cluster.replicas[wrong], RepairStub)
-    assert "store is unusable" in str(cluster.replicas[wrong].report().trouble)
+    assert "store is unusable" in str(cluster.replicas[wrong].report().not_ready_reason)
     cluster.run_until(lambda: is_healthy(cluster))
     assert damages(cluster)[wrong] == (1, 1)
     check_nothing_is_lost(cluster)
@@ -248,7 +248,7 @@ def test_reset_is_not_approved_while_two_replicas_are_damaged(cluster: DiskClust
     for name in wrong:
         assert isinstance(cluster.replicas[name], RepairStub)
         assert state_of(cluster.path(name)).read_bytes() == before[name]
-        assert "waiting to be repaired from the other nodes" in str(cluster.replicas[name].report().trouble)
+        assert "waiting to be repaired from the other nodes" in str(cluster.replicas[name].report().not_ready_reason)
     assert not any(replica.report().serving for replica in cluster.replicas.values())
 
 

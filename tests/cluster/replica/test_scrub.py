@@ -161,7 +161,7 @@ def test_scrub_marks_the_replica_that_differs_from_the_majority(leads: bool, key
     corrupt_record(cluster, wrong, key)
     next_pass(cluster)
     assert ailing(cluster) == {wrong}
-    assert "differs from that of a majority" in str(cluster.replicas[wrong].report().trouble)
+    assert "differs from that of a majority" in str(cluster.replicas[wrong].report().not_ready_reason)
     assert all(set(replica.report().scrub.ailing) == {wrong} for replica in cluster.replicas.values())
     assert cluster.leader != wrong, "it does not lead any more"
 
@@ -183,7 +183,7 @@ def test_scrub_without_a_majority_repairs_nothing_and_reports_everywhere(monkeyp
     assert not ailing(cluster)
     for replica in cluster.replicas.values():
         assert "no majority agrees" in str(replica.report().scrub.disagreement)
-        assert replica.report().trouble is None, "each may be the one that is right"
+        assert replica.report().not_ready_reason is None, "each may be the one that is right"
     cluster.start(away)
     next_pass(cluster)
     assert ailing(cluster) == {wrong}

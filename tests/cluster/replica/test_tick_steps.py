@@ -50,7 +50,7 @@ class Rig:
         vars(self.leader).update(has_only_data_entries=True, has_lingering_requests=True, changes=Mock())
         self.outbox = part(Outbox, has_outcomes=False)
         self.disk = part(ClusterDiskSpace, has_local_space=True, reserve_bytes=10, election_delay_s=1, full_peers={"c"})
-        self.disk.shortage = self.disk.size_limit = None
+        self.disk.full_reason = self.disk.size_limit = None
         self.scrub = part(Scrub, damage=None, is_reading=False, counters=ScrubCounters(), disagreement=None)
         self.holds, self.migration = part(Holds, until_s=100), part(MigrationAgreement, damage=None, is_undecided=False)
         self.backups = part(BackupSource, holds=self.holds, next_s=inf, floors=[6])

@@ -98,7 +98,7 @@ async def test_progress_tells_why_a_copy_is_failing(router: OfflineRouter) -> No
         return describe_phase({"phase": "copying", "percent": 0, "task": {"nodes": ["n4"]}, "problem": current.problem})
 
     begin(router, MOVE)
-    router.report("n4.1.4", trouble="this replica started empty and is catching up from the other replicas")
+    router.report("n4.1.4", not_ready_reason="this replica started empty and is catching up from the other replicas")
     assert state() == "copying, 0 %"
     router.report("n4.1.4", snapshot_error="not enough disk space for a snapshot")
     assert state() == "copying, 0 %; last error on n4: not enough disk space for a snapshot"

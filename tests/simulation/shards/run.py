@@ -194,7 +194,7 @@ class Run:
         process = self.world.processes.get(name)
         if process is None or (replica := process.replica) is None:
             return "is not running"
-        if (trouble := replica.report().trouble) is not None or not replica.engine.is_trusted:
+        if (trouble := replica.report().not_ready_reason) is not None or not replica.engine.is_trusted:
             return f"is not ready: {trouble}"
         membership, placement = replica.engine.membership, read_placement(replica._store)
         if not membership.members.keys() == membership.voters.keys() == set(names):

@@ -75,7 +75,7 @@ def test_dotted_key_is_a_path_up_to_the_nesting_limit(parts):
 def test_dotted_keys_that_the_filter_does_not_use_cost_no_steps():
     body = {"ship.name": 1, "ship": [{"port": "Oslo", "a.b": 1}] * FILTER_STEPS_MAX}
     assert compile_filter(DOTTED, "body").matches(body)
-    assert compile_filter(DOTTED, "body").evaluate(body | {"ship.port": 1}).given_up
+    assert compile_filter(DOTTED, "body").evaluate(body | {"ship.port": 1}).timed_out
 
 
 def test_dotted_key_finds_the_members_of_an_object_that_is_spelled_twice():

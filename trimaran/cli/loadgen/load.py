@@ -313,21 +313,21 @@ class Bench:
                 connection = await self._connection(slot, attempt)
                 response = await connection.request("POST", path, content, self._kind)
             except (OSError, TimeoutError) as error:
-                trouble = str(error)
+                last_error = str(error)
                 self._open[slot] = None
             else:
                 run.requests += 1
                 if response.status < 300:
                     return response
-                trouble = response.content[:500].decode(errors="replace")
+                last_error = response.content[:500].decode(errors="replace")
                 if response.status != 503:
-                    raise BenchError(f"{path} was refused with {response.status}: {trouble}")
+                    raise BenchError(f"{path} was refused with {response.status}: {last_error}")
             attempt += 1
             run.retries += 1
             for number in maybe_duplicated:
                 self._maybe_duplicated[number] = 1
             if time.perf_counter() - run.progress_s > SILENCE_MAX_S:
-                raise BenchError(f"no progress for {SILENCE_MAX_S:.0f} s: {trouble}")
+                raise BenchError(f"no progress for {SILENCE_MAX_S:.0f} s: {last_error}")
             await asyncio.sleep(RETRY_S)
 
     async def _connection(self, slot: int, attempt: int) -> Connection:

@@ -118,7 +118,7 @@ def _problem(router: ShardRouter, change: Change) -> str | None:
     """Return why a copy is failing. It is retried without a limit, for example while its sources lack disk space."""
     reports = router.client_of(change.task.shard).reports()
     for name in change.added if change.phase == "copying" else ():
-        if name in reports and (cause := reports[name].snapshot_error or reports[name].shortage):
+        if name in reports and (cause := reports[name].snapshot_error or reports[name].full_reason):
             return f"last error on {node_of(name)}: {cause}"
     return None
 
