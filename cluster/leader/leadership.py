@@ -29,12 +29,12 @@ from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.member_changes import MemberChanges
-from trimaran.cluster.leader.outbox import Outbox
 from trimaran.cluster.leader.reads import Reads
 from trimaran.cluster.leader.receives import Receives
 from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.scheduled_work import ScheduledWork
 from trimaran.cluster.leader.schedules import Occurrences
+from trimaran.cluster.leader.send_buffer import SendBuffer
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.presence import Consumer
 from trimaran.cluster.raft.clock import ClusterClock
@@ -94,7 +94,7 @@ class Leadership:
         engine: Engine,
         store: Store,
         clock: ClusterClock,
-        outbox: Outbox,
+        send_buffer: SendBuffer,
         disk_space: ClusterDiskSpace,
         *,
         monotonic: Callable[[], float],
@@ -111,7 +111,7 @@ class Leadership:
         self._engine = engine
         self._store = store
         self._clock = clock
-        self._outbox = outbox
+        self._send_buffer = send_buffer
         self._disk_space = disk_space
         self._monotonic = monotonic
         self._metrics = metrics
@@ -138,7 +138,7 @@ class Leadership:
         occurrences = Occurrences(store, self._router, self._matching)
         self._scheduled_work = ScheduledWork(store, occurrences, self._indexing, self._matching)
         self._ownership = find_ownership(store)
-        self._reads = Reads(engine, outbox, monotonic, self._answer)
+        self._reads = Reads(engine, send_buffer, monotonic, self._answer)
         self.receives = Receives(store, clock, monotonic, self._indexing, is_subscribed)
         self.completion_waiters = CompletionWaiters()
         new_until_s = monotonic() + tuning.election_min_s
@@ -250,7 +250,7 @@ class Leadership:
                 break
             del self._pending[request.session, request.seq]
             if (decided := self._check_level(request.operation)) is not None:
-                self._outbox.reply(request, decided)
+                self._send_buffer.reply(request, decided)
                 continue
             if request.is_damaged:
                 self._refuse(request, Refused(refusals.DAMAGED))
@@ -313,7 +313,7 @@ class Leadership:
             fields = msgspec.structs.asdict(request) | {"raw": b"", "origin": None}
             self._refused.append(_RefusedUnlessRetry(**fields, refusal=refusal))
         else:
-            self._outbox.reply(request, refusal)
+            self._send_buffer.reply(request, refusal)
 
     def _has_moved(self, queue: str) -> bool:
         """Whether another shard serves a queue. Its receives enter the Raft log: only rules refuse them safely."""
@@ -330,7 +330,7 @@ class Leadership:
             self._release_moved()
         for queue in result.deleted:
             for request in self.receives.dispatcher.take_all(queue):
-                self._outbox.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
+                self._send_buffer.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
 
     def _release_moved(self) -> None:
         """End the waits for queues that have been fenced, so that the gateways repeat them in the new shard."""
@@ -369,12 +369,12 @@ class Leadership:
             if receive is not None:
                 self.receives.release_claim(receive)
             if receive is None or type(outcome) is not Received or receive.only_wait:
-                self._outbox.reply(request, outcome, b"", applied.encoded)
+                self._send_buffer.reply(request, outcome, b"", applied.encoded)
             elif outcome.deliveries:
                 held, block = deliverer.received(receive.queue, outcome)
                 if receive.push_version:
                     held = with_origins(self._store, receive.queue, held)
-                self._outbox.reply(request, held, block, applied.encoded if held is outcome else b"")
+                self._send_buffer.reply(request, held, block, applied.encoded if held is outcome else b"")
                 for retry in self.receives.dispatcher.pop_by_key(request.key):
                     self._enqueue(retry)
             elif self._has_moved(receive.queue):
@@ -402,16 +402,16 @@ class Leadership:
         receive = request.receive
         operation = request.operation
         if type(request) is _RefusedUnlessRetry:
-            self._outbox.reply(request, _first_outcome(self._store, request) or request.refusal)
+            self._send_buffer.reply(request, _first_outcome(self._store, request) or request.refusal)
         elif (decided := self._check_level(operation)) is not None:
-            self._outbox.reply(request, decided)
+            self._send_buffer.reply(request, decided)
         elif receive is not None and self._has_moved(receive.queue):
             self._enqueue(request)
         elif isinstance(operation, PreviewPublish | PreviewRedrive) and not is_misrouted(self._store, operation):
             line = f"dry run {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
             self._matching.add(line, self._dry_run(request, operation), (request.session, request.seq))
         elif type(operation) is FindAbandonedLeases:
-            self._outbox.reply(request, self._find_abandoned_leases(operation))
+            self._send_buffer.reply(request, self._find_abandoned_leases(operation))
         elif receive is None:
             assert is_query(request.operation)
             outcome, block = answer(self._store, request.operation)
@@ -426,18 +426,18 @@ class Leadership:
                 )
             elif type(operation) is ListWaiting and type(outcome) is WaitingList:
                 outcome = self.receives.dispatcher.waiting(operation.queue, self._monotonic())
-            self._outbox.reply(request, outcome, block)
+            self._send_buffer.reply(request, outcome, block)
         elif self.receives.awaits_indexing(request, receive):
             return False
         elif find_queue(self._store, receive.queue) is None:
-            self._outbox.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
+            self._send_buffer.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
         elif self.receives.may_take(receive) or self.receives.is_remembered(request):
             self._enqueue(request)
         elif receive.filter and self.receives.dispatcher.is_claimed(receive.queue, receive.filter_id):
             # Another receive has claimed the newly indexed messages. It may leave some of them, so this receive waits.
             self.receives.park(request, receive)
         else:
-            self._outbox.reply(request, self._indexing.empty_outcome(request))
+            self._send_buffer.reply(request, self._indexing.empty_outcome(request))
         return True
 
     def _find_abandoned_leases(self, query: FindAbandonedLeases) -> Outcome:
@@ -457,7 +457,7 @@ class Leadership:
                 outcome = Refused(refusals.MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)
         else:
             outcome = redrive.answer(self._store, query, budget)
-        self._outbox.reply(request, outcome)
+        self._send_buffer.reply(request, outcome)
 
     # --- wake-ups -----------------------------------------------------------------------------------------------------
 

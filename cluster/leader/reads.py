@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 
 from trimaran.cluster.leader.dispatcher import GatewayRequest
-from trimaran.cluster.leader.outbox import Outbox
+from trimaran.cluster.leader.send_buffer import SendBuffer
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.storage.limits import ENTRY_RECEIVE_BYTES_MAX
@@ -26,13 +26,13 @@ class Reads:
     def __init__(
         self,
         engine: Engine,
-        outbox: Outbox,
+        send_buffer: SendBuffer,
         monotonic: Callable[[], float],
         answer: Callable[[GatewayRequest], bool],
     ) -> None:
         """`answer(request)` is called when a request may be answered. It returns False to keep the request waiting."""
         self._engine = engine
-        self._outbox = outbox
+        self._send_buffer = send_buffer
         self._monotonic = monotonic
         self._answer = answer
         self._waiting: dict[tuple[int, int], GatewayRequest] = {}
@@ -68,7 +68,7 @@ class Reads:
         confirmed_s = self._engine.confirmed_since()
         applied_index = self._engine.applied_index
         deadline_s = self._monotonic() + TICK_S
-        bytes_max = min(ENTRY_RECEIVE_BYTES_MAX, self._outbox.answer_bytes + TICK_BYTES_MAX)
+        bytes_max = min(ENTRY_RECEIVE_BYTES_MAX, self._send_buffer.answer_bytes + TICK_BYTES_MAX)
         requests, self._waiting = self._waiting, {}
         waiting: list[GatewayRequest] = []
         for request in requests.values():
@@ -77,7 +77,7 @@ class Reads:
                 self._awaited_s = min(self._awaited_s, request.arrived_s)
             elif request.index > applied_index:
                 waiting.append(request)
-            elif self._outbox.answer_bytes > bytes_max or self._monotonic() > deadline_s:
+            elif self._send_buffer.answer_bytes > bytes_max or self._monotonic() > deadline_s:
                 waiting.append(request)
                 self._is_deferred = True
             elif not self._answer(request):

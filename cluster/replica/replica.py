@@ -22,7 +22,7 @@ from trimaran import __version__
 from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.leadership import Leadership
-from trimaran.cluster.leader.outbox import Outbox
+from trimaran.cluster.leader.send_buffer import SendBuffer
 from trimaran.cluster.metrics import ProcessMetrics, ShardMetrics
 from trimaran.cluster.network.wire import (
     LocalReadRequest,
@@ -96,8 +96,8 @@ class Replica:
         """The applied shard map. It is empty except in shard 0."""
         self.key_record = read_key_record(store)
         """The applied record of storage keys and seal keys. It is empty except in shard 0."""
-        self._outbox = Outbox(host.post, host.answer, host.answer_change)
-        self._outbox.calendar = read_calendar(store)
+        self._send_buffer = SendBuffer(host.post, host.answer, host.answer_change)
+        self._send_buffer.calendar = read_calendar(store)
         self._disk_space = ClusterDiskSpace(reserve_bytes)
         self._staleness = Staleness()
         self._connected: set[str] = set()
@@ -188,7 +188,7 @@ class Replica:
         ):
             return False
         if self._leadership is None:
-            self._outbox.release()
+            self._send_buffer.release()
             self._track_commit_index(node, message)
         self._update_staleness()
         return True
@@ -258,7 +258,7 @@ class Replica:
         if refusal is not None:
             return LocalReadResponse(request.number, refusal, b"", 0, None)
         outcome, block = answer(self._store, request.query)
-        outcome = self._outbox.calendar.convert(outcome)
+        outcome = self._send_buffer.calendar.convert(outcome)
         since_s = self._staleness.since_s
         staleness_ms = None if since_s == -inf else max(0, round(1000 * (self._monotonic() - since_s)))
         return LocalReadResponse(request.number, outcome, block, self.engine.applied_index, staleness_ms)
@@ -289,7 +289,7 @@ class Replica:
         """Do all work that is due, and make it durable. Storage errors and broken invariants exit the process."""
         engine = self.engine
         now_s = self._monotonic()
-        self._outbox.release_outcomes()
+        self._send_buffer.release_outcomes()
         self._store.begin()
         if now_s - self._polled_s >= POLL_S:
             self._poll_clock_and_disk(now_s)
@@ -308,7 +308,7 @@ class Replica:
         # Gateways learn of changed access keys from the report that follows this tick. The response to the change is
         # held until the next tick, so that it does not arrive before that report.
         if access_index == self._access_index:
-            self._outbox.release_outcomes()
+            self._send_buffer.release_outcomes()
         else:
             self.key_record = read_key_record(self._store)
         self._access_index = access_index
@@ -335,7 +335,7 @@ class Replica:
             return self._follow_short_tick(now_s)
         self._store.begin()
         engine.commit()
-        self._outbox.release_outcomes()
+        self._send_buffer.release_outcomes()
         if engine.is_leader:
             self._lead_short_tick(leadership, now_s)
         self._commit()
@@ -356,12 +356,12 @@ class Replica:
             return False
         self._store.begin()
         self.engine.commit()
-        self._outbox.release_outcomes()
+        self._send_buffer.release_outcomes()
         self._commit()
         return True
 
     def _needs_full_tick(self) -> bool:
-        if len(self._inbox) != self._appends or self._health.cause is not None or self._outbox.has_outcomes:
+        if len(self._inbox) != self._appends or self._health.cause is not None or self._send_buffer.has_outcomes:
             return True
         # A leader without free space must try a handover before it refuses anything, which needs a full tick.
         return self._leadership is not None and (
@@ -384,7 +384,7 @@ class Replica:
             leadership.propose(now_s)
         leadership.answer_reads()
         self.engine.replicate_to_majority()
-        self._outbox.release_outcomes()
+        self._send_buffer.release_outcomes()
         leadership.compute_next_due()
 
     @property
@@ -409,7 +409,7 @@ class Replica:
         if engine.last_index != engine.durable_index:  # a tick without entries does not measure the disk
             self.metrics.commits.observe(commit_s)
         engine.synced(commit_s)
-        self._outbox.release()
+        self._send_buffer.release()
 
     def _update_leadership(self) -> Leadership | None:
         """Return the `Leadership` of the current term if this replica is the leader. Drop that of an earlier term."""
@@ -425,7 +425,7 @@ class Replica:
                     engine,
                     self._store,
                     self.clock,
-                    self._outbox,
+                    self._send_buffer,
                     self._disk_space,
                     monotonic=self._monotonic,
                     metrics=self.metrics,
@@ -451,7 +451,7 @@ class Replica:
             if (marker := self.scrub.due(self.clock.now_ms(), now_s)) is not None:
                 self.scrub.proposed(self.engine.propose(marker), marker)
         leadership.answer_reads()
-        self._outbox.reply_to_changes(leadership.changes.advance())
+        self._send_buffer.reply_to_changes(leadership.changes.advance())
 
     def _update_staleness(self) -> None:
         """Update the staleness estimate. A leader's commit index is current as of its last confirmation."""
@@ -472,7 +472,7 @@ class Replica:
 
     def send(self, node: str, message: Message) -> None:
         """Send an urgent message now, and any other after the next commit."""
-        self._outbox.send(node, message)
+        self._send_buffer.send(node, message)
 
     def apply(self, index: int, term: int, payload: bytes) -> None:
         """Apply a committed entry to the state machine."""
@@ -483,7 +483,7 @@ class Replica:
         if result.is_upgrade:
             self._upgrades.reload()
         if result.is_calendar_changed:
-            self._outbox.calendar = read_calendar(self._store)
+            self._send_buffer.calendar = read_calendar(self._store)
         if result.is_placement_changed:
             self.shard_map = read_shard_map(self._store)
             self._store.request_compaction()  # a split leaves a part of every file dead, and is meant to free space
@@ -596,7 +596,7 @@ class Replica:
             engine.membership.cluster,
             engine.memberships.version,
             is_removed=engine.is_removed,
-            scrub=self._outbox.calendar.convert(scrub),
+            scrub=self._send_buffer.calendar.convert(scrub),
             access_index=self._access_index,
             full_reason=disk_space.full_reason,
             release=__version__,
@@ -612,7 +612,7 @@ class Replica:
             slow_sync_ms=round(1000 * engine.syncs.slow_s),
             key_record=self.key_record,
             clock_ms=self.clock.now_ms() if serving else 0,
-            calendar_offset_ms=self._outbox.calendar.offset_ms,
+            calendar_offset_ms=self._send_buffer.calendar.offset_ms,
             may_clock_be_behind=self._timekeeper.may_be_behind,
         )
 
@@ -637,7 +637,7 @@ class Replica:
 
     def next_wakeup(self) -> float:
         """Monotonic time in seconds at which `tick` must run even if nothing arrives."""
-        if self._outbox.has_outcomes:
+        if self._send_buffer.has_outcomes:
             return self._monotonic()
         wakeup_s = min(self.engine.next_wakeup(), self._health.next_s, self._store.due_s, self.backups.next_s)
         if self._leadership is None or self._health.must_step_down or self._upgrades.holds_requests:

@@ -57,7 +57,7 @@ from tests.simulation.oracle import ObservedReplica
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.leader.dispatcher import Dispatcher
 from trimaran.cluster.leader.leadership import Leadership
-from trimaran.cluster.leader.outbox import Outbox
+from trimaran.cluster.leader.send_buffer import SendBuffer
 from trimaran.cluster.leader.wall_clocks import WallClocks
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.raft.clock import ClusterClock
@@ -98,9 +98,9 @@ UNBROKEN = Variant()
 # --- durability -------------------------------------------------------------------------------------------------------
 
 
-def _send_early(outbox: Outbox, node: str, message: Message) -> None:
+def _send_early(send_buffer: SendBuffer, node: str, message: Message) -> None:
     """Send acknowledgements and votes before the commit."""
-    outbox._post(node, message)
+    send_buffer._post(node, message)
 
 
 class UnsyncedDisk(Disk):
@@ -297,7 +297,7 @@ BROKEN: dict[str, Variant] = {
     "snapshot-drops-log-suffix": Variant(patches={MemoryStore: {"_replace": _replace_all}}),
     "non-atomic-commit": Variant(disk=TornDisk),
     "never-syncs": Variant(disk=UnsyncedDisk),
-    "acks-before-sync": Variant(patches={Outbox: {"send": _send_early}}),
+    "acks-before-sync": Variant(patches={SendBuffer: {"send": _send_early}}),
     "installs-unverified-snapshot": Variant(
         patches={DiskStore: {"start_body_read": _give_half}, MemoryStore: {"_lacks_bodies": lambda self, saved: False}}
     ),

@@ -157,8 +157,8 @@ def test_large_notes_are_returned_over_several_ticks(cluster: MemoryCluster, mon
     cluster.do(Receive("q", 1, 60_000, 1))
     requested = [cluster.ask(AwaitCompletion("q", 1, "", WAIT_MS)) for _ in range(100)]
     cluster.run(STEP_S)
-    outbox = cluster.replicas["a"]._outbox
-    with patch.object(outbox, "_answer", wraps=outbox._answer) as frames:
+    send_buffer = cluster.replicas["a"]._send_buffer
+    with patch.object(send_buffer, "_answer", wraps=send_buffer._answer) as frames:
         cluster.do(Ack("q", [Claim(1, 1, 1)], notes={1: "n" * NOTE_BYTES_MAX}))
         cluster.run(1.0)
     assert None not in [cluster.answer(seq) for seq in requested]

@@ -11,7 +11,7 @@ from tests.cluster.replica.fakes import Fake, Mail, calls, follower, table
 from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.leader.holds import Holds
 from trimaran.cluster.leader.leadership import Leadership
-from trimaran.cluster.leader.outbox import Outbox
+from trimaran.cluster.leader.send_buffer import SendBuffer
 from trimaran.cluster.leader.wall_clocks import WallClocks
 from trimaran.cluster.metrics import ShardMetrics
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
@@ -48,7 +48,7 @@ class Rig:
         vars(self.engine).update(can_commit=True, continues_log=True, receive_now=True, syncs=SimpleNamespace(slow_s=2))
         self.leader = part(Leadership, term=3, next_wakeup=150, lingers_until_s=120, has_reads_due=False)
         vars(self.leader).update(has_only_data_entries=True, has_lingering_requests=True, changes=Mock())
-        self.outbox = part(Outbox, has_outcomes=False)
+        self.send_buffer = part(SendBuffer, has_outcomes=False)
         self.disk = part(ClusterDiskSpace, has_local_space=True, reserve_bytes=10, election_delay_s=1, full_peers={"c"})
         self.disk.full_reason = self.disk.size_limit = None
         self.scrub = part(Scrub, damage=None, is_reading=False, counters=ScrubCounters(), disagreement=None)
@@ -60,7 +60,16 @@ class Rig:
         self.time = part(
             Timekeeper, boot_offset_ms_max=0, may_be_behind=False, wall_clocks=part(WallClocks, skews_s={})
         )
-        parts = self.engine, self.leader, self.outbox, self.disk, self.scrub, self.backups, self.upgrades, self.time
+        parts = (
+            self.engine,
+            self.leader,
+            self.send_buffer,
+            self.disk,
+            self.scrub,
+            self.backups,
+            self.upgrades,
+            self.time,
+        )
         for each in parts:
             monkeypatch.setattr(replica_module, each.__class__.__name__, lambda *_, made=each, **__: made)
         monkeypatch.setattr(replica_module, "answer", lambda store, query: ("answer", b""))
@@ -105,7 +114,7 @@ SITUATIONS = {
     "upgrading": ("upgrades", "holds_requests", True),
     "held": ("holds", "until_s", 160),
     "full": ("disk", "has_local_space", False),
-    "responding": ("outbox", "has_outcomes", True),
+    "responding": ("send_buffer", "has_outcomes", True),
     "administering": ("leader", "has_only_data_entries", False),
     "unhurried": ("leader", "has_lingering_requests", False),
     "reading": ("leader", "has_reads_due", True),

@@ -1,7 +1,7 @@
-"""The outbox: holds back acknowledgements and votes until the tick that produced them is durable.
+"""Holds back acknowledgements and votes until the tick that produced them is durable.
 
 Messages that promise nothing about durability are *urgent* and are sent immediately (`cluster.raft.messages`). The
-outbox also collects outcomes, so that each gateway gets those of one tick in a single frame.
+buffer also collects outcomes, so that each gateway gets those of one tick in a single frame.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from trimaran.storage.dates import Calendar
 from trimaran.storage.operations.entry import ITEM_HEADER, Outcome, encode_outcome
 
 
-class Outbox:
+class SendBuffer:
     """Holds the output of a tick until the caller has committed the tick and calls `release`."""
 
     def __init__(
