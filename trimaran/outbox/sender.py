@@ -27,7 +27,7 @@ from trimaran.client.nodes import Nodes
 from trimaran.client.subtypes import subtype_of
 from trimaran.outbox.database import DatabaseError
 from trimaran.outbox.rows import DESTINATION, WORKFLOWS, InvalidRow, readable, to_message
-from trimaran.outbox.store import CLAIM_S, Batch, Claim, ClaimLost, Store
+from trimaran.outbox.store import CLAIM_S, Batch, ClaimLost, RelayClaim, Store
 
 BATCH_ROWS_MAX = 1000
 BATCH_BYTES_MAX = 512 * 1024
@@ -108,7 +108,7 @@ class Sender:
         await self._store.release(claim)
         return has_more
 
-    async def _send_oldest(self, claim: Claim) -> bool:
+    async def _send_oldest(self, claim: RelayClaim) -> bool:
         limit = TURN_BATCHES * self._rows_max
         count = 0
         listed = await self._store.sendable(self.destination, limit, list(self._held))
@@ -157,7 +157,7 @@ class Sender:
         if ids:
             yield ids
 
-    async def _settle(self, claim: Claim, batch: Batch, rows: _Content) -> bool:
+    async def _settle(self, claim: RelayClaim, batch: Batch, rows: _Content) -> bool:
         """Send a batch and delete its rows. Returns false if it was definitely rejected."""
         if not (ids := rows.ids):
             return True
@@ -179,7 +179,7 @@ class Sender:
         self._rows_max = min(2 * self._rows_max, self._rows_limit)
         return True
 
-    async def _send_while_claimed(self, claim: Claim, batch: Batch, rows: _Content) -> None:
+    async def _send_while_claimed(self, claim: RelayClaim, batch: Batch, rows: _Content) -> None:
         sending = asyncio.create_task(self._send(batch, rows))
         try:
             while not (await asyncio.wait({sending}, timeout=RENEW_S))[0]:

@@ -59,7 +59,7 @@ class ClaimLost(Exception):
     """Another relay has taken over the destination."""
 
 
-class Claim(NamedTuple):
+class RelayClaim(NamedTuple):
     """A relay's exclusive right to send a destination's rows."""
 
     destination: str
@@ -157,9 +157,9 @@ class Store:
             ids=_json(held),
         )
 
-    async def claim(self, destination: str) -> tuple[Claim, Batch | None] | None:
+    async def claim(self, destination: str) -> tuple[RelayClaim, Batch | None] | None:
         """Claim a destination, and also return the batch that was left open. None means that another relay has it."""
-        claim = Claim(destination, uuid4().hex)
+        claim = RelayClaim(destination, uuid4().hex)
         claimed_at = f"{CLAIMS}.claimed_at"
         found = await self._run(
             f"""
@@ -173,22 +173,22 @@ class Store:
             return None
         return claim, None if found[0][0] is None else msgspec.json.decode(found[0][0], type=Batch)
 
-    async def renew(self, claim: Claim) -> None:
+    async def renew(self, claim: RelayClaim) -> None:
         """Keep a claim for another `CLAIM_S`. Raises `ClaimLost`."""
         await self._update_claim(claim, f"claimed_at = {self._sql.now}")
 
-    async def open_batch(self, claim: Claim, ids: list[int]) -> Batch:
+    async def open_batch(self, claim: RelayClaim, ids: list[int]) -> Batch:
         """Replace the open batch, which must have been confirmed or definitely rejected. Raises `ClaimLost`."""
         batch = Batch(uuid4().hex, ids)
         changes = f"claimed_at = {self._sql.now}, error = NULL, batch = :batch"
         await self._update_claim(claim, changes, batch=_json(batch))
         return batch
 
-    async def suspend(self, claim: Claim, error: str) -> None:
+    async def suspend(self, claim: RelayClaim, error: str) -> None:
         """Give up a claim, and leave its batch open for the next attempt of any relay. Raises `ClaimLost`."""
         await self._update_claim(claim, "claimed_at = NULL, error = :error", error=_storable(error))
 
-    async def release(self, claim: Claim) -> None:
+    async def release(self, claim: RelayClaim) -> None:
         """Give up a claim whose batch was confirmed or definitely rejected."""
         await self._run(f"DELETE FROM {CLAIMS} WHERE {_OWN_CLAIM}", **claim._asdict())
 
@@ -212,7 +212,7 @@ class Store:
         )
         return found[0][0] if found else None
 
-    async def delete(self, claim: Claim, ids: list[int]) -> None:
+    async def delete(self, claim: RelayClaim, ids: list[int]) -> None:
         """Delete rows that the cluster has confirmed, unless the claim was lost.
 
         This commit must wait for the disk. A relay may not notice a crash of the database, and would then replace the
@@ -221,7 +221,7 @@ class Store:
         sql = f"DELETE FROM {ROWS} WHERE {self._sql.has_id} AND {_IS_CLAIMED} AND {self._sql.short_wait}"
         await self._run(sql, ids=_json(ids), **claim._asdict())
 
-    async def park(self, claim: Claim, row_id: int, error: str) -> None:
+    async def park(self, claim: RelayClaim, row_id: int, error: str) -> None:
         """Store the reason why a row was rejected. Raises `ClaimLost`."""
         condition = f"id = :id AND {_IS_CLAIMED} AND {self._sql.short_wait}"
         sql = f"UPDATE {ROWS} SET error = :error WHERE {condition} RETURNING id"
@@ -300,7 +300,7 @@ class Store:
         found = await self._run(f"{sql} RETURNING id", ids=_json(ids))
         return sorted(row_id for (row_id,) in found)
 
-    async def _update_claim(self, claim: Claim, changes: str, **parameters: Any) -> None:
+    async def _update_claim(self, claim: RelayClaim, changes: str, **parameters: Any) -> None:
         sql = f"UPDATE {CLAIMS} SET {changes} WHERE {_OWN_CLAIM} RETURNING 1"
         if not await self._run(sql, **claim._asdict(), **parameters):
             raise ClaimLost
