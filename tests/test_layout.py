@@ -27,6 +27,7 @@ OTHERS = sorted(
     {path for folder in ("trimaran", "tests", "benchmarks", "examples") for path in (ROOT / folder).rglob("*.py")}
     - set(SOURCES)
 )
+PRODUCT = sorted({*SOURCES, *(ROOT / "trimaran").rglob("*.py")})
 LINES_MAX = 800
 
 
@@ -93,15 +94,17 @@ def test_files_are_short() -> None:
     assert not long, f"split a file of more than {LINES_MAX} lines by job"
 
 
-def loaded(node: ast.AST) -> Iterator[str]:
-    """Return the names imported at run time, without those imported only for type checking."""
+def loaded(node: ast.AST, *, for_types: bool = False) -> Iterator[str]:
+    """Return the names imported at run time, and with `for_types` also those imported only for type checking."""
     if isinstance(node, ast.Import):
         yield from (name.name for name in node.names)
     elif isinstance(node, ast.ImportFrom):
         yield from (f"{node.module}.{name.name}" for name in node.names)
-    elif not isinstance(node, ast.expr) and not (isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test)):
+    elif isinstance(node, ast.If) and "TYPE_CHECKING" in ast.dump(node.test) and not for_types:
+        return
+    elif not isinstance(node, ast.expr):
         for child in ast.iter_child_nodes(node):
-            yield from loaded(child)
+            yield from loaded(child, for_types=for_types)
 
 
 def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
@@ -118,9 +121,13 @@ def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
         TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
 
-@pytest.mark.parametrize("folder", ["storage/work", "api/stream"])
-def test_folder_has_no_import_cycle_even_for_types(folder: str) -> None:
-    graph = {".".join(("trimaran", *place_of(path))): imports(path) for path in (ROOT / folder).glob("*.py")}
+def test_no_import_cycles_between_files_even_for_types() -> None:
+    modules = {".".join(("trimaran", *place_of(path))).removesuffix(".__init__"): path for path in PRODUCT}
+    del modules["trimaran"]  # it exports the client lazily, and the client reads its version
+    graph = {
+        module: {name if name in modules else name.rpartition(".")[0] for name in loaded(tree_of(path), for_types=True)}
+        for module, path in modules.items()
+    }
     assert any(graph.keys() & imported for imported in graph.values())
     TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 

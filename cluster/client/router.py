@@ -25,7 +25,6 @@ from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.shards.data_shard import DataShardClient
 from trimaran.cluster.client.shards.gathering import Gathering, RefusedError, all_of
 from trimaran.cluster.client.shards.quota_copies import QuotaCopier
-from trimaran.cluster.client.shards.resume import resume_all
 from trimaran.cluster.client.status import read_status
 from trimaran.cluster.diagnosis.diagnosis import Diagnosis
 from trimaran.cluster.diagnosis.outage import Outage
@@ -46,7 +45,7 @@ from trimaran.storage.operations.entry import Operation, Outcome, OutcomeT, is_q
 from trimaran.storage.operations.quotas import DeleteQuota, PutQuota
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import DIFFERENT_SHARDS, MOVED, Refused
-from trimaran.storage.operations.shards.operations import CurrentShardMap, GetShardMap
+from trimaran.storage.operations.shards.operations import CurrentShardMap, GetPlacement, GetShardMap, ShardPlacement
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait
 from trimaran.storage.placement import Routes
 from trimaran.storage.records.shards import ShardMap
@@ -56,6 +55,7 @@ RETRY_S = (0.05, 0.8)
 SIDE_TIMEOUT_MS = 2000
 """Timeout for reading the map, and for the requests to data shards that may fail without failing the client's."""
 STILL_MOVING = "the queue is moving to another shard, which took too long"
+SPLIT_UNDECIDED = "a split has not been decided in time, and its new shard may still be paused"
 
 _MOVED: Reply[Any] = Reply(Refused(MOVED), NO_BLOCK)
 
@@ -249,7 +249,7 @@ class ShardRouter:
         began_s = time.monotonic()
         version = self.layout.shard_map.version
         if type(operation) is ResumeCluster:
-            return await resume_all(self, timeout_ms)
+            return await self._resume_all(timeout_ms)
         if self.data_shards:
             reply = await self._route(operation, block, timeout_ms)
         else:
@@ -261,6 +261,41 @@ class ShardRouter:
     def release_messages(self, receive: Receive, outcome: Outcome) -> None:
         """Release messages that did not reach their consumer, in any shard. See `ShardClient.release_messages`."""
         self.shard_0.release_messages(receive, outcome)
+
+    async def _resume_all(self, timeout_ms: int) -> Reply[Any]:
+        """End the pause after a restore, and return the last reply or the first refusal. Raises `ClusterError`.
+
+        This includes a shard that a split is founding. It is a copy of its parent up to the fence, and is therefore
+        paused if the fence came before the resume.
+        """
+        deadline_s = time.monotonic() + timeout_ms / 1000
+        resumed = set[int]()
+        while True:
+            # Shard 0 comes last, because releases up to 0.2.0 look only there for a pause.
+            for shards in (self.data_shards.keys() - resumed, {0} - resumed):
+                replies = await all_of(self.submit_to(each, ResumeCluster(), timeout_ms=timeout_ms) for each in shards)
+                resumed |= shards
+                for reply in replies:
+                    if type(reply.outcome) is Refused:
+                        return reply
+            shard_map = await self.read_map(timeout_ms=timeout_ms)
+            if shard_map.shards.keys() <= resumed:
+                if not await self._may_be_founding(shard_map, timeout_ms):
+                    return reply
+                if time.monotonic() >= deadline_s:
+                    raise ClusterError("unknown", SPLIT_UNDECIDED)
+                await self.wait_for_map(shard_map.version, deadline_s - time.monotonic())
+
+    async def _may_be_founding(self, shard_map: ShardMap, timeout_ms: int) -> bool:
+        """Whether a split that `shard_map` shows as undecided has reached its fence."""
+        change = shard_map.change
+        if change is None or (change.task.kind, change.phase) != ("split", "copying"):
+            return False
+        found = (await self.submit_to(change.task.shard, GetPlacement(), timeout_ms=timeout_ms)).outcome
+        if not isinstance(found, ShardPlacement):
+            return True
+        split = found.placement.split
+        return found.placement.ended >= change.number or (split is not None and split.fence_index > 0)
 
     async def _reroute(
         self, operation: Operation, block: bytes, timeout_ms: int, began_s: float, version: int
