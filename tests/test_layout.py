@@ -326,3 +326,26 @@ def test_docs_and_comments_refer_to_modules_that_exist() -> None:
     found = {(name_of(path), name) for path in texts for name in REFERENCE.findall(path.read_text())}
     assert found
     assert not {(place, name) for place, name in found if name not in NOT_MODULES and not exists(name)}
+
+
+def test_public_methods_have_a_docstring_or_override_a_method() -> None:
+    """This replaces ruff's D102, which needs `typing.override` of Python 3.12 to recognize an override."""
+    classes = [(path, node) for path in PRODUCT for node in tree_of(path).body if isinstance(node, ast.ClassDef)]
+    by_name = defaultdict(list)
+    for _, kind in classes:
+        by_name[kind.name].append(kind)
+
+    def methods(kind: ast.ClassDef) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
+        return [node for node in kind.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+
+    def is_documented(kind: ast.ClassDef, name: str) -> bool:
+        bases = {ast.unparse(base).partition("[")[0] for base in kind.bases} - {kind.name}
+        is_own = any(method.name == name and ast.get_docstring(method) for method in methods(kind))
+        return is_own or any(is_documented(each, name) for base in bases for each in by_name[base])
+
+    assert not [
+        f"{name_of(path)}: {kind.name}.{method.name}"
+        for path, kind in classes
+        for method in methods(kind)
+        if "_" not in (kind.name[0], method.name[0]) and not is_documented(kind, method.name)
+    ]

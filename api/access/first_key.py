@@ -95,7 +95,6 @@ class FirstKeyCache(KeyCache):
         return key_set._replace(keys={key.id: key}, error=error, is_stored=False)
 
     def explain_refusal(self, key_id: str, secret: bytes) -> str:
-        """See `KeyCache.explain_refusal`."""
         is_first = hmac.compare_digest(secret, self._first.secret.encode()) and key_id == self._first.id
         return UNUSED if is_first else super().explain_refusal(key_id, secret)
 

@@ -77,7 +77,6 @@ class TracingClient(ShardRouter):
     async def submit(
         self, operation: Returns[OutcomeT], block: bytes = b"", *, timeout_ms: int
     ) -> Reply[OutcomeT | Refused]:
-        """See `ShardRouter.submit`."""
         inner = operation.inner
         last = _last_operation.get(None)
         destination = getattr(inner, "topic", "") or getattr(inner, "queue", "")

@@ -86,7 +86,6 @@ class FrameBatcher(Batcher):
     """The batcher of a gateway's streams."""
 
     def traced(self, first: _Frame, work: Awaitable[_T]) -> Awaitable[_T]:
-        """See `Batcher`."""
         return first.caller.traced(first.kind.route, work)
 
 

@@ -71,7 +71,6 @@ class Stream(OpenStream):
         self.admit(caller.reservation.account, frames.MESSAGE_BYTES_MAX)
 
     def handle(self, batch: list[frames.Frame]) -> None:
-        """See `Channel`."""
         shared = self.shared
         if shared is None:
             if not batch or type(batch[0]) is not frames.Auth:
@@ -238,7 +237,6 @@ class Stream(OpenStream):
             subscription.refresh()
 
     def on_closed(self, code: CloseCode) -> None:
-        """See `Channel`."""
         self._upgrade = None
         subscriptions = [*self.subscriptions.interrupted.values(), *self.subscriptions.values()]
         self.end_subscriptions()

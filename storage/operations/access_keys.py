@@ -52,7 +52,6 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         grants = [KeyGrant(tuple(self.roles), tuple(self.queues)), *self.more_grants]
         return (
             KEY_ID.fullmatch(self.id) is not None
@@ -62,7 +61,6 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         patterns = [*self.queues, *(pattern for grant in self.more_grants for pattern in grant.queues)]
         if any(split_kind(each)[0] for each in patterns) or any(len(each.conditions) > 1 for each in self.trusts):
             return NARROW_KEYS_LEVEL
@@ -84,7 +82,6 @@ class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         is_named = KEY_ID.fullmatch(self.id) is not None
         return is_named and self.grants != [] and _are_valid(self.grants or [], self.trusts or [], self.note or "")
 

@@ -31,7 +31,6 @@ class CreateSigningKey(Command[Done], frozen=True, tag=110):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return len(self.key.private_key) + len(self.key.certificate) <= SIGNING_KEY_BYTES_MAX
 
 
@@ -68,7 +67,6 @@ class AddSigningKey(Command[Done], frozen=True, tag=112):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return bool(self.sealed) and len(self.sealed) + len(self.certificate) <= SIGNING_KEY_BYTES_MAX
 
 

@@ -27,7 +27,6 @@ class RecordBackup(Command[Done], frozen=True, tag=120):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 < self.at_ms < TIME_END_MS and 0 <= self.every_ms < TIME_END_MS
 
 
@@ -52,7 +51,6 @@ class MarkRestored(Command[Done], frozen=True, tag=122):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 <= self.id_gap <= ID_GAP_MAX and 0 <= self.restored_to_ms < TIME_END_MS
 
 

@@ -106,16 +106,13 @@ class Command(Returns[_OutcomeT_co], frozen=True):
 
     @property
     def adds_data(self) -> bool:
-        """See `Returns`."""
         return self.traits.adds_data
 
     @property
     def only_moves_messages(self) -> bool:
-        """See `CommandTraits`."""
         return self.traits.only_moves_messages
 
     def cost(self, layout: QueueLayout) -> int:
-        """See `Cost`."""
         return self.traits.cost(self, layout)
 
 

@@ -159,36 +159,29 @@ class Keyed(Command[Any], frozen=True, tag=11):
 
     @property
     def inner(self) -> ClientOperation:
-        """See `Returns`."""
         return self.operation
 
     def with_inner(self, inner: Any) -> Self:
-        """See `Returns`."""
         return msgspec.structs.replace(self, operation=inner)
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         has_more_keys = type(self.operation) is Send and bool(self.operation.keys)
         return len(self.key) == 16 and fits(self.owner, ACCESS_KEY_ID_MAX) and not has_more_keys
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return level_of(self.operation)
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return self.operation.resource_names
 
     @property
     def adds_data(self) -> bool:
-        """See `Returns`."""
         return self.operation.adds_data
 
     def required_rights(self) -> list[Need]:
-        """See `Returns`."""
         return self.operation.required_rights()
 
 

@@ -28,7 +28,6 @@ class RecordKeys(Command[Done], frozen=True, tag=210):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return len(self.others) < KEYS_MAX and all(map(_KEY_ID.fullmatch, (self.current, *self.others)))
 
 

@@ -22,12 +22,10 @@ class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=90):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 < self.level <= LEVEL_NUMBER_MAX
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return self.level
 
 

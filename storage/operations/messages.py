@@ -40,7 +40,6 @@ class ChangeMessage(Command[Done], frozen=True, tag=12):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return (
             0 <= self.message_id < ID_END
             and -1 <= self.delay_ms <= HOLD_MS_MAX
@@ -61,7 +60,6 @@ class CancelMessage(Command[Done], frozen=True, tag=13):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 <= self.message_id < ID_END
 
 
@@ -130,7 +128,6 @@ class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
     wait_ms: int = 0
 
     def awaited_id(self, outcome: MessageStatus) -> int | None:
-        """See `Returns`."""
         return None if outcome.is_end else outcome.message_id
 
 

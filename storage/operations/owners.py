@@ -47,7 +47,6 @@ class SetOwner(Command[Done], frozen=True, tag=190):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return (
             is_resource(self.resource)
             and 0 < len(self.scope) <= OWNER_PATTERNS_MAX
@@ -57,7 +56,6 @@ class SetOwner(Command[Done], frozen=True, tag=190):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return ALL_OWNERS_LEVEL if self.resource.startswith("quota:") else OWNERS_LEVEL
 
     @property
@@ -66,7 +64,6 @@ class SetOwner(Command[Done], frozen=True, tag=190):
         return () if self.resource.startswith("quota:") else (name_of(self.resource),)
 
     def required_rights(self) -> list[Need]:
-        """See `Returns`."""
         if self.resource.startswith("quota:"):
             return [Need(Right.ADMINISTER)]
         right = Right.SUBSCRIBE if self.resource.startswith("subscription:") else Right.MANAGE

@@ -66,12 +66,10 @@ class Publish(Command["Published"], frozen=True, tag=19):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return all(run.is_valid for run in self.runs) and all(fits(each, DEDUP_BYTES_MAX) for each in self.external_ids)
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return SNS_LEVEL if self.external_ids else LEVEL_MIN
 
 

@@ -53,7 +53,6 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         settings = self.settings
         return (
             (QUEUE_NAME.fullmatch(self.queue) is not None or is_subscription_queue(self.queue))
@@ -64,7 +63,6 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         compared = [self.settings] if self.instead_of is None else [self.settings, self.instead_of]
         sets_warnings = any(each.lease_warning_ms or not each.loss_warning for each in compared)
         return max(
@@ -78,12 +76,10 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
         )
 
     def without_optional_values(self) -> Self:
-        """See `Returns`."""
         return msgspec.structs.replace(self, by_program=False, declared=[]) if self.by_program else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.queue, self.settings.dead_letter_queue)
 
     def required_rights(self) -> list[Need]:

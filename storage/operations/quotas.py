@@ -21,7 +21,6 @@ class PutQuota(Command["QuotaPut"], frozen=True, tag=70):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return is_pattern(self.quota.pattern) and min(msgspec.structs.astuple(self.quota)[1:]) >= 0
 
 

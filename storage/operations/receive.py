@@ -76,7 +76,6 @@ class Receive(Command["Received"], frozen=True, tag=5):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return (
             0 < self.messages_max <= BATCH_MESSAGES_MAX
             and 0 <= self.lease_ms <= HOLD_MS_MAX
@@ -96,7 +95,6 @@ class Receive(Command["Received"], frozen=True, tag=5):
         )
 
     def without_optional_values(self) -> Self:
-        """See `Returns`."""
         return (
             msgspec.structs.replace(self, bytes_max=0, one_per_group=False)
             if self.bytes_max or self.one_per_group
@@ -105,7 +103,6 @@ class Receive(Command["Received"], frozen=True, tag=5):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         if self.push_version or self.only_wait:
             return PUSH_LEVEL
         return RECEIVE_LIMITS_LEVEL if self.bytes_max or self.one_per_group else LEVEL_MIN
@@ -121,7 +118,6 @@ class DeactivateConsumer(Command[Done], frozen=True, tag=151):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return fits(self.consumer, CONSUMER_BYTES_MAX)
 
 

@@ -55,7 +55,6 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         wanted = self.filter
         return (
             (not self.to or QUEUE_NAME.fullmatch(self.to) is not None)
@@ -67,16 +66,13 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return PATTERN_KINDS_LEVEL if any("/" in each for each in self.patterns) else _level_of_filter(self.filter)
 
     def without_optional_values(self) -> StartRedrive:
-        """See `Returns`."""
         return msgspec.structs.replace(self, patterns=before_kinds(self.patterns)) if self.undo else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.queue, self.to)
 
     def required_rights(self) -> list[Need]:
@@ -99,7 +95,6 @@ class CancelRedrive(Command["RedriveTask"], frozen=True, tag=24):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 <= self.task < ID_END
 
 
@@ -115,12 +110,10 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 <= self.message_id < ID_END
 
     @property
     def patterns_right(self) -> Right:
-        """See `Returns`."""
         return Right.SEND
 
 
@@ -186,17 +179,14 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
 
     @property
     def patterns_right(self) -> Right:
-        """See `Returns`."""
         return Right.SEND
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return _level_of_filter(self.filter)
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.queue, self.to)
 
 

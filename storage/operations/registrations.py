@@ -30,7 +30,6 @@ class PutRegistration(Command["RegistrationPut"], frozen=True, tag=28):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return (
             fits(self.name, REGISTRATION_TEXT_BYTES_MAX)
             and fits(self.type_, REGISTRATION_TEXT_BYTES_MAX)
@@ -48,7 +47,6 @@ class DeleteRegistration(Command[Done], frozen=True, tag=29):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return fits(self.id, CONSUMER_BYTES_MAX)
 
 

@@ -41,7 +41,6 @@ class RetryNow(Command["RetriedNow"], frozen=True, tag=182):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return len(self.runs) <= RUNS_MAX and all(
             0 <= first < ID_END and 0 < count <= CHUNK_MESSAGES_MAX for first, count in self.runs
         )

@@ -29,21 +29,17 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return ALL_OWNERS_LEVEL if self.by_program else LEVEL_MIN
 
     def without_optional_values(self) -> PutSchedule:
-        """See `Returns`."""
         return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return SCHEDULE_NAME.fullmatch(self.schedule) is not None and self.plan.is_valid
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.schedule, self.plan.queue, self.plan.topic)
 
     def required_rights(self) -> list[Need]:
@@ -105,7 +101,6 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=22):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 <= self.due_ms < ID_END and -1 <= self.next_ms < ID_END
 
 

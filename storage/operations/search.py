@@ -45,12 +45,10 @@ class SearchMessages(Returns["MessagesFound"], frozen=True, tag=80):
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.queue)
 
     @property
     def spans_shards(self) -> bool:
-        """See `Returns`."""
         return not self.queue
 
 
@@ -105,7 +103,6 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return LEVEL_MIN if self.task is None else TASK_VIEWS_LEVEL
 
 
@@ -280,7 +277,6 @@ class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=115):
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(*self.queues)
 
 

@@ -71,7 +71,6 @@ class Send(Command["Sent"], frozen=True, tag=4):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         end = 0
         for each in self.keys:
             if each.first < end or each.count < 1 or len(each.key) != 16 or not fits(each.owner, ACCESS_KEY_ID_MAX):
@@ -82,11 +81,9 @@ class Send(Command["Sent"], frozen=True, tag=4):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return max(SQS_DEDUP_LEVEL if self.dedup_window_ms else LEVEL_MIN, SEND_KEYS_LEVEL if self.keys else LEVEL_MIN)
 
     def without_optional_values(self) -> Self:
-        """See `Returns`."""
         return msgspec.structs.replace(self, dedup_window_ms=0) if self.dedup_window_ms else self
 
 

@@ -87,7 +87,6 @@ class Ack(Command["Settled"], frozen=True, tag=6):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return _are_valid(self.claims) and _are_notes(self.notes)
 
 
@@ -121,17 +120,14 @@ class Nack(Command["Settled"], frozen=True, tag=7):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         texts_fit = fits(self.reason, REASON_BYTES_MAX) and fits(self.traceback, TRACEBACK_BYTES_MAX)
         return -1 <= self.delay_ms <= HOLD_MS_MAX and texts_fit and _are_valid(self.claims)
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return TRACEBACKS_LEVEL if self.traceback else LEVEL_MIN
 
     def without_optional_values(self) -> Self:
-        """See `Returns`."""
         return msgspec.structs.replace(self, traceback="") if self.traceback else self
 
 
@@ -159,7 +155,6 @@ class Extend(Command["Settled"], frozen=True, tag=8):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return 0 <= self.lease_ms <= HOLD_MS_MAX and _are_valid(self.claims) and _are_notes(self.notes)
 
 
@@ -187,7 +182,6 @@ class EndLeases(Command["Settled"], frozen=True, tag=181):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return len(self.expiries) == len(self.claims) and _are_valid(self.claims)
 
 

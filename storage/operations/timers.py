@@ -51,5 +51,4 @@ class SetCalendar(Command[Done], frozen=True, tag=180):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return abs(self.offset_ms) <= TIME_END_MS

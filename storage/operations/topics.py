@@ -44,16 +44,13 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return TOPIC_NAME.fullmatch(self.topic) is not None
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return OWNERS_LEVEL if self.by_program else SNS_LEVEL if self.expected_labels else LEVEL_MIN
 
     def without_optional_values(self) -> Self:
-        """See `Returns`."""
         return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
 
@@ -89,7 +86,6 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         names = (self.name, self.queue, self.dead_letter_queue or self.queue)
         return (
             all(map(QUEUE_NAME.fullmatch, names))
@@ -99,16 +95,13 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return GRANTS_LEVEL if self.patterns else OWNERS_LEVEL if self.by_program else LEVEL_MIN
 
     def without_optional_values(self) -> Self:
-        """See `Returns`."""
         return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.topic, self.queue, self.dead_letter_queue)
 
     def required_rights(self) -> list[Need]:
@@ -129,7 +122,6 @@ class DeleteSubscription(Command[Done], frozen=True, tag=18):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return GRANTS_LEVEL if self.patterns else LEVEL_MIN
 
 

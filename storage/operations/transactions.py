@@ -52,7 +52,6 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return (
             0 < len(self.steps) <= TRANSACTION_STEPS_MAX
             and all(step.is_valid for step in self.steps)
@@ -62,22 +61,18 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return max(map(level_of, self.steps), default=LEVEL_MIN)
 
     def without_optional_values(self) -> Transaction:
-        """See `Returns`."""
         steps = [step.without_optional_values() for step in self.steps]
         return self if steps == self.steps else msgspec.structs.replace(self, steps=steps)
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(*[step.queue for step in self.steps])
 
     @property
     def adds_data(self) -> bool:
-        """See `Returns`."""
         return any(step.adds_data for step in self.steps)
 
     def required_rights(self) -> list[Need]:

@@ -145,7 +145,6 @@ class EditedAccessKey(ExtendedAccessKey, frozen=True):
     """The digests of the latest trusts that wider ones have replaced, each with that one's position in `trusts`."""
 
     def admits(self, digest: bytes) -> bool:
-        """See `AccessKey`."""
         if not digest and self.has_lost_trust:
             return False
         return super().admits(digest) or digest in dict(self.widened)
@@ -155,7 +154,6 @@ class EditedAccessKey(ExtendedAccessKey, frozen=True):
         return ExtendedAccessKey(*msgspec.structs.astuple(self)[: len(ExtendedAccessKey.__struct_fields__)])
 
     def shortest(self) -> AccessKey:
-        """See `ExtendedAccessKey`."""
         return self if self.revision else self.extended().shortest()
 
 

@@ -223,7 +223,6 @@ class _Router(ShardRouter):
         return self._shard
 
     def date_ms_for(self, name: str) -> int:
-        """See `ShardRouter`."""
         return self._shard.date_ms()
 
 

@@ -30,7 +30,6 @@ class _DataShardLinks(Links):
     _grace_until_s = inf
 
     def start(self) -> None:
-        """See `Links.start`."""
         self._addresses = {}
         self._links = {}
         self._grace_until_s = time.monotonic() + CONNECT_S
@@ -47,7 +46,6 @@ class _DataShardLinks(Links):
 
     @property
     def is_isolated(self) -> bool:
-        """See `Links.is_isolated`."""
         return super().is_isolated and time.monotonic() > self._grace_until_s
 
     def refresh_quorum(self) -> None:

@@ -50,16 +50,13 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return ALL_OWNERS_LEVEL if self.by_program else PUSH_LEVEL
 
     def without_optional_values(self) -> PutPushTarget:
-        """See `Returns`."""
         return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return _are_valid(self.settings)
 
 
@@ -93,7 +90,6 @@ class ReportPushHealth(Command[Done], frozen=True, tag=173):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return fits(self.reason, REASON_BYTES_MAX) and 0 <= self.pause_ms <= PUSH_PAUSE_MS_MAX
 
 
@@ -132,7 +128,6 @@ class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return (
             is_subscription_queue(subscription_queue(self.topic, self.name))
             and _are_valid(self.settings)
@@ -143,7 +138,6 @@ class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.topic, self.dead_letter_queue)
 
     def required_rights(self) -> list[Need]:

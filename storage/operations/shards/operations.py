@@ -45,7 +45,6 @@ class BeginSplit(Command["ShardPlacement"], frozen=True, tag=141):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return bool(self.patterns)
 
 
@@ -88,7 +87,6 @@ class CopyQuotas(Command[Done], frozen=True, tag=145):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return len(self.quotas) == len(self.elsewhere) and self.version >= 0
 
 
@@ -130,7 +128,6 @@ class ListPart(Returns[Any], frozen=True, tag=149):
 
     @property
     def level_required_by_values(self) -> int:
-        """See `Returns`."""
         return level_of(self.query)
 
 

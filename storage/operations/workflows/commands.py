@@ -94,7 +94,6 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return (
             WORKFLOW_ID.fullmatch(self.workflow) is not None
             and QUEUE_NAME.fullmatch(self.queue) is not None
@@ -108,7 +107,6 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`."""
         return distinct(self.queue, *[step.queue for step in self.steps])
 
     def required_rights(self) -> list[Need]:
@@ -144,12 +142,10 @@ class CompleteStep(Command[Done], frozen=True, tag=161):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return self.token > 0 and self.ack.is_valid
 
     @property
     def adds_data(self) -> bool:
-        """See `Returns`."""
         return self.has_result
 
 
@@ -171,7 +167,6 @@ class CancelWorkflow(Command[Done], frozen=True, tag=162):
 
     @property
     def is_valid(self) -> bool:
-        """See `Command`."""
         return WORKFLOW_ID.fullmatch(self.workflow) is not None
 
 

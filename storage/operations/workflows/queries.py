@@ -21,7 +21,6 @@ class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
     wait_ms: int = 0
 
     def awaited_id(self, outcome: WorkflowInfo) -> int | None:
-        """See `Returns`."""
         return outcome.workflow.waiter_id if outcome.is_pending else None
 
 

@@ -41,7 +41,6 @@ class EngineDatabase(OwnConnection):
         self._engine = engine
 
     def execute(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
-        """See `Database.execute`."""
         rows = super().execute(sql, parameters)
         if self.dialect == "sqlite" and not isinstance(self._engine.pool, NullPool):
             self.close()  # The application may need this connection of its pool.
