@@ -61,7 +61,6 @@ from trimaran.cluster.network.wire import (
     ResyncRequest,
     ResyncResponse,
     ScrubRequest,
-    ScrubResponse,
     SelfChecks,
     control_request_decoder,
 )
@@ -295,7 +294,7 @@ class Gateways:
                 if not isinstance(replica := self._lifecycle.replica, RepairStub):
                     replica.engine.transfer(request.to, cause="balance")
             case ScrubRequest():
-                _respond(gateway, self._begin_scrub(request.number))
+                _respond(gateway, self._lifecycle.replica.begin_scrub(request.number))
             case ResyncRequest():
                 self._lifecycle.resync(request.source)
                 _respond(gateway, ResyncResponse(request.number))
@@ -321,14 +320,6 @@ class Gateways:
         return ResourcesResponse(
             number, shard.store_bytes, shard.room_bytes, memory_bytes, shard.process.cpu_s, *self._capacity()
         )
-
-    def _begin_scrub(self, number: int) -> ScrubResponse:
-        replica = self._lifecycle.replica
-        if isinstance(replica, RepairStub) or not replica.report().serving:
-            return ScrubResponse(number, "this replica is not the leader")
-        asked_ms = replica.clock.now_ms()
-        replica.scrub.request_pass(asked_ms)
-        return ScrubResponse(number, None, asked_ms)
 
     # --- responses and reports after a tick ---------------------------------------------------------------------------
 

@@ -294,7 +294,7 @@ class ControlClient:
         """Return the last use of each access key that any replica knows of, and the nodes that could not be asked."""
         last_ms = dict[str, int]()
         missing = list[str]()
-        for name, response in (await self._request_all(KeyUsageRequest, timeout_ms)).items():
+        for name, response in (await self._request_all(KeyUsageRequest, timeout_ms, self._upgraded_replicas())).items():
             if isinstance(response, KeyUsageResponse):
                 last_ms |= {key: at_ms for key, at_ms in response.used_ms.items() if at_ms > last_ms.get(key, 0)}
             else:
@@ -303,7 +303,7 @@ class ControlClient:
 
     async def resources(self, *, timeout_ms: int) -> dict[str, ResourcesResponse]:
         """Return the use of disk and memory of each node that responds."""
-        found = await self._request_all(ResourcesRequest, timeout_ms)
+        found = await self._request_all(ResourcesRequest, timeout_ms, self._upgraded_replicas())
         return {name: response for name, response in found.items() if isinstance(response, ResourcesResponse)}
 
     def _upgraded_replicas(self) -> dict[str, Connection | None]:
@@ -315,7 +315,7 @@ class ControlClient:
         }
 
     async def _request_all(
-        self, request: Callable[[int], ControlRequest], timeout_ms: int
+        self, request: Callable[[int], ControlRequest], timeout_ms: int, replicas: dict[str, Connection | None]
     ) -> dict[str, ControlResponse | None]:
         async def fetch(connection: Connection | None) -> ControlResponse | None:
             try:
@@ -323,7 +323,6 @@ class ControlClient:
             except ClusterError:
                 return None
 
-        replicas = self._upgraded_replicas()
         return dict(zip(replicas, await asyncio.gather(*map(fetch, replicas.values())), strict=True))
 
     # --- this node's replica ------------------------------------------------------------------------------------------
@@ -353,7 +352,8 @@ class ControlClient:
             response = await self._request(lambda number: msgspec.structs.replace(request, number=number), timeout_ms)
         except ClusterError:
             return [(self._node, None)]
-        return response.reports if isinstance(response, ConsumersResponse) else []  # the in-memory cluster has no relay
+        assert isinstance(response, ConsumersResponse)
+        return response.reports
 
     async def replica_metrics(self, name: str, *, timeout_ms: int) -> ShardMetrics:
         """Return the metrics of a replica of this data shard, or of one that is copying it. Raises `ClusterError`."""
@@ -376,20 +376,10 @@ class ControlClient:
         """
         links = {member.name: self.links.of(member.name) for member in self.links.members}
         links[self._node] = self.links.own
-
-        async def fetch(connection: Connection | None) -> list[ChangeRecord] | None:
-            if connection is None:
-                return None
-            try:
-                response = await self._request(lambda number: AuditRequest(number, [], limit), timeout_ms, connection)
-            except ClusterError:
-                return None
-            assert isinstance(response, AuditResponse)
-            return response.records
-
-        found = await asyncio.gather(*(fetch(link.connection if link is not None else None) for link in links.values()))
-        records = [record for each in found for record in each or ()]
-        unreachable = [name for name, each in zip(links, found, strict=True) if each is None]
+        replicas = {name: link.connection if link else None for name, link in links.items()}
+        found = await self._request_all(lambda number: AuditRequest(number, [], limit), timeout_ms, replicas)
+        records = [record for each in found.values() if isinstance(each, AuditResponse) for record in each.records]
+        unreachable = [name for name, each in found.items() if each is None]
         return sorted(records, key=lambda record: -record.at_ms)[:limit], unreachable
 
     async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:

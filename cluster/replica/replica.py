@@ -30,6 +30,7 @@ from trimaran.cluster.network.wire import (
     MemberChangeRequest,
     MemberReport,
     Report,
+    ScrubResponse,
 )
 from trimaran.cluster.raft.clock import ClusterClock, Resumption
 from trimaran.cluster.raft.engine import Engine
@@ -267,6 +268,14 @@ class Replica:
         """Drop a waiting request that its gateway has cancelled."""
         if self._leadership is not None:
             self._leadership.cancel(session, seq)
+
+    def begin_scrub(self, number: int) -> ScrubResponse:
+        """Start a scrub pass as soon as any current one has ended, if this replica is the leader."""
+        if not self.report().serving:
+            return ScrubResponse(number, "this replica is not the leader")
+        asked_ms = self.clock.now_ms()
+        self.scrub.request_pass(asked_ms)
+        return ScrubResponse(number, None, asked_ms)
 
     def change_members(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> bool:
         """Accept a membership change. Return False and drop it if this replica is not the leader."""

@@ -10,7 +10,7 @@ import msgspec
 
 from trimaran import __version__
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
-from trimaran.cluster.network.wire import MemberChangeRequest, MemberReport, Report
+from trimaran.cluster.network.wire import MemberChangeRequest, MemberReport, Report, ScrubResponse
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message, ResetApproved
 from trimaran.cluster.replica.reset import ResetPoll
@@ -117,6 +117,10 @@ class RepairStub:
     def request(self, gateway: object, items: memoryview) -> bool:
         """Reject operations."""
         return False
+
+    def begin_scrub(self, number: int) -> ScrubResponse:
+        """Refuse, because only a leader starts a scrub pass."""
+        return ScrubResponse(number, "this replica is not the leader")
 
     def change_members(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> bool:
         """Reject membership changes."""

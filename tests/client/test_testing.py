@@ -7,7 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from trimaran import NotFound
+from tests.waiting import eventually
+from trimaran import Conflict, NotFound
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD
 from trimaran.testing import InMemoryCluster
 
@@ -62,3 +63,24 @@ def test_blocking_client_can_advance_time() -> None:
         client.advance_time(11)
         assert queue.peek()[0]["state"] == "dead", "its consumer was silent for longer than the lease"
         assert message.body == 1
+
+
+async def test_scrub_runs_in_memory() -> None:
+    async def has_finished() -> bool:
+        (node,) = (await client.request("GET", "/v1/cluster"))["nodes"]
+        return node["scrub"]["passes"] > 0
+
+    async with InMemoryCluster() as client:
+        await client.request("POST", "/v1/cluster/scrub")
+        await eventually(has_finished)
+
+
+@pytest.mark.parametrize(
+    ("method", "member", "error_type"),
+    [("PUT", "n2", "no-raft-port"), ("PATCH", "test", "no-raft-port"), ("DELETE", "test", "last-voter")],
+)
+async def test_membership_change_is_refused_in_memory(method: str, member: str, error_type: str) -> None:
+    async with InMemoryCluster() as client:
+        with pytest.raises(Conflict) as raised:
+            await client.request(method, f"/v1/cluster/members/{member}", {"address": "127.0.0.1:1"})
+    assert raised.value.error_type == error_type

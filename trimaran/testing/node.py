@@ -18,25 +18,8 @@ from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import ProcessMetrics
+from trimaran.cluster.network import wire
 from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.wire import (
-    CANCEL,
-    CANCEL_PAYLOAD,
-    CONTROL_REQUEST,
-    OPERATIONS,
-    AuditRequest,
-    AuditResponse,
-    ControlResponse,
-    DigestResponse,
-    KeyUsageRequest,
-    KeyUsageResponse,
-    LocalReadRequest,
-    MetricsRequest,
-    MetricsResponse,
-    ResourcesRequest,
-    ResourcesResponse,
-    control_request_decoder,
-)
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.replica import Replica
@@ -72,6 +55,7 @@ class _Shard(ShardClient):
         host = ReplicaHost(
             post=lambda node, message: None,
             answer=lambda gateway, parts: self._on_outcomes(memoryview(b"".join(parts)), cast(Connection, self)),
+            answer_change=lambda gateway, response: self._on_response(response),
             monotonic=self._now_s,
             wall_ms=lambda: int(1000 * (epoch_s + self._now_s())),
             rng=random.Random(0),
@@ -165,31 +149,42 @@ class _Shard(ShardClient):
     def send(self, kind: int, *parts: bytes) -> None:
         """Handle a frame from the gateway, as the shard process would."""
         payload = memoryview(b"".join(parts))
-        if kind == OPERATIONS:
+        if kind == wire.OPERATIONS:
             self._replica.request(self, payload)
-        elif kind == CANCEL:
-            self._replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
-        elif kind == CONTROL_REQUEST:
-            self._on_response(self._answer(payload))
+        elif kind == wire.CANCEL:
+            self._replica.cancel(*wire.CANCEL_PAYLOAD.unpack(payload))
+        elif kind == wire.CONTROL_REQUEST and (response := self._answer(payload)) is not None:
+            self._on_response(response)
         self._wake_in(0)
 
-    def _answer(self, payload: memoryview) -> ControlResponse:
-        match question := control_request_decoder.decode(payload):
-            case LocalReadRequest():
+    def _answer(self, payload: memoryview) -> wire.ControlResponse | None:
+        match question := wire.control_request_decoder.decode(payload):
+            case wire.LocalReadRequest():
                 return self._replica.read_local(question)
-            case MetricsRequest():
+            case wire.MetricsRequest():
                 shard = self._replica.measure(ProcessMetrics(), ())
-                return MetricsResponse(question.number, shard, {question.name: question.own})
-            case ResourcesRequest():
-                return ResourcesResponse(question.number, 0, 0, 0)
-            case KeyUsageRequest():
+                return wire.MetricsResponse(question.number, shard, {question.name: question.own})
+            case wire.ResourcesRequest():
+                return wire.ResourcesResponse(question.number, 0, 0, 0)
+            case wire.KeyUsageRequest():
                 self._key_usage.add(question.used_ms)
-                return KeyUsageResponse(question.number, self._key_usage.last_ms)
-            case AuditRequest():
+                return wire.KeyUsageResponse(question.number, self._key_usage.last_ms)
+            case wire.AuditRequest():
                 self._audit.append(msgspec.structs.replace(record, node=NAME) for record in question.records)
-                return AuditResponse(question.number, self._audit.latest(question.limit))
-            case _:
-                return DigestResponse(question.number, 0, b"", 0, "the in-memory cluster has no digests")
+                return wire.AuditResponse(question.number, self._audit.latest(question.limit))
+            case wire.ScrubRequest():
+                return self._replica.begin_scrub(question.number)
+            case wire.MemberChangeRequest(verb="remove"):
+                self._replica.change_members(self, question)
+            case wire.MemberChangeRequest():
+                return wire.MemberChangeResponse(
+                    question.number, "no_raft_port", "the in-memory cluster has no network"
+                )
+            case wire.ConsumersRequest():
+                return wire.ConsumersResponse(question.number, [])
+            case wire.DigestRequest():
+                return wire.DigestResponse(question.number, 0, b"", 0, "the in-memory cluster has no digests")
+        return None
 
     def _now_s(self) -> float:
         return self._clock.now_s() + self._clock_offset_s
