@@ -4,9 +4,8 @@ Only the leader computes these times, and it writes the result into the log entr
 zone data, which differs between machines. Nothing here is therefore part of the replicated rules. No function reads a
 clock.
 
-A cron expression has five fields (minute, hour, day of month, month, day of week), or six with seconds first, or is one
-of the aliases in `NAMES`. `cronsim` does the calendar arithmetic and follows Debian's cron. Clock changes are handled
-here, also as Debian's cron documents them:
+`trimaran.client.cron_syntax` parses the expressions. `cronsim` does the calendar arithmetic and follows Debian's cron.
+Clock changes are handled here, also as Debian's cron documents them:
 
 - A fixed-time schedule (second, minute and hour do not start with `*`) fires once for each of its local times. If the
   clocks skip a time, it fires right after the change. If a time occurs twice, it fires at the first occurrence.
@@ -20,29 +19,17 @@ import zoneinfo
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from difflib import get_close_matches
 from functools import cache
 from importlib import resources
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import tzdata
-from cronsim import CronSim, CronSimError
+from cronsim import CronSim
 
+from trimaran.client.cron_syntax import FIELD, ScheduleError, check_zone, normalize, without_wraps
 from trimaran.storage.limits import CRON_CHARACTERS_MAX, SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN
-
-NAMES = {
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-    "@monthly": "0 0 1 * *",
-    "@weekly": "0 0 * * 0",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@hourly": "0 * * * *",
-}
-FIELDS = ("second", "minute", "hour", "day of month", "month", "day of week")
 
 _SECOND = timedelta(seconds=1)
 _SHIFT_MAX = timedelta(hours=26)
@@ -51,39 +38,6 @@ _YEAR_MAX = 9000
 """No schedule fires after this year, because Python's calendar ends in 9999."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _END_MS = (datetime(_YEAR_MAX, 1, 1, tzinfo=UTC) - _EPOCH) // _SECOND * 1000
-_FIELD = re.compile(r"\S+")
-_DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
-_MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
-_RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/([1-9]\d?))?", re.ASCII)
-
-
-class _Cycle(NamedTuple):
-    """The values of a cron field: `length` numbers from `first` on, with their names if they have any."""
-
-    first: int
-    length: int
-    names: tuple[str, ...] = ()
-
-    def value(self, text: str) -> int | None:
-        """Return the value of a number or a name, or None if the field does not allow it."""
-        if text.upper() in self.names:
-            return self.first + self.names.index(text.upper())
-        end = self.first + self.length + (self.names is _DAYS)  # Sunday is both 0 and 7
-        return int(text) if text.isdigit() and self.first <= int(text) < end else None
-
-
-_CYCLES = (_Cycle(0, 60), _Cycle(0, 60), _Cycle(0, 24), _Cycle(1, 31), _Cycle(1, 12, _MONTHS), _Cycle(0, 7, _DAYS))
-"""The cycle of each of `FIELDS`."""
-
-
-class ScheduleError(Exception):
-    """An invalid schedule. `field` names the invalid setting, and `position` is the character offset in it."""
-
-    def __init__(self, field: str, position: int, reason: str) -> None:
-        super().__init__(f"{field}, character {position}: {reason}")
-        self.field = field
-        self.position = position
-        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,50 +164,17 @@ def unwrap_ranges(expression: str) -> str:
     The leader of any release can parse the result, so this syntax needs no level. Raises `ScheduleError`, with a
     position in `expression`, if an expression with such a range is invalid in another way.
     """
-    fields = list(_FIELD.finditer(expression))
-    if len(fields) not in (5, 6) or len(expression) > CRON_CHARACTERS_MAX:
+    if len(expression) > CRON_CHARACTERS_MAX or (unwrapped := without_wraps(expression)) == expression:
         return expression
-    texts = [
-        ",".join(_unwrap(term, cycle) for term in field[0].split(","))
-        for field, cycle in zip(fields, _CYCLES[-len(fields) :], strict=True)
-    ]
-    if texts == [field[0] for field in fields]:
-        return expression
-    unwrapped = " ".join(texts)
     if len(unwrapped) > CRON_CHARACTERS_MAX:
         detail = f"longer than {CRON_CHARACTERS_MAX} characters once its wrapping ranges are written as lists"
         raise ScheduleError("cron", 0, detail)
     try:
         parse_cron(unwrapped)
     except ScheduleError as error:
-        field = fields[unwrapped.count(" ", 0, error.position)]
+        field = list(FIELD.finditer(expression))[unwrapped.count(" ", 0, error.position)]
         raise ScheduleError("cron", field.start(), error.reason) from None
     return unwrapped
-
-
-def _unwrap(term: str, cycle: _Cycle) -> str:
-    """Rewrite one term of a field if it is a range that wraps around. A step continues across the wrap."""
-    found = _RANGE.fullmatch(term)
-    if found is None:
-        return term
-    first = cycle.value(found[1])
-    last = cycle.value(found[2])
-    step = int(found[3] or 1)
-    if first is None or last is None or first <= last:
-        return term
-    values = range(first, last + cycle.length + 1, step)
-    if cycle.names:
-        return ",".join(cycle.names[(value - cycle.first) % cycle.length] for value in values)
-    end = cycle.first + cycle.length
-    runs = [value for value in values if value < end], [value - cycle.length for value in values if value >= end]
-    suffix = f"/{step}" if step > 1 else ""
-    return ",".join(f"{run[0]}-{run[-1]}{suffix}" if len(run) > 1 else str(run[0]) for run in runs if run)
-
-
-def canonical_zone(name: str) -> str:
-    """Return the IANA spelling of a time zone name, ignoring case. An unknown name is returned unchanged."""
-    wanted = name.strip().lower()
-    return next((zone for zone in _zones() if zone.lower() == wanted), name)
 
 
 def parse_cron(expression: str, time_zone: str = "UTC") -> Cron:
@@ -261,47 +182,11 @@ def parse_cron(expression: str, time_zone: str = "UTC") -> Cron:
     zone = _zone(time_zone)
     if len(expression) > CRON_CHARACTERS_MAX:
         raise ScheduleError("cron", CRON_CHARACTERS_MAX, f"at most {CRON_CHARACTERS_MAX} characters are allowed")
-    text = expression.strip()
-    if text.startswith("@"):
-        if text.lower() not in NAMES:
-            raise ScheduleError("cron", expression.index("@"), f"unknown alias; use one of {', '.join(NAMES)}")
-        return Cron(NAMES[text.lower()], zone)
-    fields = list(_FIELD.finditer(expression))
-    if len(fields) not in (5, 6):
-        detail = f"expected five fields, or six with seconds first, but found {len(fields)}"
-        raise ScheduleError("cron", len(expression), detail)
-    for name, field in zip(FIELDS[-len(fields) :], fields, strict=True):
-        if not _is_field(name, field[0]):
-            raise ScheduleError("cron", field.start(), f"{field[0]} is not a valid {name}")
-    cron = Cron(" ".join(field[0] for field in fields), zone)
-    if not _ever_fires(cron):
-        raise ScheduleError("cron", fields[-3].start(), "this never fires: no month has such a day")
-    return cron
-
-
-def _is_field(name: str, text: str) -> bool:
-    fields = ["*"] * len(FIELDS)
-    fields[FIELDS.index(name)] = text
-    try:
-        CronSim(" ".join(fields), datetime(2000, 1, 1))
-    except CronSimError:
-        return False
-    return True
-
-
-def _ever_fires(cron: Cron) -> bool:
-    """Whether the expression matches any date within 50 years, in which every combination of days occurs."""
-    try:
-        return next(cron._calendar(datetime(2000, 1, 1)), None) is not None
-    except CronSimError:
-        return False
+    return Cron(normalize(expression), zone)
 
 
 def _zone(name: str) -> ZoneInfo:
-    if name not in _zones():
-        similar = get_close_matches(name[:CRON_CHARACTERS_MAX], _zones(), 1)
-        hint = f"; did you mean {similar[0]}?" if similar else ""
-        raise ScheduleError("time_zone", 0, f"not an IANA time zone{hint}")
+    check_zone(name[:CRON_CHARACTERS_MAX])
     return ZoneInfo(name) if _is_system_data_newer(zoneinfo.TZPATH) else _packaged_zone(name)
 
 
@@ -323,9 +208,3 @@ def _is_system_data_newer(folders: tuple[str, ...]) -> bool:
 def _packaged_zone(name: str) -> ZoneInfo:
     with resources.files("tzdata.zoneinfo").joinpath(name).open("rb") as file:
         return ZoneInfo.from_file(file, key=name)
-
-
-@cache
-def _zones() -> frozenset[str]:
-    """Return all time zone names. They come from the `tzdata` package, so they are the same on every node."""
-    return frozenset(resources.files("tzdata").joinpath("zones").read_text("utf-8").split())

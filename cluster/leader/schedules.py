@@ -13,8 +13,9 @@ from functools import lru_cache
 
 import msgspec
 
+from trimaran.client.cron_syntax import ScheduleError
 from trimaran.cluster.leader.cron import Schedule as Timing
-from trimaran.cluster.leader.cron import ScheduleError, next_runs, parse_cron, parse_every
+from trimaran.cluster.leader.cron import next_runs, parse_cron, parse_every
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.wall_clocks import STEP_MS

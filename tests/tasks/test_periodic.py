@@ -7,7 +7,8 @@ import random
 import pytest
 
 from tests.waiting import eventually
-from trimaran.cluster.leader.cron import ScheduleError, parse_cron, unwrap_ranges
+from trimaran.client.cron_syntax import ScheduleError
+from trimaran.cluster.leader.cron import parse_cron, unwrap_ranges
 from trimaran.tasks import App
 from trimaran.tasks.schedules import sync_schedules
 from trimaran.tasks.timing import schedule_times
@@ -122,3 +123,8 @@ async def test_missing_schedule_is_restored_with_its_queue_and_a_newer_one_is_ke
         await eventually(is_restored, "the schedule is restored", 20)
         await client.run_until_idle()
         assert (await client.schedule("reports-reports").info())["every_ms"] == 60_000
+
+
+@pytest.mark.parametrize("cron", ["0," * 130 + "0 * * * *", "0 0 30-2/5 2 *"], ids=["long", "step skips every day"])
+def test_decorator_leaves_these_refusals_to_the_cluster(cron):
+    assert app_with("clean", cron=cron).schedules[0].times["cron"] == cron

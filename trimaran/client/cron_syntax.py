@@ -1,0 +1,138 @@
+"""Parses cron expressions and time zone names, for the nodes and for the definitions of periodic tasks.
+
+An expression has five fields (minute, hour, day of month, month, day of week), or six with seconds first, or is one of
+the aliases in `NAMES`.
+"""
+
+import re
+from contextlib import suppress
+from datetime import datetime
+from difflib import get_close_matches
+from functools import cache
+from importlib import resources
+from typing import NamedTuple
+
+from cronsim import CronSim, CronSimError
+
+NAMES = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
+FIELDS = ("second", "minute", "hour", "day of month", "month", "day of week")
+FIELD = re.compile(r"\S+")
+_DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
+_MONTHS = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
+_RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/([1-9]\d?))?", re.ASCII)
+
+
+class _Cycle(NamedTuple):
+    """The values of a cron field: `length` numbers from `first` on, with their names if they have any."""
+
+    first: int
+    length: int
+    names: tuple[str, ...] = ()
+
+    def value(self, text: str) -> int | None:
+        """Return the value of a number or a name, or None if the field does not allow it."""
+        if text.upper() in self.names:
+            return self.first + self.names.index(text.upper())
+        end = self.first + self.length + (self.names is _DAYS)  # Sunday is both 0 and 7
+        return int(text) if text.isdigit() and self.first <= int(text) < end else None
+
+
+_CYCLES = (_Cycle(0, 60), _Cycle(0, 60), _Cycle(0, 24), _Cycle(1, 31), _Cycle(1, 12, _MONTHS), _Cycle(0, 7, _DAYS))
+"""The cycle of each of `FIELDS`."""
+
+
+class ScheduleError(Exception):
+    """An invalid schedule. `field` names the invalid setting, and `position` is the character offset in it."""
+
+    def __init__(self, field: str, position: int, reason: str) -> None:
+        super().__init__(f"{field}, character {position}: {reason}")
+        self.field = field
+        self.position = position
+        self.reason = reason
+
+
+def normalize(expression: str) -> str:
+    """Return an expression in the form that `cronsim` reads. Raises `ScheduleError` if it is invalid or never fires."""
+    text = expression.strip()
+    if text.startswith("@"):
+        if text.lower() not in NAMES:
+            raise ScheduleError("cron", expression.index("@"), f"unknown alias; use one of {', '.join(NAMES)}")
+        return NAMES[text.lower()]
+    fields = list(FIELD.finditer(expression))
+    if len(fields) not in (5, 6):
+        detail = f"expected five fields, or six with seconds first, but found {len(fields)}"
+        raise ScheduleError("cron", len(expression), detail)
+    for name, field in zip(FIELDS[-len(fields) :], fields, strict=True):
+        try:
+            CronSim(" ".join(field[0] if each == name else "*" for each in FIELDS), datetime(2000, 1, 1))
+        except CronSimError as error:
+            raise ScheduleError("cron", field.start(), f"{field[0]} is not a valid {name}") from error
+    text = " ".join(field[0] for field in fields)
+    with suppress(CronSimError):
+        # This searches 50 years, in which every combination of days occurs.
+        if next(CronSim(text, datetime(2000, 1, 1)), None):
+            return text
+    raise ScheduleError("cron", fields[-3].start(), "this never fires: no month has such a day")
+
+
+def without_wraps(expression: str, *, only_ends: bool = False) -> str:
+    """Rewrite ranges that wrap around, which `cronsim` rejects, as lists of their values or only of their ends."""
+    fields = expression.split()
+    if len(fields) not in (5, 6):
+        return expression
+    texts = [
+        ",".join(_unwrap(term, cycle, only_ends) for term in field.split(","))
+        for field, cycle in zip(fields, _CYCLES[-len(fields) :], strict=True)
+    ]
+    return expression if texts == fields else " ".join(texts)
+
+
+def _unwrap(term: str, cycle: _Cycle, only_ends: bool) -> str:
+    """Rewrite one term of a field if it is a range that wraps around. A step continues across the wrap."""
+    found = _RANGE.fullmatch(term)
+    if found is None:
+        return term
+    first = cycle.value(found[1])
+    last = cycle.value(found[2])
+    step = int(found[3] or 1)
+    if first is not None and last is not None and first <= last:
+        return term
+    if only_ends and all(end.isdecimal() or len(end) == len("MON") for end in found.group(1, 2)):
+        return f"{found[1]},{found[2]}"
+    if first is None or last is None:
+        return term
+    values = range(first, last + cycle.length + 1, step)
+    if cycle.names:
+        return ",".join(cycle.names[(value - cycle.first) % cycle.length] for value in values)
+    end = cycle.first + cycle.length
+    runs = [value for value in values if value < end], [value - cycle.length for value in values if value >= end]
+    suffix = f"/{step}" if step > 1 else ""
+    return ",".join(f"{run[0]}-{run[-1]}{suffix}" if len(run) > 1 else str(run[0]) for run in runs if run)
+
+
+def canonical_zone(name: str) -> str:
+    """Return the IANA spelling of a time zone name, ignoring case. An unknown name is returned unchanged."""
+    wanted = name.strip().lower()
+    return next((zone for zone in _zones() if zone.lower() == wanted), name)
+
+
+def check_zone(name: str) -> None:
+    """Raise `ScheduleError` unless `name` is the exact name of an IANA time zone."""
+    if name not in _zones():
+        similar = get_close_matches(name, _zones(), 1)
+        hint = f"; did you mean {similar[0]}?" if similar else ""
+        raise ScheduleError("time_zone", 0, f"not an IANA time zone{hint}")
+
+
+@cache
+def _zones() -> frozenset[str]:
+    """Return all time zone names. They come from the `tzdata` package, so they are the same on every node."""
+    return frozenset(resources.files("tzdata").joinpath("zones").read_text("utf-8").split())
