@@ -33,8 +33,9 @@ from trimaran.api.http.https import HANDSHAKES_MAX, Certificate, HttpsPort
 from trimaran.api.http.meter import METER, Meter, measured
 from trimaran.api.http.problem import problem_middleware
 from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
-from trimaran.api.http.request import SETTINGS, HttpSettings
+from trimaran.api.http.request import SETTINGS
 from trimaran.api.http.server import GuardedRunner, GuardedServer
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.identity.issuers import ISSUERS, Issuers
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics

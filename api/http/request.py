@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import importlib
 import json
 import re
 from collections.abc import Callable, Mapping
 from functools import cache
-from pathlib import Path
 from types import ModuleType
 from typing import Any, ClassVar, TypeVar
 
@@ -20,13 +18,11 @@ from multidict import CIMultiDict
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.encoder import ChunkedJson
 from trimaran.api.http.lone_surrogates import decode_repaired
-from trimaran.api.http.memory_budget import BUDGET_BYTES_MIN, reservation_of
+from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, too_deep
-from trimaran.api.input.admin_key import AdminKey
-from trimaran.api.input.issuers import IssuerSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.input.json_errors import choices_at, syntax_error
-from trimaran.api.input.proxy import Proxy
 from trimaran.api.input.text import as_utf8
 from trimaran.storage.limits import OPERATION_BYTES_MAX
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
@@ -74,34 +70,6 @@ class RequestBody(msgspec.Struct, forbid_unknown_fields=True):
 
 _W = TypeVar("_W", bound=msgspec.Struct)
 _P = TypeVar("_P", bound=msgspec.Struct)
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class HttpSettings:
-    """Timeouts and limits of a gateway's HTTP server. `trimaran.node.config` explains their values."""
-
-    request_timeout_ms: int = 10_000
-    header_timeout_ms: int = 10_000
-    body_timeout_ms: int = 30_000
-    connections_max: int = 10_000
-    request_bytes_max: int = OPERATION_BYTES_MAX
-    idle_timeout_ms: int = 75_000  # above the usual 60 s of proxies, so that the proxy closes first
-    public_url: str = ""
-    trust_forwarded: bool = False
-    insecure_listen: bool = False
-    seal_key: Path | None = None
-    connections_per_address_max: int = 5_000
-    in_flight_bytes_max: int = BUDGET_BYTES_MIN
-    gateway: str = "gateway-0"
-    sqs_without_pauses: bool = False
-    flow_file: Path | None = None
-    push_allow: str = ""
-    sns_certificate_url_for_dotnet: bool = False
-    push_proxy: Proxy | None = None
-    push_response_bytes: int = 0
-    admin_key: AdminKey | None = None
-    applies_definitions: bool = False
-    oidc: Mapping[str, IssuerSettings] = dataclasses.field(default_factory=dict)
 
 
 MESSAGE_ID_MAX = 2**53 - 1

@@ -19,7 +19,7 @@ from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, MemoryBudget
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.public_url import PUBLIC_URL
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.runtime.process import RateLimitedWarning
 
 READ_BUFFER_BYTES = 64 * 1024

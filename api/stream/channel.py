@@ -17,7 +17,7 @@ from trimaran.api.http.connection import CLOSE_DELAY_S
 from trimaran.api.http.encoder import WRITE_BYTES
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, Reservation
 from trimaran.api.http.problem import Problem, to_problem
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.stream.frames import PING_INTERVAL_MS, REQUESTS_MAX, SILENCE_MS, Encoding, Frame
 from trimaran.api.stream.websocket import (
     BINARY,

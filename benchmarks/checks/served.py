@@ -19,7 +19,7 @@ from tests.api.fake_client import FakeClient
 from tests.api.keys import SEAL, make_key
 from trimaran.api.access import sealing
 from trimaran.api.app import HttpServer
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.runtime.process import configure_logging
 from trimaran.storage.operations.entry import Operation

@@ -15,7 +15,8 @@ from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.meter import METER
 from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
-from trimaran.api.http.request import SETTINGS, HttpSettings
+from trimaran.api.http.request import SETTINGS
+from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import SelfChecks

@@ -16,8 +16,8 @@ from tests.cluster.routing import due, routed
 from tests.storage.harness import at_level
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import MemoryBudget
-from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
+from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.audit import AuditLog, ChangeRecord
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.control import ShardDigest

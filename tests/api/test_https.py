@@ -22,7 +22,7 @@ from trimaran.api.access import sealing
 from trimaran.api.app import HttpServer
 from trimaran.api.http import connection, https
 from trimaran.api.http.https import Certificate
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.cli.loadgen import connection as bench_client
 from trimaran.cli.terminal import client as commands
 from trimaran.cli.terminal.ca import tls_context

@@ -14,7 +14,7 @@ from tests.api.test_https import Place, place
 from tests.stream.peer import TIMEOUT_S
 from tests.waiting import eventually
 from trimaran.api.app import HttpServer
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 
 __all__ = ["place"]
 BODY = "a" * 500_000

@@ -17,7 +17,7 @@ from tests.api.validated_requests import ask, validator
 from trimaran.api.access.rights import NODE_LOCAL_RIGHTS
 from trimaran.api.app import application
 from trimaran.api.http.refusal_table import REFUSALS
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.openapi.document import document, template
 from trimaran.api.openapi.examples import EXAMPLES
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED

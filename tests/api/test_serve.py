@@ -20,7 +20,8 @@ from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.replica_process import ReplicaProcess
 from trimaran.node.certificates import issue_from_secret
-from trimaran.node.config import Config, load
+from trimaran.node.config import Config
+from trimaran.node.config_loading import load
 from trimaran.node.serve import GatewayConfig, _children, _shard_config, check_certificates, is_unsealed, tls_files
 
 PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"

@@ -10,7 +10,8 @@ import pytest
 from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.api.http.problem import Problem
-from trimaran.api.http.request import HttpSettings, _may_repeat_members, _refuse_repeated
+from trimaran.api.http.request import _may_repeat_members, _refuse_repeated
+from trimaran.api.http.settings import HttpSettings
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 SEND, RECEIVE, ACK = "/messages", "/receive", "/ack"

@@ -8,7 +8,8 @@ from trimaran.api.input.admin_key import AdminKey, read_admin_key
 from trimaran.cli.main import run
 from trimaran.cli.terminal.client import Refused
 from trimaran.cli.terminal.saved_key import key_file, save, saved_key
-from trimaran.node.config import ConfigError, load
+from trimaran.node.config import ConfigError
+from trimaran.node.config_loading import load
 
 ID, SECRET = "LOCALDEVELOPMENT", "s3cret-of-sixteen"
 IMAGE = {"TRIMARAN_IN_CONTAINER": "true"}

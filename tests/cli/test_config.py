@@ -7,7 +7,8 @@ import pytest
 
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.values import format_size, parse_size
-from trimaran.node.config import FIELDS, Config, ConfigError, load
+from trimaran.node.config import FIELDS, Config, ConfigError
+from trimaran.node.config_loading import load
 
 
 def test_config_defaults_to_a_single_node_on_loopback() -> None:

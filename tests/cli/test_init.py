@@ -9,7 +9,8 @@ import pytest
 from tests.cli.test_certs import contents, trimaran  # noqa: F401
 from tests.manual.test_command_lines import parse
 from trimaran.node.certificates import describe
-from trimaran.node.config import ConfigError, load, shard_ports
+from trimaran.node.config import ConfigError, shard_ports
+from trimaran.node.config_loading import load
 from trimaran.storage.base.key_file import read_keys
 
 NODES = ("n1=A.example.", "n2=10.0.0.2", "n3=[2001:DB8:0::3]")

@@ -16,7 +16,8 @@ from trimaran.api.input.values import parse_duration_ms, parse_size
 from trimaran.cli import main
 from trimaran.cli.terminal.saved_key import key_file, saved_key
 from trimaran.client.nodes import Nodes
-from trimaran.node.config import ConfigError, load
+from trimaran.node.config import ConfigError
+from trimaran.node.config_loading import load
 
 __all__ = ["node", "trimaran"]
 

@@ -24,7 +24,8 @@ from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.values import parse_path
 from trimaran.cli import main
 from trimaran.cli.terminal.output import CommandError
-from trimaran.node.config import FIELDS, ConfigError, load
+from trimaran.node.config import FIELDS, ConfigError
+from trimaran.node.config_loading import load
 
 HEX = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 WORD = "Zk3vQ8xLr2TbN7mWc5YhJ9dPf4GsA6eUq1KoX0iV"

@@ -13,7 +13,7 @@ from tests.cluster.disk_cluster import DiskCluster
 from trimaran.cluster.network.wire import GatewayHeartbeat, LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica_process import PAUSE_S, STALL_S, ReplicaProcess
-from trimaran.node.config import load
+from trimaran.node.config_loading import load
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.queues import GetQueue, PutQueue

@@ -13,7 +13,8 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.input.values import parse_duration_ms
 from trimaran.cli.main import _app, run
 from trimaran.cli.terminal.legacy_flags import LEGACY_FLAGS, translate
-from trimaran.node.config import LEGACY_SETTINGS, RENAMED_SETTINGS, ConfigError, flag, load
+from trimaran.node.config import LEGACY_SETTINGS, ConfigError, flag
+from trimaran.node.config_loading import RENAMED_SETTINGS, load
 
 __all__ = ["node", "trimaran"]
 

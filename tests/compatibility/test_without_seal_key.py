@@ -10,7 +10,7 @@ from tests.api.keys import basic
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 from trimaran.api.access.sealing import SEAL_KEY, make
-from trimaran.node.config import load
+from trimaran.node.config_loading import load
 from trimaran.node.serve import TLS_FOLDER, is_unsealed
 
 LOOPBACK, REMOTE = "n1=127.0.0.1:7800,n2=localhost:7801", "n1=127.0.0.1:7800,n2=192.0.2.2:7800"

@@ -29,7 +29,7 @@ from tests.console import browser
 from tests.monitoring.incidents import Stage, staging
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster
 from trimaran.api.gateway.context import CLIENT
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.native.overview.flow import HISTORY
 from trimaran.api.native.overview.flow_history import STEP_S
 from trimaran.api.native.overview.flow_recorder import FlowRecorder

@@ -13,7 +13,8 @@ import yaml
 
 from tests import programs
 from tests.deploy.image import DOCKERFILE, VARIABLES
-from trimaran.node.config import FIELDS, load
+from trimaran.node.config import FIELDS
+from trimaran.node.config_loading import load
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy" / "compose"

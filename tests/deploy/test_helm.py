@@ -17,7 +17,8 @@ from tests.manual.test_command_lines import parse
 from tests.waiting import eventually
 from trimaran.api.access.sealing import read
 from trimaran.cluster.raft.membership import MEMBERS_MAX
-from trimaran.node.config import load, shard_ports
+from trimaran.node.config import shard_ports
+from trimaran.node.config_loading import load
 
 SET, SEAL = "StatefulSet/trimaran", "Secret/trimaran-seal-key"
 BACKUP = {"enabled": True, "destination": "/backups", "keySecret": "backup-key", "volume": {"emptyDir": {}}}

@@ -12,7 +12,8 @@ from tests.api.validated_requests import validator
 from trimaran.api.openapi.document import document, template
 from trimaran.api.routes import ROUTES
 from trimaran.cli.terminal.legacy_flags import RENAMED_FLAGS
-from trimaran.node.config import LEGACY_SETTINGS, RENAMED_SETTINGS
+from trimaran.node.config import LEGACY_SETTINGS
+from trimaran.node.config_loading import RENAMED_SETTINGS
 
 
 @pytest.mark.parametrize("name", PAGES)

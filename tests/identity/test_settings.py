@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from trimaran.api.input.issuers import IssuerSettings
-from trimaran.node.config import Config, ConfigError, load
+from trimaran.node.config import Config, ConfigError
+from trimaran.node.config_loading import load
 
 USUAL = {"issuer": "https://id.example.com/", "audience": "trimaran"}
 

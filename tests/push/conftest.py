@@ -14,7 +14,7 @@ from trimaran.api.access.sealing import SealFile, make
 from trimaran.api.app import HttpServer
 from trimaran.api.aws.sns.http_payloads import SnsPayloads
 from trimaran.api.gateway.context import GatewayContext
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.push import consumer, jobs, pusher, window
 from trimaran.api.push.allow_list import AllowList
 from trimaran.api.push.own_ports import OwnPorts

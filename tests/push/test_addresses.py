@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 from trimaran.api.push.allow_list import AllowList, Refusal
 from trimaran.api.push.endpoints import Endpoint, check_headers, parse_url
 from trimaran.api.push.sender import Destination
-from trimaran.node.config import ConfigError, load
+from trimaran.node.config import ConfigError
+from trimaran.node.config_loading import load
 
 PUBLIC = "1.1.1.1 172.32.0.0 100.128.0.0 223.255.255.255 2600::1 ::ffff:1.1.1.1 64:ff9b::101:101"
 PRIVATE = """127.0.0.1 127.255.255.254 10.0.0.0 172.16.0.1 172.31.255.255 192.168.1.1 100.64.0.1 198.18.0.1 192.0.0.8

@@ -19,7 +19,8 @@ from trimaran.api.push import address_checks
 from trimaran.api.push.allow_list import Refusal
 from trimaran.api.push.responses import Kind
 from trimaran.node.certificates import CA_CERT
-from trimaran.node.config import ConfigError, load
+from trimaran.node.config import ConfigError
+from trimaran.node.config_loading import load
 
 
 @asynccontextmanager

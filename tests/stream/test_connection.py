@@ -21,7 +21,7 @@ from tests.api.validated_requests import ask, send
 from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts, receipts, streams_of
 from tests.waiting import eventually
 from trimaran.api.app import HttpServer
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.stream import channel, pools
 from trimaran.api.stream.frames import FRAMES_MAX, MESSAGE_BYTES_MAX, REQUESTS_MAX
 from trimaran.api.stream.websocket import CloseCode

@@ -16,7 +16,8 @@ from trimaran.api.input.container import in_container
 from trimaran.api.input.values import format_size
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
 from trimaran.cli.terminal.output import UsageError, print_stderr
-from trimaran.node.config import FIELDS, LEGACY_SETTINGS, Config, ConfigError, admin_key, flag, load
+from trimaran.node.config import FIELDS, LEGACY_SETTINGS, Config, ConfigError, admin_key, flag
+from trimaran.node.config_loading import load
 
 
 def serve(**flags: Any) -> int:

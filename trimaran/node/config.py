@@ -1,34 +1,23 @@
-"""A node's settings, with their descriptions, defaults and validation.
-
-In order of precedence, a value comes from a flag (`--heartbeat-ms`), the environment (`TRIMARAN_HEARTBEAT_MS`), the
-TOML file named by `--config` (`heartbeat_ms = 100`), or the default. In the file, `tls_*` and `https_*` may also be
-written as the tables `[tls]` and `[https]`.
-
-An invalid value raises a `ConfigError` that names its source. If two settings conflict, it names both.
-"""
+"""A node's settings, with their descriptions, defaults and constraints. `config_loading` reads their values."""
 
 from __future__ import annotations
 
 import os
 import re
-import tomllib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, Any, Literal, get_args, get_origin
+from typing import Annotated, Any, Literal
 
 import msgspec
 
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.input.admin_key import AdminKey, read_admin_key
 from trimaran.api.input.container import in_container
-from trimaran.api.input.issuers import IssuerSettings, read_issuers
+from trimaran.api.input.issuers import IssuerSettings
 from trimaran.api.input.proxy import Proxy, read_proxy
-from trimaran.api.input.secret_values import hide_secrets
-from trimaran.api.input.text import decode_text, split_lines
-from trimaran.api.input.values import GIB, KIB, MIB, parse_bool, parse_by_name, parse_path
-from trimaran.api.push.allow_list import AllowList
+from trimaran.api.input.values import GIB, KIB, MIB
 from trimaran.cluster.raft.membership import MEMBERS_MAX
 from trimaran.storage.limits import OPERATION_BYTES_MAX, PUSH_TIMEOUT_MS_MAX
 
@@ -298,7 +287,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     def from_json(cls, data: bytes | str) -> Config:
         """Decode and validate the output of `to_json`. Raises `ConfigError`."""
         try:
-            config = msgspec.json.decode(data, type=cls, dec_hook=_decode_other)
+            config = msgspec.json.decode(data, type=cls, dec_hook=decode_path)
         except msgspec.MsgspecError as error:
             raise ConfigError(f"the configuration passed to a child process is invalid: {error}") from error
         check(config)
@@ -310,53 +299,6 @@ HTTPS_FILES = ("https_cert", "https_key")
 FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
 LEGACY_SETTINGS = ("journal_keep_bytes", "tls_insecure")
 """Settings of earlier releases: accepted as flags, in the environment and in the file, but never listed."""
-
-
-RENAMED_SETTINGS = {"room_reserve_bytes": "disk_reserve_bytes", "under_way_bytes_max": "in_flight_bytes_max"}
-"""Former names of settings, with their current names. The former ones are accepted, but never listed."""
-
-
-def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
-    """Merge flags, environment and file, and validate the result. Raises `ConfigError`.
-
-    `flags` holds only the flags that were given, by field name. Unknown `TRIMARAN_*` variables are ignored, because
-    service discovery sets some of its own.
-    """
-    given: dict[str, tuple[Any, str]] = {}
-    if file is not None:
-        given |= _by_current_name({name: (value, f"{name} in {file}") for name, value in _read(file).items()})
-    variables = {
-        variable.removeprefix("TRIMARAN_").lower(): (value, variable)
-        for variable, value in (environment or {}).items()
-        if variable.startswith("TRIMARAN_")
-    }
-    given |= {name: each for name, each in _by_current_name(variables).items() if name in FIELDS}
-    given |= {name: (value, flag(name)) for name, value in flags.items()}
-    try:
-        return _build(given, environment or {})
-    except ConfigError as error:
-        raise ConfigError(hide_secrets(str(error), (str(value) for value, _ in given.values()))) from None
-
-
-def _build(given: Mapping[str, tuple[Any, str]], environment: Mapping[str, str]) -> Config:
-    values = {name: _convert(name, value, source) for name, (value, source) in given.items()}
-    if "http" not in values and in_container(environment):
-        # A published port does not lead to the container's loopback address.
-        values = {"http": "*:7700", "plain_http": "https_cert" not in values} | values
-    if not values.get("raft"):
-        own = values.get("peers", {}).get(values.get("node", FIELDS["node"].default))
-        values |= {"raft": own} if own else {}
-    config = Config(**values)
-    check(config)
-    return config
-
-
-def _by_current_name(given: dict[str, tuple[Any, str]]) -> dict[str, tuple[Any, str]]:
-    """Replace former setting names. Raises `ConfigError` if a setting has different values under its two names."""
-    for old, new in RENAMED_SETTINGS.items():
-        if old in given and new in given and given[old][0] != given[new][0]:
-            raise ConfigError(f"{given[old][1]} is the former name of {given[new][1]}: remove one of them")
-    return {RENAMED_SETTINGS.get(name, name): each for name, each in given.items()}
 
 
 def flag(name: str) -> str:
@@ -494,70 +436,8 @@ def _check_order(config: Config) -> None:
         )
 
 
-def _read(file: Path) -> dict[str, Any]:
-    try:
-        values = tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))
-    except OSError as error:
-        raise ConfigError(f"--config {file} cannot be read: {error.strerror}") from error
-    except ValueError as error:
-        raise ConfigError(f"--config {file} is not valid TOML: {error}") from error
-    for kind in ("tls", "https"):
-        if isinstance(table := values.get(kind), dict):
-            del values[kind]
-            values |= {f"{kind}_{name}": value for name, value in table.items()}
-    unknown = [name for name in values if name not in FIELDS and name not in RENAMED_SETTINGS]
-    if unknown:
-        listed = ", ".join(name for name in FIELDS if name not in LEGACY_SETTINGS)
-        raise ConfigError(f"{unknown[0]} in {file} is not a setting; the settings are: {listed}")
-    return values
-
-
-def _convert(name: str, value: Any, source: str) -> Any:
-    kind = get_args(FIELDS[name].type)[0]
-    if name == "push_allow" and isinstance(value, list):
-        value = ",".join(map(str, value))
-    try:
-        if name == "oidc":
-            return read_issuers(value)
-        parsed = _parse_text(name, kind, value) if isinstance(value, str) else value
-    except ValueError as error:
-        raise ConfigError(f"{source}: {error}") from None
-    try:
-        return msgspec.convert(parsed, FIELDS[name].type, strict=False, dec_hook=_decode_other)
-    except msgspec.ValidationError as error:
-        choices = get_args(kind) if get_origin(kind) is Literal else ()
-        why = f"choose from {', '.join(choices)}" if choices else str(error).replace("`", "")
-        raise ConfigError(f"{source}: {value!r} is not allowed: {why}") from error
-
-
-def _parse_text(name: str, kind: Any, text: str) -> Any:
-    """Parse a setting's value as it was typed. Raises `ValueError`."""
-    if kind in (Path, Path | None):
-        return str(parse_path(text))
-    if name == "peers":
-        return _parse_peers(text)
-    if name == "push_allow":
-        return str(AllowList.parse(text))
-    if kind is bool:
-        return parse_bool(text)
-    if get_origin(kind) is Literal:
-        return text.strip().lower()
-    number = parse_by_name(name, text)
-    return text.strip() if number is None else number
-
-
-def _parse_peers(text: str) -> dict[str, str]:
-    peers: dict[str, str] = {}
-    for part in filter(None, (part.strip() for part in re.split("[,\n]", text))):
-        name, equals, address = (piece.strip() for piece in part.partition("="))
-        if not equals or name in peers:
-            why = "is given twice" if equals else "is not NAME=HOST:PORT"
-            raise ValueError(f"{part!r} {why}")
-        peers[name] = address
-    return peers
-
-
-def _decode_other(kind: type, value: Any) -> Any:
+def decode_path(kind: type, value: Any) -> Path:
+    """The decoding hook for the only type in `Config` that msgspec lacks."""
     if kind is Path and isinstance(value, str) and value:
         return Path(value)
     raise ValueError("expected a path")

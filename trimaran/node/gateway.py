@@ -13,7 +13,8 @@ from aiohttp.typedefs import Middleware
 
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import default_bytes
-from trimaran.api.http.request import HttpSettings, prepare
+from trimaran.api.http.request import prepare
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.container import in_container
 from trimaran.api.monitoring.metrics.routes import report_periodically

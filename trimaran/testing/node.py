@@ -11,7 +11,7 @@ from typing import cast
 import msgspec
 
 from trimaran.api.app import HttpServer
-from trimaran.api.http.request import HttpSettings
+from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.audit import AuditLog
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.links import Leader

@@ -18,7 +18,8 @@ from trimaran.cluster.runtime import supervisor
 from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
 from trimaran.cluster.runtime.supervisor import Child
 from trimaran.cluster.shards import tasks
-from trimaran.node.config import ConfigError, load, shard_ports
+from trimaran.node.config import ConfigError, shard_ports
+from trimaran.node.config_loading import load
 from trimaran.node.replicas import DataReplicas
 from trimaran.node.serve import _shard_config, check_replica_ports
 from trimaran.storage.records.shards import DataShard, ShardMap, Task

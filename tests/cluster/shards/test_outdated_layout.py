@@ -19,7 +19,7 @@ from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_l
 from trimaran.cluster.replica.side_files import remove_side_files, write_members
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.shards import tasks
-from trimaran.node.config import load
+from trimaran.node.config_loading import load
 from trimaran.node.replicas import DataReplicas
 from trimaran.node.serve import _shard_config
 from trimaran.storage.base.disk import STORE, UnusableError

@@ -21,7 +21,8 @@ from trimaran.cluster.backup.destination import Destination, Directory
 from trimaran.cluster.backup.errors import BackupError, ClusterUnavailableError
 from trimaran.cluster.backup.objects import Codec, read_key
 from trimaran.cluster.backup.space import SpaceCheck, no_check
-from trimaran.node.config import Config, ConfigError, load
+from trimaran.node.config import Config, ConfigError
+from trimaran.node.config_loading import load
 from trimaran.storage.base.key_file import StorageKeyError
 
 PROGRESS_S = 5.0

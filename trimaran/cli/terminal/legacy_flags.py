@@ -1,7 +1,7 @@
 """Translates the flags of earlier releases to today's before a command line is parsed. Help never shows them.
 
 To rename a flag, add a row to `RENAMED_FLAGS`, or to `LEGACY_FLAGS` if its value changes form. Renamed node settings
-are in `trimaran.node.config.RENAMED_SETTINGS`.
+are in `trimaran.node.config_loading.RENAMED_SETTINGS`.
 """
 
 from __future__ import annotations

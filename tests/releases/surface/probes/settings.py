@@ -11,7 +11,8 @@ import msgspec
 
 package = sys.argv[1].partition(".cli")[0]  # `api` or `trimaran.api` in the first releases
 config = importlib.import_module("trimaran.node.config" if package == "trimaran" else f"{package}.config")
-check = config.check
+loading = config if hasattr(config, "load") else importlib.import_module("trimaran.node.config_loading")
+check = loading.check
 
 COMBINATIONS = (
     {"http": "0.0.0.0:7700"},
@@ -37,25 +38,25 @@ def load(settings, source):
     """The loaded configuration, or None if it is refused."""
     try:
         if source == "environment":
-            return config.load({}, {f"TRIMARAN_{name.upper()}": str(value) for name, value in settings.items()})
+            return loading.load({}, {f"TRIMARAN_{name.upper()}": str(value) for name, value in settings.items()})
         with tempfile.NamedTemporaryFile("w") as file:
             file.writelines(f"{name} = {json.dumps(value)}\n" for name, value in settings.items())
             file.flush()
-            return config.load({}, {}, Path(file.name))
+            return loading.load({}, {}, Path(file.name))
     except config.ConfigError:
         return None
 
 
 def surface_for(release):
-    config.check = check
-    defaults, fields = config.load({}), msgspec.structs.fields(config.Config)
+    loading.check = check
+    defaults, fields = loading.load({}), msgspec.structs.fields(config.Config)
     # A setting that has become an alias has no default of its own.
     surface = {subject: {"undocumented": True} for subject in release if subject.startswith("default of ")}
     surface |= {f"default of {field.name}": {"value": str(getattr(defaults, field.name))} for field in fields}
     for settings in COMBINATIONS:
         if load(settings, "file"):
             surface[f"settings {json.dumps(settings)}"] = {}
-    config.check = lambda _: None
+    loading.check = lambda _: None
     if release:
         cases = [aspects["case"] for aspects in release.values() if "case" in aspects]
     else:
