@@ -19,7 +19,8 @@ from trimaran.tasks.runtime.suspects import POSTPONED, PROCESS_ENDED
 from trimaran.testing import InMemoryCluster
 
 ROOT = Path(__file__).parents[2]
-_TEXT = r"""(?:str\()?(?:[\w.]*\b(?:detail|remedy|title|trouble|not_ready_reason)\b|[\w.]+(?:\[|\.get\()"(?:detail|remedy|title)")"""
+_FIELDS = "detail|remedy|title|trouble|not_ready_reason"
+_TEXT = rf"""(?:str\()?(?:[\w.]*\b(?:{_FIELDS})\b|[\w.]+(?:\[|\.get\()"(?:detail|remedy|title)")"""
 _ERROR = r"str\((?:error|rejection|refused|failure|problem)[\w.]*\)"
 SEARCH = re.compile(
     rf"""(?:"[^"]+"|(?<!for )\b[\w.]+) (?:not )?in \(?(?:{_TEXT}|{_ERROR})"""
@@ -43,7 +44,7 @@ ALLOWED = {
 def test_source_does_not_search_the_text_of_errors():
     paths = [path for name in ("api", "cluster", "storage", "trimaran") for path in (ROOT / name).rglob("*.py")]
     is_candidate = re.compile(r" in |[sS][wW]ith\(|\.includes|\.match").search
-    names_text = re.compile(r"detail|remedy|title|trouble|not_ready_reason|str\(|\.message").search
+    names_text = re.compile(rf"{_FIELDS}|str\(|\.message").search
     for path in [*paths, *(ROOT / "clients/typescript/src").glob("*.ts")]:
         lines = filter(names_text, filter(is_candidate, path.read_text().splitlines()))
         found = [line for line in lines if SEARCH.search(line) and not line.lstrip().startswith(("#", '"""'))]

@@ -86,7 +86,7 @@ class _Reader(threading.Thread):
                 self._error = str(error)
 
     @property
-    def trouble(self) -> str:
+    def stale_reason(self) -> str:
         """Why the data is out of date, or "" if it is current."""
         if not self._error and self._readings.silence_s < self._every_s + LATE_S:
             return ""
@@ -99,7 +99,7 @@ def _watch(console: Console, readings: Readings, view: View, every_s: float) -> 
     with _single_keys() as keys, console.screen() as screen:
         while True:
             width, height = console.size
-            lines = draw(readings, view, width, height - 1, reader.trouble)
+            lines = draw(readings, view, width, height - 1, reader.stale_reason)
             lines += [*[Text()] * (height - 1 - len(lines)), _footer(view)]
             screen.update(Text("\n", no_wrap=True, overflow="ellipsis").join(lines))
             if select.select([keys], [], [], DRAW_S)[0]:

@@ -38,16 +38,14 @@ class View(NamedTuple):
     order: Order = "ready"
 
 
-def draw(readings: Readings, view: View, width: int, height: int | None, trouble: str = "") -> list[Text]:
-    """Lay out the screen's lines, without truncation if `height` is None. `trouble` says why the data is out of
-    date.
-    """
-    lines = [line(trouble, "bold white on red")] if trouble else []
+def draw(readings: Readings, view: View, width: int, height: int | None, stale_reason: str = "") -> list[Text]:
+    """Lay out the screen's lines, without truncation if `height` is None. `stale_reason` marks outdated data."""
+    lines = [line(stale_reason, "bold white on red")] if stale_reason else []
     lines.append(_nodes(readings.cluster))
     if data_shards := readings.cluster["shards"][1:]:
         lines.append(_shards(data_shards))
     problems = list(_problems(readings.problems, None if height is None else max(1, height // 8)))
-    lines += problems or ([] if trouble else [line("No problems found.", "green")])
+    lines += problems or ([] if stale_reason else [line("No problems found.", "green")])
     rows = [row for row in readings.rows if view.part in row.name]
     lines += [Text(), line(f"{_totals(rows)} ({_duration(readings.rows_age_s)} ago)")]
     shown = _first(rows, view.order, len(rows) if height is None else max(0, height - len(lines) - 1))
