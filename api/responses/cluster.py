@@ -68,24 +68,6 @@ class ScrubStartedOut(TypedDict):
     failures: NotRequired[list[ShardFailure]]
 
 
-class ShardDigest(TypedDict):
-    shard: int
-    applied_index: int
-    digest: str
-    records: int
-
-
-class DigestOut(TypedDict):
-    node: str
-    shards: list[ShardDigest]
-    failures: NotRequired[list[ShardFailure]]
-
-
-class MemberOut(TypedDict):
-    name: str
-    address: NotRequired[str]
-
-
 class ReplicaOut(TypedDict):
     node: str
     address: str

@@ -82,20 +82,6 @@ class FlowOut(TypedDict):
     samples: list[FlowSampleOut]
 
 
-class HolderOut(TypedDict):
-    consumer: str
-    leased: int
-    message_id: int
-    since: str
-    until: str
-    address: str
-
-
-class HoldersOut(TypedDict):
-    holders: list[HolderOut]
-    more: int
-
-
 class WaitingConsumerOut(TypedDict):
     consumer: str
     receives: int

@@ -22,10 +22,6 @@ class PushTargetOut(TypedDict):
     secret: NotRequired[str]
 
 
-class PushTargetsOut(TypedDict):
-    push_targets: list[PushTargetOut]
-
-
 class PushTrialOut(TypedDict):
     delivered: bool
     status: int | None

@@ -426,6 +426,11 @@ class SchedulePutOut(TypedDict):
     next: list[str]
 
 
+class RegistrationPutOut(TypedDict):
+    id: str
+    changed: bool
+
+
 class RegistrationOut(TypedDict):
     id: str
     name: str
@@ -433,19 +438,6 @@ class RegistrationOut(TypedDict):
     registered: str
     seen: str | None
     waiting: NotRequired[int]
-
-
-class ProducersOut(TypedDict):
-    producers: list[RegistrationOut]
-
-
-class RegistrationPutOut(TypedDict):
-    id: str
-    changed: bool
-
-
-class ConsumersOut(TypedDict):
-    consumers: list[RegistrationOut]
 
 
 class QuotaIn(TypedDict):
@@ -480,16 +472,6 @@ class QuotaPutOut(TypedDict):
     limits: QuotaIn
 
 
-class PushCheckOut(TypedDict):
-    differences: list[str]
-    not_compared: NotRequired[list[str]]
-    rotation_refused: NotRequired[bool]
-
-
-class ScheduleCheckOut(TypedDict):
-    settings: dict[str, Any]
-
-
 class OwnerOut(TypedDict):
     resource: str
     scope: list[str]
@@ -500,11 +482,3 @@ class OwnerOut(TypedDict):
 
 class OwnersOut(TypedDict):
     owners: list[OwnerOut]
-
-
-class TemporaryKeyOut(TypedDict):
-    id: str
-    secret: str
-    holder: str
-    expires: str
-    lifetime_ms: int

@@ -4,32 +4,6 @@
 from typing import Literal, NotRequired, TypedDict
 
 
-class FailedStepOut(TypedDict):
-    node: int
-    name: str
-    reason: str
-    removed: bool
-    tolerated: bool
-    queue: NotRequired[str]
-    message_id: NotRequired[int]
-
-
-class ResultItemOut(TypedDict):
-    result: NotRequired[str]
-    members: NotRequired[int]
-    failure: NotRequired[FailedStepOut]
-
-
-class ResultPageOut(TypedDict):
-    items: list[ResultItemOut]
-    next: NotRequired[int]
-
-
-class WorkflowUploadedOut(TypedDict):
-    uploaded: int
-    nodes: int
-
-
 class StepCountsOut(TypedDict):
     total: int
     waiting: int
@@ -55,6 +29,16 @@ class WorkflowsOut(TypedDict):
     workflows: list[WorkflowSummaryOut]
     next: NotRequired[int]
     omitted: NotRequired[int]
+
+
+class FailedStepOut(TypedDict):
+    node: int
+    name: str
+    reason: str
+    removed: bool
+    tolerated: bool
+    queue: NotRequired[str]
+    message_id: NotRequired[int]
 
 
 class WorkflowOut(TypedDict):

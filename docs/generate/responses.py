@@ -25,6 +25,20 @@ _SUBJECTS = {
     "resources": ("queues, messages and the other resources", ("",)),
 }
 """Each module's subject, and the prefixes of the modules that define its types. The first match applies."""
+_UNREAD = {
+    "ConsumersOut",
+    "DigestOut",
+    "HoldersOut",
+    "MemberOut",
+    "ProducersOut",
+    "PushCheckOut",
+    "PushTargetsOut",
+    "ResultPageOut",
+    "ScheduleCheckOut",
+    "TemporaryKeyOut",
+    "WorkflowUploadedOut",
+}
+"""Responses whose types neither the command line nor the console uses. Remove a name to generate its type."""
 _PACKAGE_HEAD = '''"""The responses of the native API as decoded documents, for the command line and the console.
 
 `make reference` generates this package from the types of the same names in the routes. Do not edit it. A node of an
@@ -55,7 +69,8 @@ def render() -> dict[str, str]:
     classes = _Classes()
     for route in ROUTES:
         for response in route.responses.values() if route.path.startswith("/v1/") else ():
-            classes.annotation(types.type_info(response))
+            if getattr(response, "__name__", "") not in _UNREAD:
+                classes.annotation(types.type_info(response))
     exports = "".join(f"from trimaran.api.responses.{name} import *\n" for name in sorted(_SUBJECTS))
     modules = {f"{name}.py": _render_module(name, classes.sources) for name in _SUBJECTS}
     return modules | {"__init__.py": _PACKAGE_HEAD + exports}
