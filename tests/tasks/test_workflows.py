@@ -442,3 +442,14 @@ async def test_previous_result_can_be_an_item_of_variadic_arguments(has_record):
             collect.signature.read(body)  # as a worker of release 0.3.0 does
         with pytest.raises(TypeError, match="PREVIOUS can only be a whole argument"):
             await app.chain(t.same.bind(7), t.same.bind([PREVIOUS])).aenqueue()
+
+
+async def test_workflow_fallback_can_be_refused(without_record):
+    app = App(workflow_fallback=False)
+    step = app.task(name="step")(lambda: None)
+    async with InMemoryCluster(app) as client:
+        await client.queue("tasks").create()
+        with pytest.raises(Conflict) as raised:
+            await app.chain(step.bind(), step.bind()).aenqueue()
+        assert "finish the upgrade" in raised.value.remedy
+        assert await client.queue("tasks").peek() == []

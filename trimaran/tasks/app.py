@@ -80,6 +80,8 @@ class App(Aliased):
             never collapse. By default, all tasks of a queue share their keys.
         strict_names: Whether registering a function's name twice raises `ValueError`. By default, the second task
             replaces the first, with a warning. A module or a notebook cell can always be run again.
+        workflow_fallback: Whether a workflow that the cluster refuses to record runs on the fallback engine, with a
+            warning. If false, `enqueue` raises the cluster's error.
         outbox: The SQLAlchemy URL or blocking `Engine` of a database whose outbox `trimaran work` relays. It does not
             affect `Task.enqueue`.
     """
@@ -96,6 +98,7 @@ class App(Aliased):
         enqueue_timeout: Duration | None = None,
         unique_per_task: bool = False,
         strict_names: bool = False,
+        workflow_fallback: bool = True,
         outbox: str | URL | Engine | Database | None = None,
     ) -> None:
         self.enqueue_timeout_s = None if enqueue_timeout is None else milliseconds(enqueue_timeout) / 1000
@@ -105,6 +108,7 @@ class App(Aliased):
         self.queues = dict(queues or {})
         self.unique_per_task = unique_per_task
         self._strict_names = strict_names
+        self.workflow_fallback = workflow_fallback
         self.outbox = outbox
         self._origins: dict[str, Origin] = {}
         self.middleware = [*tracing.middleware(), *middleware]

@@ -28,6 +28,7 @@ class Producer(Protocol):
 
     enqueue_timeout_s: float | None
     unique_per_task: bool
+    workflow_fallback: bool
     collisions: Collisions
 
     def apply_middleware(self, call: Call, handler: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:

@@ -26,7 +26,7 @@ async def upload(app: Producer, client: AsyncClient, plan: Plan) -> str:
         if (remedy := _remedy(rejection)) is None:
             raise
         rejection.remedy = remedy
-        if plan.allows_failures:
+        if plan.allows_failures or not app.workflow_fallback:
             raise
         message, handle_id = first_message(plan)
         try:
