@@ -39,7 +39,6 @@ class SqsShortcut(Shortcut):
         self._new_call = endpoint.call_factory(request, self.grant, SQS.name, self._action)
 
     def part(self, values: list[str], body: bytes) -> Part | None:
-        """See `Shortcut`."""
         params = SQS_JSON.read(self._action, body)
         if type(params) is shapes.DeleteMessage:
             return settle.part_of(params)
@@ -48,11 +47,9 @@ class SqsShortcut(Shortcut):
         return None if ids is None else send.part_of(params, endpoint.read_invocation(self.headers(values), body), ids)
 
     def content(self, part: Part, result: Any) -> Content:
-        """See `Shortcut`."""
         return msgspec.json.encode(send.sent_shape(part, result)) if isinstance(part, send.MessagePart) else b""
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
-        """See `Shortcut`."""
         params = SQS_JSON.read(self._action, body)
         # A receive uses its invocation only to repeat an attempt.
         is_plain_receive = type(params) is shapes.ReceiveMessage and params.receive_request_attempt_id is None
@@ -61,5 +58,4 @@ class SqsShortcut(Shortcut):
         return (await endpoint.execute(call, reservation, SQS_JSON, self._action, params, "")).body
 
     def refusal(self, error: Exception) -> web.Response:
-        """See `Shortcut`."""
         return endpoint.error_response(error, SQS_JSON, new_request_id())
