@@ -33,8 +33,8 @@ import uvloop
 from benchmarks.versus.stream import BINARY, HANDSHAKE, masked
 from trimaran.api.app import HttpServer
 from trimaran.api.gateway.receipts import receipt
-from trimaran.api.http.request import HttpSettings
 from trimaran.api.http.server import GuardedServer
+from trimaran.api.http.settings import HttpSettings
 from trimaran.api.stream import streams
 from trimaran.cli.terminal.output import print_line, print_table
 from trimaran.cluster.client.reply import Reply
