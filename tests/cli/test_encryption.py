@@ -103,26 +103,12 @@ def test_status_of_a_release_without_encryption_says_so(monkeypatch):
 
 
 def test_may_stop_refuses_only_the_node_that_lacks_a_key():
-    poller, lacking = SimpleNamespace(elapsed_s=upgrade.KEY_REPORT_S), Cluster(state="key-missing")
-    storage, seal = upgrade._missing_keys(lacking, "n1", poller)
+    lacking = Cluster(state="key-missing")
+    storage, seal = upgrade._missing_keys(lacking, "n1")
     assert "--ignore-missing-key" in storage
     assert ("keys reset" in seal, "empty disk" in seal) == (True, False)
     for cluster, node in ((lacking, "n2"), (Cluster(state="behind"), "n1"), (Cluster(refusal=404), "n1")):
-        assert not upgrade._missing_keys(cluster, node, poller)
-
-
-@pytest.mark.parametrize(("elapsed_s", "reasons"), [(upgrade.KEY_REPORT_S, 2), (upgrade.KEY_CHECK_TIMEOUT_S, 0)])
-def test_may_stop_waits_for_a_busy_nodes_next_check_until_its_timeout(monkeypatch, elapsed_s, reasons):
-    cluster, checks = Cluster(), iter([(7, "current"), (7, "current"), (8, "current"), (9, "key-missing")])
-
-    def read(client):
-        node = cluster.use["nodes"][0]
-        node["check_number"], node["state"] = next(checks)
-        return client.request("GET", "") | {"key_id": "key"}
-
-    monkeypatch.setattr(upgrade, "read_key_status", read)
-    monkeypatch.setattr(upgrade, "KEY_POLL_S", 0)
-    assert len(upgrade._missing_keys(cluster, "n1", SimpleNamespace(elapsed_s=elapsed_s))) == reasons
+        assert not upgrade._missing_keys(cluster, node)
 
 
 @pytest.mark.parametrize("setting", ["tls_ca", "tls_cert", "tls_key", "https_cert", "https_key"])
@@ -133,11 +119,11 @@ def test_may_stop_refuses_a_node_that_has_lost_a_tls_file(certs, setting):
     check = TlsFileCheck(Config(node="n1", raft="127.0.0.1:7800", **files))
     assert not check.notices()
     away = files[setting].rename(certs / "away")
-    cluster, poller = Cluster(), SimpleNamespace(elapsed_s=upgrade.KEY_REPORT_S)
+    cluster = Cluster()
     cluster.problems = [asdict(each) for each in check.notices()]
-    (reason,) = upgrade._missing_keys(cluster, "n1", poller)
+    (reason,) = upgrade._missing_keys(cluster, "n1")
     assert (cluster.problems[0]["severity"], str(files[setting]) in reason) == ("critical", True)
-    assert not upgrade._missing_keys(cluster, "n2", poller)
+    assert not upgrade._missing_keys(cluster, "n2")
     away.rename(files[setting])
     assert not check.notices()
 

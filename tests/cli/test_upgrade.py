@@ -73,6 +73,25 @@ def test_may_stop_refuses_while_the_majority_needs_the_node(script, capsys, n3, 
     assert run(["cluster", "may-stop", "n3"]) == 0
 
 
+@pytest.mark.parametrize(
+    ("check_s", "n3_fails_s", "reasons"),
+    [(1, 99, ["lost"]), (4, 99, ["lost"]), (99, 99, []), (99, 9, ["n3"])],
+    ids=["idle", "busy", "frozen", "frozen, and a peer fails meanwhile"],
+)
+def test_may_stop_decides_after_a_new_check_of_the_key_files(script, monkeypatch, capsys, check_s, n3_fails_s, reasons):
+    def request(method, path, returns):
+        checks = int(script.now_s // check_s)
+        state = "key-missing" if checks >= 2 else "current"  # the first check had read the file before its loss
+        node = {"node": "n2", "state": state, "check_number": 7 + checks, "next_step": "lost"}
+        keys = {"key_id": "key", "nodes": [node], "problems": []}
+        return three(reachable=script.now_s < n3_fails_s) if path == "/v1/cluster" else keys
+
+    script.request = request
+    monkeypatch.setattr(upgrade, "time", script)
+    assert run(["cluster", "may-stop", "n2", "--json"]) == len(reasons)
+    assert [each.split()[0] for each in json.loads(capsys.readouterr().out)["reasons"]] == reasons
+
+
 def test_may_stop_counts_only_voters_and_tolerates_one_failure_of_five(script):
     down = member("n4", reachable=False)
     script.answers = [cluster(*three()["nodes"], down, member("n5"))]

@@ -6,12 +6,13 @@ They treat missing fields and routes as those of release 0.1.0, so they also wor
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from math import inf
 from typing import Annotated, TypedDict
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import EncryptionOut, LevelOut, NodeStatus, ProblemsOut, Status
+from trimaran.api.responses import LevelOut, NodeStatus, ProblemsOut, Status
 from trimaran.cli.setup.encryption import read_key_status
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
@@ -106,11 +107,14 @@ def may_stop(
 
 def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: bool) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
+    if not ignores_keys:
+        with suppress(Unavailable):  # the poller reports an outage
+            _wait_for_key_check(client, node)
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
     shown: list[str] = []
     for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
-        reasons = [] if ignores_keys else _missing_keys(client, node, poller)
+        reasons = [] if ignores_keys else _missing_keys(client, node)
         reasons += ["the shards are being changed"] if cluster.get("shards_changing") else []
         for shard in replicas_by_shard(cluster):
             needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
@@ -122,24 +126,25 @@ def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: boo
     return reasons
 
 
-def _current_keys(client: Client, node: str, poller: Poller) -> EncryptionOut | None:
-    """Read the key status once `node` has checked its files again."""
+def _wait_for_key_check(client: Client, node: str) -> None:
+    """Wait until `node` has checked its key files again. A node that has stopped checking may need the restart."""
+    began_s = time.monotonic()
     first = 0
     while (found := read_key_status(client)) is not None:
         has_keys = found["key_id"] or ("seal" in found and found["seal"]["keys"])
         number = sum(each.get("check_number", 0) for each in found["nodes"] if each["node"] == node)
         first = first or number
-        # The next check may have begun before this command. Older releases do not number their checks.
-        if not has_keys or number >= first + 2 or poller.elapsed_s >= (KEY_CHECK_TIMEOUT_S if number else KEY_REPORT_S):
-            break
+        # Older releases do not number their checks. The next check may have begun before this command.
+        timeout_s = KEY_CHECK_TIMEOUT_S if number else KEY_REPORT_S
+        if not has_keys or number >= first + 2 or time.monotonic() - began_s >= timeout_s:
+            return
         time.sleep(KEY_POLL_S)
-    return found
 
 
-def _missing_keys(client: Client, node: str, poller: Poller) -> list[str]:
+def _missing_keys(client: Client, node: str) -> list[str]:
     """Return why the node could not start again with its key files and certificates."""
     try:
-        if (found := _current_keys(client, node, poller)) is None:
+        if (found := read_key_status(client)) is None:
             return []
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:
