@@ -18,6 +18,8 @@ from trimaran.api.hot_path.shortcut import Layout, Shortcut
 KnownHead = tuple[Shortcut, list[str], int]
 SHORTCUTS_MAX = 4096
 """Most shortcuts in the cache. Each takes 3 to 12 KiB, plus its `sigv4.Verifier` if it is signed."""
+LAYOUT_LINES_MAX = 24
+"""Longer heads get no layout, because each line adds 200 bytes to it, and 0.1 ms to its compilation."""
 HEAD_BYTES_MAX = 4096
 FIXED_HEADERS = (
     "Accept|Authorization|Connection|Content-Type|Host|Origin|Proxy-Connection|Sec-Fetch-Site|User-Agent|"
@@ -45,7 +47,8 @@ class Shortcuts:
         shape, values = _separate(remote, list(found.groups())) if found else _split(remote, data[:end])
         if (shortcut := self._known.get(shape)) is None:
             return self.find(remote, data, None) if found else None
-        if shortcut.is_signed and shortcut.layout is None:  # other heads are short, or repeat exactly
+        # Unsigned heads are short, or repeat exactly.
+        if shortcut.is_signed and shortcut.layout is None and data.count(b"\n", 0, end) <= LAYOUT_LINES_MAX:
             shortcut.layout = _layout_of(shape)
         return shortcut, values, end
 
