@@ -90,6 +90,7 @@ class DiskStore:
     `identity` names the replica; a directory that was first opened with a different identity is rejected.
     An encrypted store needs its key among `keys`. A new store is encrypted with the first of them.
     With `held`, a commit into a deleted file fails, and `close` writes deleted files back.
+    Without `runs_rules`, the store has no `key_index`, whose pages take time to read and may be damaged.
 
     `on_migration(old, new)` is called before a store of an older format is migrated, and
     `on_migration_progress(done_bytes, all_bytes)` periodically during the migration. `on_checkpoint(seconds)` is called
@@ -112,7 +113,9 @@ class DiskStore:
         on_migration_progress: Callable[[int, int], None] = lambda done_bytes, all_bytes: None,
         on_checkpoint: Callable[[float], None] = lambda seconds: None,
         held: HeldFiles | None = None,
+        runs_rules: bool = True,
     ) -> None:
+        self._runs_rules = runs_rules
         self._held = held
         self._log_path = str(directory / STORE / LOG)
         self._on_checkpoint = on_checkpoint
@@ -142,9 +145,10 @@ class DiskStore:
 
     def _open(self, identity: str, bytes_max: int, keys: Sequence[StorageKey]) -> None:
         self._state = open_state(self._directory, identity, bytes_max, keys)
-        self.key_index = self._state.key_index
         checkpoint = self._state.checkpoint
         try:
+            if self._runs_rules:
+                self.key_index = self._state.build_key_index()
             key = find_key(self._directory, keys)
             self.is_encrypted = key is not None
             self.key_id = "" if key is None else key.id
@@ -439,7 +443,8 @@ class DiskStore:
                 self._checkpoint()
         self._log.close()
         self._witness.close()
-        self.key_index.clear()
+        if self._runs_rules:
+            self.key_index.clear()
         self._state.close()
         self._guard.stop(StorageFailure("the store is closed"))
         self._release()

@@ -114,21 +114,21 @@ class LmdbState:
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
             """The description of the log stored with the last checkpoint."""
-            self.key_index = self._build_key_index()
-        except (DamageError, Error):
+        except DamageError:
             self.close()
             raise
         self.changes = 0
         """Number of records written since the last checkpoint."""
         self._hot: dict[bytes, bytes] = {}
         """Write-back cache of hot records. It is flushed before any ordered lookup that could see them."""
+        self._key_index = KeyIndex()
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
         """Bytes allocated after the last page, as of the last `reserve`."""
 
-    def _build_key_index(self) -> KeyIndex:
+    def build_key_index(self) -> KeyIndex:
         """Index the appended records. Their values are not read, so a damaged one does not prevent the opening."""
-        index = KeyIndex()
+        index = self._key_index = KeyIndex()
         cursor = self._txn.cursor(db=self._state)
         stored_keys = map(bytes, cursor.iternext(values=False) if cursor.set_range(APPENDED) else ())
         while part := list(islice(stored_keys, 10_000)):
@@ -171,7 +171,7 @@ class LmdbState:
         if key < APPENDED:
             self._txn.put(key, self._encode(key, value), db=self._state)
         elif self._txn.replace(key, self._encode(key, value), self._state) is None:
-            self.key_index.add((key,))
+            self._key_index.add((key,))
         self.changes += 1
 
     def delete(self, key: bytes) -> None:
@@ -181,7 +181,7 @@ class LmdbState:
             if not self._txn.delete(key, db=self._state):
                 self._check_absence(self._txn.cursor(db=self._state), key)
             elif key >= APPENDED:
-                self.key_index.remove(key)
+                self._key_index.remove(key)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:

@@ -84,6 +84,12 @@ def memberships(data: Path) -> list[Membership]:
         return [found.membership for found in node.summarize()]
 
 
+def test_recover_does_not_read_the_pages_of_idempotency_keys(data, capsys, monkeypatch):
+    """LMDB aborts the process at a damaged page."""
+    monkeypatch.delattr("trimaran.storage.database.lmdb_state.LmdbState.build_key_index")
+    assert recover(data, capsys, monkeypatch)[0] == 0
+
+
 def test_recover_shows_the_state_and_changes_nothing(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
