@@ -41,6 +41,7 @@ class ScheduledWork:
         self._indexing = indexing
         self._matching = matching
         self._running_timers = self._redriving = False
+        self._timers_run_ms = inf
         self._step: StepRedrive | None = None
         """The next redrive step, once the search has found it."""
         self._nacks: list[Nack] = []
@@ -96,9 +97,10 @@ class ScheduledWork:
             return []
         items = [encode_item(0, 0, nack) for nack in self._nacks]
         self._nacks.clear()
-        due_ms = None if self._running_timers else next_timer_ms(self._state)
+        due_ms = None if self._running_timers else next_timer_ms(self._state, self._timers_run_ms)
         if due_ms is not None and due_ms <= now_ms:
             self._running_timers = True
+            self._timers_run_ms = now_ms
             items.append(encode_item(0, 0, RunTimers(TIMER_STEPS_MAX)))
         items.extend(self._occurrences.due(now_ms, blocked_reason))
         if self._step is not None:
@@ -118,7 +120,7 @@ class ScheduledWork:
         if is_cluster_paused(self._state):
             return inf
         dues_ms = (
-            None if self._running_timers else next_timer_ms(self._state),
+            None if self._running_timers else next_timer_ms(self._state, self._timers_run_ms),
             None if self._redriving else redrive.next_step_ms(self._state),
             self._occurrences.next_ms(),
             0 if self._indexing.is_due or self._nacks else None,

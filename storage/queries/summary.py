@@ -3,19 +3,31 @@
 from __future__ import annotations
 
 import hashlib
+from math import inf
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.work import identifiers
 
+CLEANUP_INTERVAL_MS = 250
+_CLEANUPS = (keys.TIMER_KEYS, keys.TIMER_DEDUP, keys.TIMER_TOPIC_DEDUP)
+_POSTPONED_TURNS_MAX = 16
 
-def next_timer_ms(state: State) -> int | None:
-    """Find when timers must run next (cluster time). That may be before a timer is due: see `storage.work.lanes`."""
+
+def next_timer_ms(state: State, last_run_ms: float = inf) -> int | None:
+    """Find when timers must run next (cluster time). That may be before a timer is due: see `storage.work.lanes`.
+
+    Idempotency keys and dedup ids that expire after `last_run_ms` wait until `CLEANUP_INTERVAL_MS` after it. Otherwise
+    each entry that has stored some would later cost a second entry, with a disk sync on every replica.
+    """
     timer = state.first(keys.TIMERS)
-    turn = state.first(keys.TURNS)
     dues_ms = [keys.read_timer(timer[0])[0]] if timer else []
-    if turn:
-        dues_ms.append(keys.read_turn(turn[0])[0])
+    for postponed, (key, _) in enumerate(state.scan(keys.TURNS)):
+        turn_ms, lane = keys.read_turn(key)
+        may_wait = lane[:1] in _CLEANUPS and 0 < turn_ms - last_run_ms < CLEANUP_INTERVAL_MS
+        if not may_wait or postponed == _POSTPONED_TURNS_MAX:
+            return min([*dues_ms, turn_ms])
+        dues_ms.append(int(last_run_ms) + CLEANUP_INTERVAL_MS)
     return min(dues_ms, default=None)
 
 
