@@ -81,7 +81,7 @@ class Load:
         match self._kind:
             case "idempotency":
                 # Four access keys, so that none gets the shorter window at six million keys.
-                owner = str(self.store.last_index % 4)
+                owner = str(names[0][0] % 4)
                 return Send("q", len(names), keys=[SendKey(at, 1, name, name, owner) for at, name in enumerate(names)])
             case "dedup":
                 options = [Options(dedup_id=name.hex()) for name in names]
