@@ -45,9 +45,7 @@ CPU_SHARE = 0.1
 """Fraction of one core that a scrub may use."""
 
 DIGEST_TIMEOUT_S = 10.0
-"""How long the next marker waits for missing digests, and how long digests may differ without a majority before that is
-reported.
-"""
+"""How long the next marker, and the report that no majority agrees, wait for missing digests."""
 
 DIGESTS_KEPT = 8
 """Number of undisputed markers, and of disputed ones, whose digests are kept. Replicas may be this many spans apart."""
@@ -214,8 +212,8 @@ class Scrub:
             self.damage = str(error)
             self.damaged_entries = error.entries
             return
+        self._count_finished_pass(now_ms)  # first, so that no report pairs this pass with an earlier one's verdict
         self._compare_digests(now_s)
-        self._count_finished_pass(now_ms)
 
     def _start_digest(self, now_s: float) -> None:
         assert self._marker is not None
@@ -332,7 +330,7 @@ class Scrub:
             digest, count = counts.most_common(1)[0] if counts else (b"", 0)
             if 2 * count > len(voters):
                 self._apply_majority(index, votes, digest)
-            elif now_s - votes.since_s > DIGEST_TIMEOUT_S or self.disagreement is not None:
+            elif counts.total() == len(voters) or now_s - votes.since_s > DIGEST_TIMEOUT_S or self.disagreement:
                 listed = ", ".join(f"{node}: {found.hex()}" for node, found in sorted(votes.digests.items()))
                 disagreement = f"the replicas' states differ at entry {index}, and no majority agrees ({listed})"
         if disagreement is not None and disagreement != self.disagreement:

@@ -158,6 +158,17 @@ def test_digests_of_recent_markers_and_recent_disputes_are_resent(own_is_dispute
         assert scrub.mail == [("b", Digest(3, 5, 1000, FORMAT_MIN, b"x"))] * is_kept
 
 
+def test_finished_pass_and_its_verdict_are_reported_in_the_same_tick():
+    """`trimaran scrub` takes its result from the first report that shows the pass as finished."""
+    scrub = Rig()
+    scrub.hear(b=b"y", c=b"z")
+    for passes, states_differ in (1, True), (2, False):
+        scrub.end(scrub.checks[-1])
+        scrub.end(scrub.spans[-1])
+        assert (scrub.counters.passes, bool(scrub.disagreement)) == (passes, states_differ)
+        scrub.mark(6, 2000)
+
+
 def test_disagreement_lasts_until_a_later_pass_has_finished():
     scrub = Rig()
     scrub.hear(b=b"y")
