@@ -51,7 +51,7 @@ async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -
     await deploy(site)
     await renew_certificate(site)
     manage_quotas(site)
-    manage_access_keys(site)
+    await manage_access_keys(site)
     await monitor(site)
 
 
@@ -104,7 +104,7 @@ def manage_quotas(site: Site) -> None:
     assert not page.unused
 
 
-def manage_access_keys(site: Site) -> None:
+async def manage_access_keys(site: Site) -> None:
     page = Page("access-keys.md")
     listed = site.run(page.take("Create, list and revoke"))
     assert "billing" in listed
@@ -114,7 +114,13 @@ def manage_access_keys(site: Site) -> None:
     created = site.run(page.take("Trust"))
     assert "It has no secret" in created
     assert "refunds" in site.run(page.take("Edit a key").replace(KEY_ID, re.search("TRI[A-Z2-7]{17}", created)[0]))
-    site.run(f"trimaran keys revoke {re.search('TRI[A-Z2-7]{17}', created)[0]}")  # no node has its issuer
+
+    def reports_unknown_issuer() -> bool:
+        return "which no node has" in site.run("trimaran doctor || true")
+
+    await eventually(reports_unknown_issuer)
+    site.run(f"trimaran keys revoke {re.search('TRI[A-Z2-7]{17}', created)[0]}")
+    await eventually(lambda: not reports_unknown_issuer(), "every node has checked the keys again")
     assert "rotated" in site.run(page.take("Rotate the SNS"))
     assert site.run(page.take("Configure the first key") + "stat -c %a admin.key").strip() == "600"
     assert not page.unused
