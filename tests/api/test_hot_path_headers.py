@@ -34,7 +34,7 @@ from tests.api.wires import (
     with_headers,
 )
 from trimaran.api.gateway.receipts import receipt
-from trimaran.api.hot_path.shapes import FIXED_HEADERS
+from trimaran.api.hot_path.shapes import FIXED_HEADERS, LAYOUT_LINES_MAX
 from trimaran.api.hot_path.sqs import TARGETS
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
@@ -208,6 +208,15 @@ async def test_hot_path_verifies_each_signature(locked: Gateway, asked: bytes, o
     assert await served(locked, good) == (ok, "hot")
     locked.client._apply(RevokeAccessKey(OTHER))
     assert await is_refused(locked, good)
+
+
+@pytest.mark.parametrize(("lines", "has_layout"), [(LAYOUT_LINES_MAX, True), (LAYOUT_LINES_MAX + 1, False)])
+async def test_hot_path_compiles_no_layout_for_a_long_head(locked: Gateway, lines: int, has_layout: bool) -> None:
+    missing = lines - signed(SEND()).count(b"\r\n")
+    asked = signed(SEND(*(f"X-Note-{number}: a" for number in range(missing))))
+    assert [await served(locked, asked) for _ in range(2)] == [(201, "usual"), (201, "hot")]
+    (shortcut,) = locked._server._shortcuts._known.values()
+    assert (shortcut.layout is not None) == has_layout
 
 
 @both
