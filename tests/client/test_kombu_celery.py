@@ -206,6 +206,7 @@ app = celery.Celery(broker=sys.argv[1])
 app.control.ping(timeout=0.01)
 celery.Celery(broker=sys.argv[1]).control.ping(timeout=0.01, connection=app.connection())
 gc.collect()
+sys.modules["trimaran.adapters.kombu_publisher"].FLUSH_TIMEOUT_S = 30
 dispatcher = app.events.Dispatcher(app.connection())
 dispatcher.send("worker-online")
 if not (child := os.fork()):

@@ -200,15 +200,27 @@ async def test_timeout_kills_a_function_and_frees_its_slot(work, how):
     with pytest.raises(TaskFailed, match="exceeded its timeout"):
         await result(hanging)
     await result(after)
-    if how == "socket":
-        async with unruly.app.create_client() as client:
-            assert "in hangs" in (await client.request("GET", f"/v1/queues/tasks/messages/{hanging.id}"))["traceback"]
     pids = [work.runs("hangs")[0][2]]
     pids += [int((work.directory / "subprocess").read_text())] if how == "subprocess" else []
     await eventually(lambda: not any(map(is_running, pids)), "the task and its subprocess are gone")
     work.unblock("end")
     assert await result(healthy) == "end"
     assert len(work.runs("waits")) == 1
+
+
+@extended
+async def test_timeout_records_where_the_killed_function_was(work):
+    """A task process that stalls just before its timeout is killed without a report, so this may take another job."""
+
+    async def reported_stack():
+        job = await unruly.hangs.aenqueue("socket")
+        with pytest.raises(TaskFailed, match="exceeded its timeout"):
+            await result(job)
+        message = await work.client.request("GET", f"/v1/queues/tasks/messages/{job.id}")
+        return message["traceback"].partition("The task was at")[2]
+
+    work.start()
+    assert "in hangs" in await eventually(reported_stack)
 
 
 @extended
