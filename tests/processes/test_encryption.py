@@ -141,7 +141,11 @@ async def test_new_encrypted_cluster_refuses_a_node_without_a_key_in_every_shard
         node.environment = {"TRIMARAN_STORAGE_KEY": str(key_file), "TRIMARAN_SHARD_PORTS": ports[name]}
     async with cluster:
         url, node = ("--url", cluster.nodes["n1"].url), cluster.nodes["n3"]
-        assert (await cluster.ok("n1", "GET", "/v1/cluster/encryption"))["required_since"]
+
+        async def is_required():
+            return (await cluster.ok("n1", "GET", "/v1/cluster/encryption"))["required_since"]
+
+        await eventually(is_required, "the first leader has recorded that encryption is required")
         await trimaran("shards", "enable", "--yes", *url)
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         await send(cluster, "n1", "confidential")
