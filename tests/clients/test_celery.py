@@ -28,8 +28,10 @@ from tests.waiting import eventually
 pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 COUNTED, STUMBLING, LATE = 60, 4, 4
 LATE_S = 3.0
-STOP_S = 15.0
-"""How long a worker may take to stop. It waits for its long polls to return."""
+STOP_S = 60.0
+"""How long a worker may take to stop. With any broker, SIGTERM just after a task's start makes Celery discard the
+task's job, and the pool process then waits 30 s for its result to be read.
+"""
 WORKER_PREAMBLE = """
 import os
 
