@@ -102,12 +102,12 @@ async def rescue_messages(life: Life) -> None:
         await site.run(f"rm -r {DATA}/*; cp -a earlier/. {DATA}; rm -r earlier", on=rolled_back)
         await site.start(behind, rolled_back)
         assert not await client.listing("rescued"), "the cluster has not lost the message"
-    flags = " --storage-key /etc/trimaran/storage.key" if site.is_encrypted else ""
+    key_flag = {" --storage-key storage.key": " --storage-key /etc/trimaran/storage.key" if site.is_encrypted else ""}
     with intact.unplugged():
         await site.run(f"rm -rf rescue; cp -a {DATA} rescue; cp /etc/trimaran/seal.key .", on=intact)
         _, cluster = await newest(site, INSPECT, [intact], 0)
-        await site.run(RECOVER_COPY + flags, on=intact, typed=cluster)
-        copy = intact.start_service("rescue", substitute(SERVE_COPY, {"n1": intact.name}) + flags)
+        await site.run(RECOVER_COPY, key_flag, on=intact, typed=cluster)
+        copy = intact.start_service("rescue", substitute(SERVE_COPY, {"n1": intact.name} | key_flag))
 
         async def other_output() -> str:
             script = f"export TRIMARAN_KEY={site.key}\n{LIST_COPY}"
