@@ -20,14 +20,11 @@ from tests.chaos.__main__ import SKIPPED
 from tests.chaos.run import VERDICT, print_progress
 from tests.chaos.tools import in_sandbox, obstacle
 from tests.clients import npm
+from tests.lifetime.campaign import completed, unperformed, untriggered
 from tests.lifetime.procedures import PROCEDURES
 from tests.lifetime.run import Plan, Verdict
-from tests.lifetime.safeguards import SAFEGUARDS
 from tests.releases.checkout import RELEASES, missing_history
 from tests.scenarios import driver
-
-CAMPAIGN_SEEDS = 16
-"""The number of seeds from which every safeguard must have been triggered."""
 
 
 def seeds(text: str) -> list[int]:
@@ -41,6 +38,9 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--seeds", type=seeds, default="1", help="such as 7, or 1,7,20..29")
     parser.add_argument("--length", type=int, default=6, help="the number of procedures in each run")
     parser.add_argument("--procedures", nargs="+", default=[], choices=PROCEDURES, metavar="NAME", help="run these")
+    parser.add_argument(
+        "--prefer", nargs="+", default=[], choices=PROCEDURES, metavar="NAME", help="draw these first, where they apply"
+    )
     parser.add_argument("--release", default="", choices=RELEASES, help="test a release instead of the working tree")
     parser.add_argument("--first-release", choices=("", *RELEASES), help="the release to upgrade from; '' for none")
     parser.add_argument("--shards", action=argparse.BooleanOptionalAction, help="default: the seed decides")
@@ -57,12 +57,12 @@ def parse() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def plan_of(seed: int, arguments: argparse.Namespace) -> Plan:
+def plan_of(seed: int, preferred: list[str], arguments: argparse.Namespace) -> Plan:
     plan = Plan.draw(seed, arguments.length, arguments.release, arguments.first_release)
     shards = plan.shards if arguments.shards is None else arguments.shards
     large = plan.large if arguments.large is None else arguments.large
     chosen = {"procedures": tuple(arguments.procedures), "empty_bodies": not arguments.no_empty_bodies}
-    return msgspec.structs.replace(plan, shards=shards, large=large, **chosen)
+    return msgspec.structs.replace(plan, shards=shards, large=large, preferred=tuple(preferred), **chosen)
 
 
 def one(plan: Plan, results: Path | None) -> Verdict:
@@ -96,15 +96,6 @@ def summary(verdicts: list[Verdict]) -> str:
     return ", ".join(f"{count:,} {name}" for name, count in counts.items())
 
 
-def untriggered(verdicts: list[Verdict]) -> list[str]:
-    """Return the safeguards that a campaign has not tested. Chosen procedures and releases make no campaign."""
-    drawn = [each for each in verdicts if not each.plan.procedures and not each.plan.release]
-    never = [
-        name for name in dict.fromkeys(SAFEGUARDS.values()) if not any(each.safeguards.get(name) for each in drawn)
-    ]
-    return never if len(drawn) >= CAMPAIGN_SEEDS else []
-
-
 def choose_driver() -> None:
     """Build the TypeScript client once for all runs, unless the environment names another client's driver."""
     if driver.OTHER:
@@ -121,12 +112,17 @@ def main() -> int:
         print_progress(f"skipped: {why}")
         return SKIPPED
     choose_driver()
+
+    def run(seed: int, preferred: list[str]) -> Verdict:
+        return one(plan_of(seed, preferred, arguments), arguments.results)
+
     with ThreadPoolExecutor(arguments.jobs) as pool:
-        verdicts = list(pool.map(lambda seed: one(plan_of(seed, arguments), arguments.results), arguments.seeds))
+        verdicts = list(pool.map(lambda seed: run(seed, arguments.prefer), arguments.seeds))
+    verdicts = completed(verdicts, run)
     performed = Counter(name for each in verdicts for name in each.procedures)
     requests = sum((Counter(each.requests) for each in verdicts), Counter())
     failed = [str(each.plan.seed) for each in verdicts if each.violation]
-    never = untriggered(verdicts)
+    never = untriggered(verdicts) + unperformed(verdicts)
     lines = [
         summary(verdicts),
         f"requests: {', '.join(f'{count:,} {name}' for name, count in requests.most_common())}",

@@ -59,6 +59,8 @@ class Plan(msgspec.Struct, frozen=True):
     release: str = ""
     empty_bodies: bool = True
     large: bool = False
+    preferred: tuple[str, ...] = ()
+    """The procedures that are drawn before all others, once each, where they apply."""
 
     @classmethod
     def draw(cls, seed: int, length: int, release: str = "", first: str | None = None) -> "Plan":
@@ -85,7 +87,14 @@ class Plan(msgspec.Struct, frozen=True):
         tls = "HTTPS" if self.https else "HTTP, a CA" if self.ca else "HTTP, no CA"
         storage = "encrypted" if self.is_encrypted else "not encrypted"
         storage += ", large" if self.large else ""
-        return f"from {self.first_release or 'new'}, {tls}, {'with' if self.shards else 'no'} shards, {storage}"
+        text = f"from {self.first_release or 'new'}, {tls}, {'with' if self.shards else 'no'} shards, {storage}"
+        return f"{text}, --prefer {' '.join(self.preferred)}" if self.preferred else text
+
+    def weights(self, applicable: list[str], performed: list[str]) -> dict[str, float]:
+        """Return the weights for the choice of the next procedure. One that the run has had already is less likely."""
+        names = [name for name in applicable if not (self.release and name in OPENINGS)]  # releases have their faults
+        preferred = {name: 1.0 for name in names if name in self.preferred and name not in performed}
+        return preferred or {name: PROCEDURES[name].weight / (1 + 3 * performed.count(name)) for name in names}
 
 
 class Verdict(msgspec.Struct):
@@ -211,12 +220,9 @@ class Run:
             await self._perform(PROCEDURES["replace_disks"].run)
 
     def _choose(self) -> str:
-        """Choose a procedure that applies now. One that the run has had already is less likely."""
-        weights = {
-            name: each.weight / (1 + 3 * self.verdict.procedures.count(name))
-            for name, each in PROCEDURES.items()
-            if each.applies(self._life) and not (self._plan.release and name in OPENINGS)  # releases have their faults
-        }
+        """Choose a procedure that applies now."""
+        applicable = [name for name, each in PROCEDURES.items() if each.applies(self._life)]
+        weights = self._plan.weights(applicable, self.verdict.procedures)
         return self._rng.choices(list(weights), list(weights.values()))[0]
 
     async def _perform(self, procedure) -> None:

@@ -1,9 +1,11 @@
-"""A campaign of lifetime runs tests every safeguard and every release, and CI's seeds stay small."""
+"""A campaign of lifetime runs tests every safeguard, procedure and release, and CI's seeds stay small."""
 
 import re
 from pathlib import Path
 
-from tests.lifetime.__main__ import CAMPAIGN_SEEDS, untriggered
+from msgspec.structs import replace
+
+from tests.lifetime.campaign import CAMPAIGN_SEEDS, EXTRA_SEEDS_MAX, completed, unperformed, untriggered
 from tests.lifetime.procedures import PROCEDURES
 from tests.lifetime.run import OPENINGS, Plan, Verdict
 from tests.lifetime.safeguards import SAFEGUARDS
@@ -20,6 +22,35 @@ def test_lifetime_campaign_fails_if_a_safeguard_was_never_triggered():
     verdicts = [Verdict(Plan.draw(seed, 6), safeguards=dict.fromkeys(others, 1)) for seed in range(CAMPAIGN_SEEDS)]
     assert untriggered(verdicts) == [never]
     assert untriggered(verdicts[1:]) == []
+
+
+def campaign_without(*missing):
+    performed = [name for name in PROCEDURES if name not in missing]
+    return [Verdict(Plan.draw(seed, 6), performed) for seed in range(CAMPAIGN_SEEDS)]
+
+
+def test_lifetime_campaign_continues_until_every_procedure_has_run():
+    def run(seed, missing):
+        return Verdict(Plan.draw(seed, 6), missing[:1])
+
+    verdicts = campaign_without("rescue_messages", "repair_clocks")
+    extra = completed(verdicts, run)[CAMPAIGN_SEEDS:]
+    assert [each.plan.seed for each in extra] == [CAMPAIGN_SEEDS, CAMPAIGN_SEEDS + 1]
+    assert unperformed(verdicts + extra) == []
+    assert completed(verdicts[1:], run) == verdicts[1:], "a sample is not continued"
+
+
+def test_lifetime_campaign_ends_and_names_a_procedure_that_never_applies():
+    verdicts = completed(campaign_without("remove_node"), lambda seed, missing: Verdict(Plan.draw(seed, 6)))
+    assert len(verdicts) == CAMPAIGN_SEEDS + EXTRA_SEEDS_MAX
+    assert unperformed(verdicts) == ["remove_node"]
+
+
+def test_lifetime_run_prefers_a_procedure_once_and_only_where_it_applies():
+    plan = replace(Plan.draw(1, 6), preferred=("repair_clocks", "remove_node"))
+    applicable = ["lose_power", "repair_clocks"]
+    assert list(plan.weights(applicable, [])) == ["repair_clocks"]
+    assert list(plan.weights(applicable, ["repair_clocks"])) == applicable
 
 
 def test_lifetime_campaign_starts_on_every_release_and_has_a_large_run():

@@ -10,8 +10,6 @@ The first of a run's six procedures is one of these, which the seeds take in tur
 
 - `step_clocks_forward`, `step_clocks_back`: All wall clocks step for good, by 5 s to 40 days. The machines are then
   rebooted. This must trigger a step of the calendar.
-- `repair_clocks`: The machines boot once with clocks that are nine days behind, and then with the right time. This must
-  trigger uncounted downtime.
 - `pause_machines`: The virtual machines are paused, and their nodes are restarted soon after. This must trigger a step
   of the calendar.
 - `start_with_unconfirmed_clocks`: The nodes start right after a boot, five or nine days later. This must trigger
