@@ -48,6 +48,8 @@ _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] 
     ListOwners: (OwnerList, lambda owner: owner.resource),
 }
 """For each list: its outcome, whose only field has the items, and the name of an item."""
+PAGE_ITEMS_MIN = 100
+"""A merged page does not end early with fewer items. Pages of topics never do, because SNS takes that for the end."""
 
 
 class RefusedError(Exception):
@@ -105,6 +107,7 @@ class Gathering(NamedTuple):
     async def _list(self, query: _Paged) -> Outcome:
         """Merge one page of each shard, up to the smallest last name of a page that has a continuation."""
         outcome_type, name_of = _PAGES[type(query)]
+        items_min = query.limit if isinstance(query, ListTopics) else min(query.limit, PAGE_ITEMS_MIN)
 
         async def page(shard: int, wanted: _Paged) -> list[Any]:
             found = await self._part(shard, wanted)
@@ -112,10 +115,15 @@ class Gathering(NamedTuple):
 
         async def page_and_end(shard: int) -> tuple[list[Any], str | None]:
             items = await page(shard, query)
-            last = name_of(items[-1]) if items else ""
-            # A page with fewer items than the limit may have been cut at its byte limit, so ask for one more item.
-            has_more = items and (len(items) >= query.limit or await page(shard, replace(query, after=last, limit=1)))
-            return items, last if has_more else None
+            # A short page may have been cut at its byte limit, so ask for more. That also finds names created since.
+            while 0 < len(items) < query.limit:
+                missing = items_min - len(items)
+                if not (more := await page(shard, replace(query, after=name_of(items[-1]), limit=max(1, missing)))):
+                    return items, None
+                if missing <= 0:
+                    break
+                items += more
+            return items, name_of(items[-1]) if items else None
 
         shards = [0, *self.shards] if isinstance(query, ListOwners) else self.shards  # shard 0 has those of quotas
         pages = await all_of(map(page_and_end, shards))

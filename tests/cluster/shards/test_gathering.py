@@ -93,16 +93,44 @@ LISTS = {
     limit=st.integers(1, 15),
     page_bytes=st.sampled_from([1, 100, 200, 1000, 2000, 10**6]),
     wanted=st.sampled_from([[], ["*1"], ["a*", "f*"]]),
+    items_min=st.sampled_from([1, 3]),
 )
-async def test_merged_pages_add_up_to_the_unsharded_list(patterns, kind, limit, page_bytes, wanted) -> None:
+async def test_merged_pages_add_up_to_the_unsharded_list(patterns, kind, limit, page_bytes, wanted, items_min) -> None:
     shards, (constant, field), query = unchanging(*patterns), LISTS[kind], kind(limit=100, patterns=wanted)
     expected, found = astuple(shards.whole.ask(ListPart(1, query)))[0], []
-    with patch(f"trimaran.storage.queries.{constant}", page_bytes):
+    with (
+        patch(f"trimaran.storage.queries.{constant}", page_bytes),
+        patch("trimaran.cluster.client.shards.gathering.PAGE_ITEMS_MIN", items_min),
+    ):
         while page := astuple(await shards.gather(replace(query, limit=limit)))[0]:
             assert len(page) == min(limit, len(expected) - len(found)) or (page_bytes < 10**6 and len(page) < limit)
+            assert len(page) >= min(limit, len(expected) - len(found), items_min)
             found += page
             query = replace(query, after=getattr(page[-1], field))
     assert found == expected
+
+
+CREATIONS = {
+    ListQueues: lambda name: PutQueue(name, QueueSettings()),
+    ListTopics: PutTopic,
+    ListSchedules: lambda name: PutSchedule(name, Plan("a1", b"x", every_ms=1000)),
+}
+
+
+@pytest.mark.parametrize(("kind", "count"), [(ListQueues, 1), (ListSchedules, 3), (ListTopics, 1), (ListTopics, 150)])
+async def test_names_created_during_a_listing_do_not_hide_those_of_other_shards(kind, count) -> None:
+    shards, created = Shards("a*"), [f"a5-{number:03}" for number in range(count)]
+    ask, pending = shards.ask, iter(created)
+
+    async def ask_and_create(shard, operation):
+        outcome = await ask(shard, operation)
+        if shard == 2 and (name := next(pending, None)):
+            shards.shards[2].do(CREATIONS[kind](name))
+        return outcome
+
+    shards.ask = ask_and_create
+    page = astuple(await shards.gather(kind(limit=500)))[0]
+    assert [getattr(each, LISTS[kind][1]) for each in page] == sorted(NAMES + created)
 
 
 @pytest.mark.parametrize("patterns", PATTERNS)
