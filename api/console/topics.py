@@ -16,7 +16,8 @@ SHOWN_MAX = 500
 async def show_all(visit: Visit) -> web.Response:
     """List the topics by name."""
     found = (await visit.get("/v1/topics", returns=TopicsOut, limit=SHOWN_MAX))["topics"]
-    return await visit.render("topics.html", topics=found, more=len(found) == SHOWN_MAX)
+    more = found and (await visit.get("/v1/topics", returns=TopicsOut, limit=1, after=found[-1]["topic"]))["topics"]
+    return await visit.render("topics.html", topics=found, more=bool(more))
 
 
 async def show(visit: Visit) -> web.Response:

@@ -48,8 +48,8 @@ _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] 
     ListOwners: (OwnerList, lambda owner: owner.resource),
 }
 """For each list: its outcome, whose only field has the items, and the name of an item."""
-PAGE_ITEMS_MIN = 100
-"""A merged page does not end early with fewer items. Pages of topics never do, because SNS takes that for the end."""
+PAGE_ITEMS_MIN = 101
+"""A merged page never ends early with fewer items. SNS asks for this many topics, and takes fewer for the end."""
 
 
 class RefusedError(Exception):
@@ -107,7 +107,6 @@ class Gathering(NamedTuple):
     async def _list(self, query: _Paged) -> Outcome:
         """Merge one page of each shard, up to the smallest last name of a page that has a continuation."""
         outcome_type, name_of = _PAGES[type(query)]
-        items_min = query.limit if isinstance(query, ListTopics) else min(query.limit, PAGE_ITEMS_MIN)
 
         async def page(shard: int, wanted: _Paged) -> list[Any]:
             found = await self._part(shard, wanted)
@@ -117,7 +116,7 @@ class Gathering(NamedTuple):
             items = await page(shard, query)
             # A short page may have been cut at its byte limit, so ask for more. That also finds names created since.
             while 0 < len(items) < query.limit:
-                missing = items_min - len(items)
+                missing = min(query.limit, PAGE_ITEMS_MIN) - len(items)
                 if not (more := await page(shard, replace(query, after=name_of(items[-1]), limit=max(1, missing)))):
                     return items, None
                 if missing <= 0:

@@ -12,6 +12,7 @@ from msgspec.structs import astuple, replace
 
 from tests.storage.shards.harness import BODY, Splittable
 from tests.storage.test_machine import Shard
+from trimaran.api.aws.sns.topics import PAGE as SNS_PAGE
 from trimaran.cluster.client.shards.gathering import Gathering
 from trimaran.cluster.client.shards.quota_copies import QuotaCopier
 from trimaran.storage.operations.entry import Operation, Outcome, is_query
@@ -110,6 +111,13 @@ async def test_merged_pages_add_up_to_the_unsharded_list(patterns, kind, limit, 
     assert found == expected
 
 
+@pytest.mark.parametrize("kind", LISTS)
+async def test_merged_page_exceeds_the_byte_limit_only_for_its_minimum_of_items(kind, monkeypatch) -> None:
+    monkeypatch.setattr(f"trimaran.storage.queries.{LISTS[kind][0]}", 1)
+    monkeypatch.setattr("trimaran.cluster.client.shards.gathering.PAGE_ITEMS_MIN", 3)
+    assert len(astuple(await unchanging("a*").gather(kind()))[0]) == 3
+
+
 CREATIONS = {
     ListQueues: lambda name: PutQueue(name, QueueSettings()),
     ListTopics: PutTopic,
@@ -129,8 +137,8 @@ async def test_names_created_during_a_listing_do_not_hide_those_of_other_shards(
         return outcome
 
     shards.ask = ask_and_create
-    page = astuple(await shards.gather(kind(limit=500)))[0]
-    assert [getattr(each, LISTS[kind][1]) for each in page] == sorted(NAMES + created)
+    page = astuple(await shards.gather(kind(limit=SNS_PAGE + 1)))[0]
+    assert [getattr(each, LISTS[kind][1]) for each in page] == sorted(NAMES + created)[: SNS_PAGE + 1]
 
 
 @pytest.mark.parametrize("patterns", PATTERNS)
