@@ -58,6 +58,7 @@ def vm_pause(world: World, machines: list[Machine], event: Event) -> None:
     for machine in world.machines.values():
         if machine is machines[0] and one_counts:
             machine.rebooted_s -= abs(event.value)
+            machine.has_missed_pause |= not machine.is_up
         else:
             machine.has_stepped = True
 

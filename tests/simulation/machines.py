@@ -187,6 +187,8 @@ class Machine:
         self.boots = self.clocks_read_in_boot = 0
         self.has_stepped = False
         """Whether the wall clock has gained on the boot clock since a replica with cluster time last read both."""
+        self.has_missed_pause = False
+        """Whether, since then, the node was down during a pause of the other machines that its own clocks counted."""
         self.shard: Process | None = None
         self.gateway: Process | None = None
         self.client: RecordingClient | None = None
@@ -290,7 +292,7 @@ class World:
         machine = self.machines.get(name)
         if machine is None or machine.disk.meta(REFERENCE_META) is None:
             return True
-        is_outdated = machine.disk.last_index < self.oracle.applied_index
+        is_outdated = machine.has_missed_pause or machine.disk.last_index < self.oracle.applied_index
         return is_outdated or (machine.has_stepped and machine.clocks_read_in_boot != machine.boots)
 
     def _machine(self, name: str, skew_s: float, pace: float) -> Machine:

@@ -448,6 +448,7 @@ class ObservedReplica(Replica):
         if self._has_read_clocks:
             machine = self._store._process.machine
             self._has_read_clocks, machine.has_stepped, machine.clocks_read_in_boot = False, False, machine.boots
+            machine.has_missed_pause = False
 
     def _resume_time(self, connected: set[str]) -> None:
         """Excuse a gain of cluster time if most machines cannot know how long they were down."""

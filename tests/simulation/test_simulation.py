@@ -191,6 +191,15 @@ def test_clock_faults_end_nothing_early_and_dates_follow(variant: str) -> None:
     assert run_plan(plan, BROKEN[variant]).check == expected
 
 
+@pytest.mark.parametrize(("down", "excuses"), [(["n1"], 0), (["n1", "n2"], 1)])
+def test_missed_pause_excuses_a_gain_of_time_only_on_a_majority(down: list[str], excuses: int) -> None:
+    """This is a limit in `docs/internals/time.md`. The leader's entries from after the pause commit after a restart."""
+    pause = Event(4.0015, "vm_pause", ["n1"], 0.0, 3000.0)
+    outcome = run_plan(quiet(Event(4.0, "power_cut", down, 1.0), pause, Event(4.5, "restart_all", ["n1"])))
+    assert outcome.check is None, describe(outcome)
+    assert outcome.totals["gains of time excused"] == 1 + excuses, "the founding is one"
+
+
 CHECKED_BY_S = {"slow_syncs": 34.0, "slow_leader": 24.0, "truncated_log": 17.0, "returning_consumer": 8.0}
 """When each scenario's own checks have ended in an otherwise healthy cluster."""
 
