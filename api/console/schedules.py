@@ -16,7 +16,8 @@ async def show(visit: Visit) -> web.Response:
     """List one page of schedules by name."""
     after = visit.request.query.get("after", "")
     found = (await visit.get("/v1/schedules", returns=SchedulesOut, limit=SHOWN_MAX, after=after))["schedules"]
-    return await visit.render("schedules.html", schedules=found, more=len(found) == SHOWN_MAX)
+    more = await visit.next_page("/v1/schedules", found, "schedule")
+    return await visit.render("schedules.html", schedules=found, more=more)
 
 
 async def post(visit: Visit) -> web.Response:

@@ -14,20 +14,20 @@ SHOWN_MAX = 500
 
 
 async def show_all(visit: Visit) -> web.Response:
-    """List the topics by name."""
-    found = (await visit.get("/v1/topics", returns=TopicsOut, limit=SHOWN_MAX))["topics"]
-    more = found and (await visit.get("/v1/topics", returns=TopicsOut, limit=1, after=found[-1]["topic"]))["topics"]
-    return await visit.render("topics.html", topics=found, more=bool(more))
+    """List one page of topics by name."""
+    after = visit.request.query.get("after", "")
+    found = (await visit.get("/v1/topics", returns=TopicsOut, limit=SHOWN_MAX, after=after))["topics"]
+    return await visit.render("topics.html", topics=found, more=await visit.next_page("/v1/topics", found, "topic"))
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show a topic's subscriptions, and whether each matches the test message."""
+    """Show one page of a topic's subscriptions, and whether each matches the test message."""
     topic = visit.path_params["topic"]
     params = visit.request.query
+    after = params.get("after", "")
     path = f"/v1/topics/{quote(topic, safe='')}"
-    subscriptions = (await visit.get(f"{path}/subscriptions", returns=SubscriptionsOut, limit=SHOWN_MAX))[
-        "subscriptions"
-    ]
+    page = await visit.get(f"{path}/subscriptions", returns=SubscriptionsOut, limit=SHOWN_MAX, after=after)
+    more = await visit.next_page(f"{path}/subscriptions", page["subscriptions"], "subscription")
     sample = {name: params.get(name, "") for name in ("routing_key", "attributes", "body")}
     verdicts: dict[str, VerdictOut] = {}
     if params.get("try"):
@@ -36,7 +36,7 @@ async def show(visit: Visit) -> web.Response:
             message["routing_key"] = sample["routing_key"]
         dry_run = await visit.call("POST", f"{path}/messages?dry_run=true", message, returns=DryRunOut)
         verdicts = {each["subscription"]: each for each in dry_run["messages"][0]["subscriptions"]}
-    return await visit.render("topic.html", topic=topic, subscriptions=subscriptions, sample=sample, verdicts=verdicts)
+    return await visit.render("topic.html", topic=topic, page=page, more=more, sample=sample, verdicts=verdicts)
 
 
 PAGES = (Page("/console/topics", show_all), Page("/console/topics/{topic}", show))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
@@ -134,6 +134,12 @@ class Visit:
         """Read from the API, and fall back to this node's own replica if no leader responds."""
         found = await self.get_from_leader(path, returns=returns, **params)
         return await self.read_local(path, returns=returns, **params) if found is None else found
+
+    async def next_page(self, path: str, items: Sequence[Mapping[str, Any]], field: str) -> str:
+        """Return the query string of the page after `items`, or "". A short page need not be the last."""
+        if not items or not (await self.get(path, returns=dict, limit=1, after=items[-1][field]))[f"{field}s"]:
+            return ""
+        return urlencode({**self.request.rel_url.without_query_params("done").query, "after": items[-1][field]})
 
     async def get_from_leader(self, path: str, *, returns: type[_R], **params: object) -> _R | None:
         """Read from the API through the leader. Return None if no leader responds."""

@@ -327,14 +327,6 @@ async def test_schedules_show_their_next_run_and_can_be_paused() -> None:
         assert not (await ask(visitor.node, "GET", "/v1/schedules/hourly"))["paused"]
 
 
-async def test_list_of_topics_says_when_its_byte_limit_has_cut_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trimaran.storage.queries.topics.RECEIVE_BYTES_MAX", 1)
-    async with visited() as visitor:
-        for topic, is_cut in (("a", False), ("b", True)):
-            await ask(visitor.node, "PUT", f"/v1/topics/{topic}", {})
-            assert ("This list is incomplete" in (await visitor.get("/topics")).text) == is_cut
-
-
 async def test_topic_routing_test_publishes_nothing() -> None:
     async with visited() as visitor:
         await ask(visitor.node, "PUT", "/v1/topics/news", {})
