@@ -84,7 +84,7 @@ CONSISTENCY = in_query(
     "local reads this node's replica without contacting the leader, and works without a quorum. The response "
     "headers report how stale the data may be.",
 )
-AFTER_NAME = in_query("after", {"type": "string"}, "Continue after this name.")
+AFTER_NAME = in_query("after", {"type": "string"}, "Continue after this name. Only an empty page ends the list.")
 AFTER_ID = in_query("after", {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX}, "Continue after this id.")
 LIMIT = in_query("limit", {"type": "integer", "minimum": 1, "maximum": BATCH_MESSAGES_MAX}, "The maximum page size.")
 PAGE = (LIMIT, AFTER_NAME, CONSISTENCY)
