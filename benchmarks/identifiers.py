@@ -2,7 +2,8 @@
 
 Sends are applied to real stores with a simulated clock, at the rate that keeps `--live` identifiers for ten minutes.
 A store at level 10, which has no index, takes turns with one at the newest level. The writes are those of the
-checkpoints, one for each simulated half second. The CPU time is that of the rules and the store.
+checkpoints, one for each simulated half second. The CPU time is that of the rules and the store. The longest entry
+and checkpoint, also in CPU time, show how long they stall a replica's event loop.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ import os
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from multiprocessing import get_context
 from pathlib import Path
 
@@ -56,6 +58,7 @@ class Load:
     def __init__(self, directory: Path, level: int, kind: str, live: int) -> None:
         self.store = DiskStore(directory, bytes_max=BYTES_MAX)
         self.store._checkpoint_policy = _OnRequest()
+        self.longest_ns = Counter[str]()
         self._kind = kind
         self._entry_ms = KEY_WINDOW_MS * SENDS_PER_ENTRY / live
         self._block = encode_block([(b"x", b"")] * SENDS_PER_ENTRY)
@@ -66,6 +69,13 @@ class Load:
         self.store.commit()
         for seconds in [KEY_WINDOW_MS / 10_000] * 10 + [INTERVAL_S] * 20:
             self.run(seconds)
+        self.longest_ns.clear()
+
+    @contextmanager
+    def _timed(self, step: str) -> Iterator[None]:
+        began_ns = time.thread_time_ns()
+        yield
+        self.longest_ns[step] = max(self.longest_ns[step], time.thread_time_ns() - began_ns)
 
     def _apply(self, *operations: AnyOperation) -> None:
         index = self.store.last_index + 1
@@ -100,10 +110,12 @@ class Load:
         began_ns = time.thread_time_ns()
         store.begin()
         for send in sends:
-            self._apply(send, RunTimers(TIMER_STEPS_MAX))
+            with self._timed("entry"):
+                self._apply(send, RunTimers(TIMER_STEPS_MAX))
         store.commit(store.last_index)
         before = _counters("/proc/thread-self/io")
-        store._checkpoint()
+        with self._timed("checkpoint"):
+            store._checkpoint()
         costs = Counter(_counters("/proc/thread-self/io")) - Counter(before)
         return costs + Counter(sends=len(sends) * SENDS_PER_ENTRY, cpu_ns=time.thread_time_ns() - began_ns)
 
@@ -115,6 +127,8 @@ def _compare(loads: dict[int, Load], kind: str) -> None:
     for level, total in totals.items():
         size, writes, cpu_ns = (total[name] / total["sends"] for name in ("wchar", "syscw", "cpu_ns"))
         print_line(f"{kind}, level {level}: {size / 1024:.2f} KiB, {writes:.3f} writes, {cpu_ns / 1000:.1f} µs")
+        longest = (f"{step} {ns / 1e6:.1f} ms" for step, ns in loads[level].longest_ns.items())
+        print_line(f"  longest {', '.join(longest)}")
 
 
 def _transfer(source: DiskStore, directory: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import sys
 import tempfile
@@ -28,4 +29,9 @@ async def main(part: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else ""))
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.holds", description=__doc__)
+    parser.add_argument("part", nargs="?", default="", help="run only the attacks whose names contain this text")
+    wanted = parser.parse_args().part
+    if not any(wanted in name for name in attacks()):
+        parser.error("\n  ".join([f"no attack's name contains {wanted!r}. The names are:", *attacks()]))
+    asyncio.run(main(wanted))
