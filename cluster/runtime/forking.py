@@ -42,13 +42,24 @@ def enable(*modules: str) -> None:
             _programs[python(module)] = _programs[worker(module)] = import_module(module).main
 
 
-async def start(argv: tuple[str, ...], prepare: Callable[[], None], descriptors: Collection[int] = ()) -> Process:
-    """Start a child that first calls `prepare`, and inherits only the standard descriptors and `descriptors`."""
+async def start(
+    argv: tuple[str, ...], prepare: Callable[[], None], descriptors: Collection[int] = (), stderr: int | None = None
+) -> Process:
+    """Start a child that first calls `prepare`, and inherits only the standard descriptors and `descriptors`.
+
+    `prepare` cannot redirect `stderr`, because uvloop sets the standard descriptors after it.
+    """
+
+    def prepare_fork() -> None:
+        if stderr is not None:
+            os.dup2(stderr, 2)
+        prepare()
+
     for command, main in _programs.items():
         # In a fork, the locks that other threads hold would never be released.
         if argv[: len(command)] == command and len(os.listdir("/proc/self/task")) == 1:
-            return Fork(lambda pipe: _run(main, argv, len(command), prepare, {pipe, *descriptors}))  # noqa: B023
-    return await asyncio.create_subprocess_exec(*argv, pass_fds=descriptors, preexec_fn=prepare)
+            return Fork(lambda pipe: _run(main, argv, len(command), prepare_fork, {pipe, *descriptors}))  # noqa: B023
+    return await asyncio.create_subprocess_exec(*argv, pass_fds=descriptors, preexec_fn=prepare, stderr=stderr)
 
 
 class Fork:

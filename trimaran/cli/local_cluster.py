@@ -47,10 +47,8 @@ RESTART_S = 2.0
 _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def _detach(log: Path, parent: int) -> None:
+def _detach(parent: int) -> None:
     os.setsid()
-    with log.open("ab") as file:
-        os.dup2(file.fileno(), 2)
     die_with_parent(parent)
 
 
@@ -74,8 +72,8 @@ class LocalNode:
         """Start the node, without waiting until it is ready."""
         self.started_s = time.monotonic()
         ensure_private_folder(self.log.parent)
-        self.log.open("ab").close()  # the child could not report an error
-        self.process = await forking.start(self._argv, partial(_detach, self.log, os.getpid()))
+        with self.log.open("ab") as log:
+            self.process = await forking.start(self._argv, partial(_detach, os.getpid()), stderr=log.fileno())
 
     async def stop(self) -> None:
         """Stop the node with SIGTERM, and wait until it has exited."""
