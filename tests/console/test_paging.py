@@ -32,10 +32,10 @@ async def create_all(visitor, path):
 
 @pytest.mark.parametrize("path", LISTS)
 @pytest.mark.parametrize(
-    ("limit", "size"), [("api.console.{}.SHOWN_MAX", 2), ("storage.queries.{}.RECEIVE_BYTES_MAX", 1)]
+    ("limit", "size"), [("trimaran.api.console.{}.SHOWN_MAX", 2), ("trimaran.storage.queries.{}.RECEIVE_BYTES_MAX", 1)]
 )
 async def test_paging_shows_every_name_once(monkeypatch, path, limit, size):
-    monkeypatch.setattr(f"trimaran.{limit.format(LISTS[path][0])}", size)
+    monkeypatch.setattr(limit.format(LISTS[path][0]), size)
     async with visited() as visitor:
         await create_all(visitor, path)
         pages = await pages_from(visitor, path.removesuffix("/subscriptions"))
