@@ -425,6 +425,7 @@ class DiskStore:
         duration_s = time.monotonic() - begun_s
         self._checkpoint_policy.record_checkpoint(duration_s)
         self._on_checkpoint(duration_s)
+        self._state.read_ahead_expiring()  # not timed, because it would make checkpoints more frequent
 
     def close(self) -> None:
         """Close the files. Committed changes are checkpointed to speed up the next start; others are discarded."""

@@ -1,21 +1,25 @@
-"""Detects a truncated LMDB file without using its memory map, where reading past the end would raise SIGBUS.
+"""Reads an LMDB file without its memory map, where a missing page raises SIGBUS and an uncached one blocks.
 
 LMDB does not write a page that a transaction both allocates and frees, so an intact file may end before its nominal
 last page. Such pages are on the free list and are never read. This module reads the free list from the file.
 
 The format (LMDB 0.9, `mdb.c`): every page starts with a header. The two meta pages hold the roots of two trees. The
-first tree is the free list, whose values are length-prefixed lists of page numbers.
+first is the free list, whose values are length-prefixed lists of page numbers. The second describes the named trees.
 """
 
 from __future__ import annotations
 
 import os
 import struct
+from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import closing, suppress
+from itertools import islice
 from pathlib import Path
 
 HEADER = struct.Struct("<QHHHH")  # page number, unused, flags, end of the node offsets, unused
-_META = struct.Struct("<16x 24x LHH QQQQ Q 48x QQ")  # page size, …, free-list root, last page, transaction id
+META = struct.Struct("<40x 48s 48s QQ")  # the free list, the tree of named trees, last page, transaction id
+TREE = struct.Struct("<4x HH 24x QQ")  # flags, depth, records, root
 # In a leaf: value size (low, high), flags, key size. In a branch the first three hold the child's page number.
 NODE = struct.Struct("<HHHH")
 BRANCH = 1
@@ -40,32 +44,66 @@ def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
         pages.close()
 
 
+def read_ahead(path: Path, page_bytes: int, key: bytes, count: int) -> None:
+    """Ask the kernel to cache `count` leaves of the checkpointed state in the background, in key order from `key`.
+
+    The kernel's own readahead follows the order in the file, which differs. This is only a hint, so it never fails.
+    """
+    if hasattr(os, "posix_fadvise"):
+        with suppress(BrokenPagesError, struct.error, OSError), closing(Pages(path, page_bytes)) as pages:
+            for number in sorted(islice(pages.leaves(b"state", key), count)):
+                os.posix_fadvise(pages.descriptor, number * page_bytes, page_bytes, os.POSIX_FADV_WILLNEED)
+
+
 class Pages:
     """Reads the pages of an LMDB file. Visited pages are recorded, so that a cycle in the tree is detected."""
 
     def __init__(self, path: Path, page_bytes: int) -> None:
-        self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self.descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         self._page_bytes = page_bytes
         self._visited: set[int] = set()
-        self.file_bytes = os.fstat(self._file).st_size
+        self.file_bytes = os.fstat(self.descriptor).st_size
 
     def close(self) -> None:
         """Close the file."""
-        os.close(self._file)
+        os.close(self.descriptor)
+
+    def latest_meta(self) -> tuple[bytes, bytes, int, int]:
+        """Return the fields of `META` for the latest transaction."""
+        return max((META.unpack(self.read_bytes(number, META.size)) for number in (0, 1)), key=lambda meta: meta[-1])
 
     def free(self) -> Iterator[int]:
         """Yield the numbers of the free pages."""
-        metas = [_META.unpack(self.read_bytes(number, _META.size)) for number in (0, 1)]
-        root = max(metas, key=lambda meta: meta[-1])[7]
+        root = TREE.unpack(self.latest_meta()[0])[-1]
         return iter(()) if root == EMPTY else self._free_pages_under(root)
 
-    def _free_pages_under(self, number: int) -> Iterator[int]:
+    def leaves(self, name: bytes, start: bytes) -> Iterator[int]:
+        """Yield the numbers of a named tree's leaves, from the one for the key `start`, without reading them."""
+        page, _, offsets = self._visit(TREE.unpack(self.latest_meta()[1])[-1])
+        for offset in offsets:
+            if _key(page, offset) == name:
+                _, depth, _, root = TREE.unpack_from(page, offset + NODE.size + len(name))
+                yield from self._leaves_under(root, depth, start) if depth > 1 else ()
+
+    def _leaves_under(self, number: int, depth: int, start: bytes) -> Iterator[int]:
+        page, _, offsets = self._visit(number)
+        # A search ignores the first key of a branch.
+        for offset in offsets[bisect_right(offsets, start, 1, key=lambda offset: _key(page, offset)) - 1 :]:
+            child = int.from_bytes(page[offset : offset + 6], "little")
+            yield from self._leaves_under(child, depth - 1, start) if depth > 2 else (child,)
+
+    def _visit(self, number: int) -> tuple[bytes, int, list[int]]:
+        """Return a page, its flags, and the offsets of its nodes."""
         page = self.read_bytes(number, self._page_bytes)
         page_number, _, kind, end, _ = HEADER.unpack_from(page)
         if page_number != number or number in self._visited:
             raise BrokenPagesError
         self._visited.add(number)
-        for (offset,) in struct.iter_unpack("<H", page[HEADER.size : end]):
+        return page, kind, [offset for (offset,) in struct.iter_unpack("<H", page[HEADER.size : end])]
+
+    def _free_pages_under(self, number: int) -> Iterator[int]:
+        page, kind, offsets = self._visit(number)
+        for offset in offsets:
             low, middle, high, key_bytes = NODE.unpack_from(page, offset)
             value = page[offset + NODE.size + key_bytes :]
             if kind & BRANCH:
@@ -83,7 +121,11 @@ class Pages:
         start = number * self._page_bytes
         if start + size > self.file_bytes:
             raise BrokenPagesError(f"page {number} ends beyond the file")
-        return os.pread(self._file, size, start)
+        return os.pread(self.descriptor, size, start)
+
+
+def _key(page: bytes, offset: int) -> bytes:
+    return page[offset + NODE.size : offset + NODE.size + NODE.unpack_from(page, offset)[-1]]
 
 
 def _page_numbers(value: bytes) -> tuple[int, ...]:

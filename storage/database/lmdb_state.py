@@ -21,6 +21,7 @@ from trimaran.storage.base.key_index import APPENDED, KeyIndex
 from trimaran.storage.base.protocols import KEY_BYTES_MAX, DamageError
 from trimaran.storage.database.checksums import PLAIN, ValueCodec
 from trimaran.storage.database.formats import format_of
+from trimaran.storage.database.lmdb_pages import read_ahead
 from trimaran.storage.database.lmdb_tables import (
     FILE,
     INCOMING,
@@ -34,13 +35,21 @@ from trimaran.storage.database.lmdb_tables import (
     put_format,
     used_bytes,
 )
-from trimaran.storage.keys import LEVEL_KEY
+from trimaran.storage.keys import LANE_TIMERS, LEVEL_KEY, TIMER_KEYS
 from trimaran.storage.levels import decode_level
 from trimaran.storage.log.preallocation import is_disk_full
 from trimaran.storage.log.recovery import Checkpoint
 
 HOT = frozenset(b"mns")
 """Key prefixes of the records that almost every entry reads and writes: the shard, queues and sessions."""
+
+EXPIRING = (APPENDED, b"K", b"R", b"v", LANE_TIMERS + TIMER_KEYS)
+"""Key prefixes of the records of idempotency keys and dedup ids, which are deleted in order, long after they were
+written. Their pages may have left the page cache by then, and each would block the event loop for one disk read.
+"""
+
+RECORDS_PER_PAGE = 25
+"""A low estimate for such records, which determines how many pages are read ahead."""
 
 RESIDENT_BYTES_MAX = 48 * 1024 * 1024
 """Mapped bytes that may count as resident memory before they are released."""
@@ -122,6 +131,7 @@ class LmdbState:
         self._hot: dict[bytes, bytes] = {}
         """Write-back cache of hot records. It is flushed before any ordered lookup that could see them."""
         self._key_index = KeyIndex()
+        self._expired: list[bytes] = []
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
         """Bytes allocated after the last page, as of the last `reserve`."""
@@ -132,6 +142,7 @@ class LmdbState:
         cursor = self._txn.cursor(db=self._state)
         stored_keys = map(bytes, cursor.iternext(values=False) if cursor.set_range(APPENDED) else ())
         while part := list(islice(stored_keys, 10_000)):
+            read_ahead(self.path, self.page_bytes, part[-1], len(part) // RECORDS_PER_PAGE)
             index.add(part)
             self._resident.trim()
         return index
@@ -182,6 +193,8 @@ class LmdbState:
                 self._check_absence(self._txn.cursor(db=self._state), key)
             elif key >= APPENDED:
                 self._key_index.remove(key)
+            if key.startswith(EXPIRING):
+                self._expired.append(key)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
@@ -245,6 +258,12 @@ class LmdbState:
         self.checkpoint = checkpoint
         self.changes = 0
         self._resident.trim()
+
+    def read_ahead_expiring(self) -> None:
+        """Read ahead the records that expire next: about as many as have expired since the last call, or more."""
+        for key in {each[0]: each for each in self._expired}.values():
+            read_ahead(self.path, self.page_bytes, key, 8 + len(self._expired) // RECORDS_PER_PAGE)
+        self._expired.clear()
 
     def reserve(self, size: int) -> None:
         """Allocate `size` bytes after the last page, so that the database can still grow when the disk is full.

@@ -14,12 +14,21 @@ from typing import NamedTuple
 
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import PLAIN, ValueCodec
-from trimaran.storage.database.lmdb_pages import BRANCH, EMPTY, HEADER, LEAF, NODE, OVERFLOW, BrokenPagesError, Pages
+from trimaran.storage.database.lmdb_pages import (
+    BRANCH,
+    EMPTY,
+    HEADER,
+    LEAF,
+    META,
+    NODE,
+    OVERFLOW,
+    TREE,
+    BrokenPagesError,
+    Pages,
+)
 
-_META = struct.Struct("<40x 48s 48s QQ")  # the free list, the tree of named trees, last page, transaction id
 _START = struct.Struct("<16x LL 16x L")  # magic number, format version, page size
 _FORMAT = (0xBEEFC0DE, 1)
-_TREE = struct.Struct("<4x HH 24x QQ")
 _OVERFLOW_HEADER = struct.Struct("<Q 2x HL")  # page number, flags, number of pages
 _OVERFLOW_PAGE = 4
 _NAMED_TREE = 2
@@ -69,7 +78,7 @@ class _Verifier:
         for number in (0, 1):
             start = _START.unpack(pages.read_bytes(number, _START.size))
             _require(start == (*_FORMAT, page_bytes), number, "has a wrong header")
-        metas = [_META.unpack(pages.read_bytes(number, _META.size)) for number in (0, 1)]
+        metas = [META.unpack(pages.read_bytes(number, META.size)) for number in (0, 1)]
         self._free_list, self._named_trees, self._last_page, latest = max(metas, key=lambda meta: meta[-1])
         _require(metas[latest % 2][-1] == latest, 1 - latest % 2, "has a wrong transaction id")
         self._free_beyond_file = 0
@@ -106,7 +115,7 @@ class _Verifier:
         self, description: bytes, node_flags: tuple[int, ...] = (0, OVERFLOW), is_free_list: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records of a tree, and check that a search would find each of them."""
-        tree = _Tree(*_TREE.unpack(description))
+        tree = _Tree(*TREE.unpack(description))
         count = 0
         has_right_flags = tree.flags & _TREE_FLAGS == _INTEGER_KEYS if is_free_list else not tree.flags
         _require(tree.depth <= _DEPTH_MAX and has_right_flags, tree.root, "is a root of another kind")
