@@ -158,11 +158,11 @@ class HotConnection(Connection):
             self.run_alone()
 
     def prepare(self) -> Part | None:
-        """See `Member`."""
+        """Decode the request, and return its part of a batch, or None if it must run alone."""
         return self._shortcut.part(self._values, self._content)
 
     def run_alone(self) -> None:
-        """See `Member`."""
+        """Start the request in a task of its own."""
         self._hot_task = self._loop.create_task(self._serve_alone())
 
     async def _serve_alone(self) -> None:
@@ -176,11 +176,11 @@ class HotConnection(Connection):
             self.fail(error)
 
     def succeed(self, part: Part, result: Any) -> None:
-        """See `Member`."""
+        """Respond with the result of the request's part of a batch."""
         self._respond(self._shortcut.content(part, result))
 
     def fail(self, error: Exception) -> None:
-        """See `Member`."""
+        """Respond with an error, and count it."""
         response = self._shortcut.refusal(error)
         self._count(response.status)
         self._server.meter.record_refusal(response[PROBLEM])

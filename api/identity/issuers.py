@@ -154,7 +154,7 @@ class Issuer:
         return await self.verify_parsed(_parse(text), audience)
 
     async def verify_parsed(self, token: Token, audience: str) -> Identity:
-        """See `verify`."""
+        """Like `verify`, for a token that has been parsed."""
         claims = token.verify(self.keys, self.settings.issuer, audience)
         # The issuer may have a new key. Some issuers give it no id, or the id of the old one.
         if has_refetched := claims is None and self._may_refetch():

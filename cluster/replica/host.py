@@ -28,7 +28,7 @@ class ReplicaHost:
     rng: random.Random
     answer_change: Callable[[object, MemberChangeResponse], None] = lambda gateway, response: None
     choose_cluster: Callable[[str | None], str | None] = lambda node: None
-    """See `cluster.raft.host.Host.choose_cluster`."""
+    """Returns the cluster ID that this blank replica adopts when it follows a node, or None."""
     on_conflict: Callable[[str, str], None] | None = None
     """Gets the name of a peer whose log conflicts, and the cause. Without it, the conflict is raised."""
     is_last_entry: Callable[[bytes], bool] | None = None

@@ -35,7 +35,7 @@ class DiskSpace:
         self._writes_in_place = writes_in_place(directory)
         self.housekeeping = housekeeping
         self.size_limit: int | None = None
-        """See `Store.size_limit`."""
+        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
         self._removal: BackgroundTask[None] | None = None
         """The task that deletes a damaged store which was set aside."""
 

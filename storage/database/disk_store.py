@@ -493,7 +493,7 @@ class DiskStore:
 
     @property
     def size_limit(self) -> int | None:
-        """See `Store.size_limit`."""
+        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
         return self._space.size_limit
 
     # --- scrubbing ----------------------------------------------------------------------------------------------------

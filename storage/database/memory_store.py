@@ -371,12 +371,12 @@ class MemoryStore:
 
     @property
     def is_encrypted(self) -> bool:
-        """See `Store.is_encrypted`."""
+        """Whether the store has a storage key."""
         return False
 
     @property
     def size_limit(self) -> int | None:
-        """See `Store.size_limit`."""
+        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
         return self._bytes_max
 
     def close(self) -> None:

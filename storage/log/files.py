@@ -35,7 +35,7 @@ class File(Protocol):
     """An open file. It closes when its last reference is dropped, so removing it does not disturb a reader."""
 
     page_bytes: int
-    """See `Files.page_bytes`."""
+    """The size of the contents of one page on disk."""
 
     def pread(self, size: int, position: int) -> bytes:
         """Read up to `size` bytes at `position`, possibly from the page cache."""

@@ -86,11 +86,11 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
 
     @property
     def only_moves_messages(self) -> bool:
-        """See `CommandTraits`."""
+        """Whether it changes nothing for which the leader needs a full tick."""
         return False
 
     def cost(self, layout: QueueLayout) -> int:
-        """See `Cost`."""
+        """Estimate how many messages, or runs of messages, it updates individually."""
         return 1
 
 

@@ -67,7 +67,7 @@ class ResealPushTarget(Command[Done], frozen=True, tag=213):
 
     @property
     def is_valid(self) -> bool:
-        """See `ResealSecret`."""
+        """Whether the lengths are equal, so that the limits of the endpoint still hold."""
         return 0 < len(self.old) == len(self.new)
 
 

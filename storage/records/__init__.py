@@ -338,7 +338,7 @@ class Shard(msgspec.Struct, array_like=True):
     clock_ms: int = 0
     """Cluster time, which never decreases."""
     next_number: int = 1
-    """See `storage.work.numbers`."""
+    """The counter that numbers queues, topics, workflows and filter indexes (`storage.work.numbers`)."""
     queues: int = 0
     keys: int = 0
     """The number of idempotency records."""

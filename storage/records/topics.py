@@ -83,7 +83,7 @@ class Original(msgspec.Struct, array_like=True, frozen=True):
     message_id: int
     at_ms: Instant
     external_id: str = ""
-    """See `storage.operations.publish.Publish.external_ids`."""
+    """The id that the gateway gave the first message, such as the `MessageId` of SNS. Duplicates return it."""
 
 
 class SigningKey(msgspec.Struct, array_like=True, frozen=True):

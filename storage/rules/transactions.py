@@ -43,27 +43,27 @@ class UndoLog:
         self._state.delete(key)
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """See `storage.base.protocols.State`."""
+        """Return the first record with `prefix` at or after `prefix + start`."""
         return self._state.first(prefix, start)
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """See `storage.base.protocols.State`."""
+        """Return the last record with `prefix` at or before `prefix + end`."""
         return self._state.floor(prefix, end)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """See `storage.base.protocols.State`."""
+        """Yield the records with `prefix`, starting at `prefix + start`."""
         return self._state.scan(prefix, start)
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """See `storage.base.protocols.State`."""
+        """Read part of the log entry at `index`."""
         return self._state.read(index, offset, size)
 
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
-        """See `storage.base.protocols.State`."""
+        """Like `read`, but return None if the bytes are damaged."""
         return self._state.read_checked(index, offset, size)
 
     def fingerprint(self, index: int) -> bytes:
-        """See `storage.base.protocols.State`."""
+        """Return the fingerprint of the log entry at `index`."""
         return self._state.fingerprint(index)
 
     def roll_back(self) -> None:

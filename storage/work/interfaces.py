@@ -15,7 +15,7 @@ from trimaran.storage.work.segments import Tally
 
 
 class Work(Protocol):
-    """See `storage.work.unit_of_work.UnitOfWork`."""
+    """The part of `UnitOfWork` that helper modules use."""
 
     state: State
     index: int
@@ -78,7 +78,7 @@ class Work(Protocol):
 
 
 class ChunkHandle(Protocol):
-    """See `storage.work.chunks.OpenChunk`."""
+    """The part of `OpenChunk` that helper modules use."""
 
     work: Work
     queue: Queue
@@ -99,7 +99,7 @@ class ChunkHandle(Protocol):
 
 
 class GroupHandle(Protocol):
-    """See `storage.work.groups.OpenGroup`."""
+    """The part of `OpenGroup` that helper modules use."""
 
     def count(self, chunk_id: int, before: Tally, after: Tally) -> None:
         """Update the group after one of its chunks has changed."""

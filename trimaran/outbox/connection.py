@@ -50,7 +50,7 @@ class OwnConnection(ABC):
         """Return the `DatabaseError` for an error of the driver, and any other error unchanged."""
 
     def execute(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
-        """See `Database.execute`."""
+        """Run and commit one statement with `:name` parameters, and return its rows. Raises `DatabaseError`."""
         sql = with_values(self.dialect, sql, parameters)
         connection = None
         try:
@@ -68,7 +68,7 @@ class OwnConnection(ABC):
         return rows
 
     def close(self) -> None:
-        """See `Database.close`."""
+        """Close the connection. The next statement opens another."""
         while idle := self._take():
             _close(idle[0])
 

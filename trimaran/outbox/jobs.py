@@ -114,7 +114,7 @@ class AsyncOutboxJob(Generic[T, H]):
 
     @staticmethod
     def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> AsyncOutboxJob[T, AsyncJob[T]]:
-        """See `OutboxJob.of`."""
+        """Return a handle for a job that any process has put into the outbox. `queue` is that of `Task.job`."""
         return AsyncOutboxJob(PendingRef.of(task, job_id, queue))
 
     async def relayed(self, timeout: Duration | None = None) -> H:

@@ -106,7 +106,7 @@ class AsyncWriter(_Encoder, ABC):
 
     @abstractmethod
     async def _insert(self, *rows: Row) -> None:
-        """See `Writer._insert`."""
+        """Insert all rows or none, even in autocommit mode."""
 
     async def send(self, queue: str, body: Any, **options: Unpack[Options]) -> str:
         """Insert a message for a queue. See `Outbox.send`."""

@@ -43,7 +43,7 @@ class JobRef(Generic[T]):
         return client.queue(self.queue, str)
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> T:
-        """See `Job.result`."""
+        """Wait until the job ends, and return its result."""
         check_wait([self.queue], timeout)
         state = await wait_until_ended(partial(observe, client, self.queue, self.id), timeout)
         try:
@@ -53,16 +53,16 @@ class JobRef(Generic[T]):
         return result
 
     async def status(self, client: AsyncClient) -> Status:
-        """See `Job.status`."""
+        """Return the job's current status."""
         return (await observe(client, self.queue, self.id)).status
 
     async def progress(self, client: AsyncClient) -> Any:
-        """See `Job.progress`."""
+        """Return the job's latest progress report, or None if it has none or has succeeded."""
         state = await observe(client, self.queue, self.id)
         return None if state.status == "succeeded" or state.note is None else from_json(state.note, Any)
 
     async def cancel(self, client: AsyncClient) -> None:
-        """See `Job.cancel`."""
+        """Cancel the job, even if a redrive has given it a new id."""
         try:
             await self.queue_for(client).cancel(self.id)
         except NotFound:

@@ -114,7 +114,7 @@ class Harness:
         await self.node.shard.advance_time(milliseconds(duration) / 1000, renewed)
 
     async def run_until_idle(self, *, delayed: bool, timeout: Duration) -> None:
-        """See `TestClient.run_until_idle`."""
+        """Run the application's jobs, and the jobs that they enqueue, until none is ready or running."""
         if self._app is None:
             raise RuntimeError(
                 "there are no tasks to run: use InMemoryCluster(app), or define the fixture trimaran_app"

@@ -109,7 +109,7 @@ class SharedConnection:
         self._loop = asyncio.get_running_loop() if isinstance(connection, AsyncConnection) else None
 
     def execute(self, sql: str, parameters: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
-        """See `Database.execute`."""
+        """Run one statement in the test's transaction, and return its rows. Raises `DatabaseError`."""
         sql = with_values(self.dialect, sql, parameters)
         try:
             result: Any = self._connection.exec_driver_sql(sql, execution_options={"no_parameters": True})

@@ -37,7 +37,7 @@ class LocalRunner:
         """The steps that `on_wait` has reported. The worker removes them when they end."""
 
     def on_wait(self, message: AsyncMessage[str]) -> None:
-        """See `Runner.on_wait`."""
+        """Record that a workflow's step has run, and waits until the cluster accepts its result."""
         self.waiting.add(message)
 
     async def execute(
@@ -62,7 +62,7 @@ class LocalRunner:
         log_attempt(execution, duration_s)
 
     async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
-        """See `Runner.run_async`."""
+        """Await the task's coroutine, which may be cancelled meanwhile, and return its result."""
         self.cancellable.add(call.message)
         try:
             result = await (coroutine if call.task.timeout_s is None else self.limit(call, coroutine))
@@ -77,7 +77,7 @@ class LocalRunner:
         return result
 
     async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
-        """See `Runner.run_blocking`."""
+        """Call `function` outside the event loop, and return its result."""
         work = self.start_blocking(function)
         return await (work if call.task.timeout_s is None else self.limit(call, work))
 

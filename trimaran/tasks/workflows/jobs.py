@@ -51,7 +51,7 @@ class WorkflowRef:
         return not self._was_found and age_s is not None and age_s < age_max_s
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
-        """See `WorkflowJob.result`."""
+        """Wait until the workflow ends, and return its result."""
 
         async def poll(wait_s: float) -> JobState:
             check_wait(self._queues, timeout)
@@ -76,11 +76,11 @@ class WorkflowRef:
             raise TaskFailed("workflow", FORGOTTEN) from None
 
     async def status(self, client: AsyncClient) -> Status:
-        """See `WorkflowJob.status`."""
+        """Return the workflow's current status."""
         return (await self._observe(client, 0)).status
 
     async def cancel(self, client: AsyncClient) -> None:
-        """See `WorkflowJob.cancel`."""
+        """Cancel the workflow."""
         until_s = now_s() + CANCEL_WAIT_S
         while True:
             try:

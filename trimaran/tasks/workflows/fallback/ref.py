@@ -40,7 +40,7 @@ class LegacyRef:
         self._succeeded: set[int] = set()
 
     async def result(self, client: AsyncClient, timeout: Duration | None) -> Any:
-        """See `WorkflowJob.result`."""
+        """Wait until the workflow ends, and return its result."""
         check_wait(self._queues, timeout)
         state = await wait_until_ended(partial(self._follow, client), timeout)
         try:
@@ -49,7 +49,7 @@ class LegacyRef:
             raise TaskFailed("workflow", str(error)) from None
 
     async def status(self, client: AsyncClient) -> Status:
-        """See `WorkflowJob.status`."""
+        """Return the workflow's current status."""
         status = (await self._overall(client)).status
         return "running" if status in PENDING else status
 
