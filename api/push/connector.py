@@ -7,7 +7,10 @@ body. An endpoint could otherwise keep the pusher's CPU busy, and fill its memor
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
@@ -60,6 +63,15 @@ class BoundedHandler(ResponseHandler):
         if self._payload is not None and self._is_in_body():
             self._payload.set_exception(aiohttp.ClientPayloadError())
         super().set_exception(*error)
+
+    def close(self) -> None:
+        """Reset the connection if no response has begun. Otherwise unsent bytes could arrive after a later request."""
+        if self.transport is not None and self._requests and not self._bytes_read:
+            if (opened := self.transport.get_extra_info("socket")) is not None:
+                with suppress(OSError):
+                    opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            self.abort()
+        super().close()
 
     def _is_in_body(self) -> bool:
         return self._payload is not None and not self._payload.is_eof()

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import uvloop
 from aiohttp import web
 
 from tests.api.fake_client import FakeClient
@@ -31,13 +32,13 @@ def url_of(server):
     return f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
-async def post(url, allow="loopback", timeout_s=30, member="", times=1, **options):
+async def post(url, allow="loopback", timeout_s=30, member="", times=1, body=b"x", **options):
     router = FakeClient()
     router.links.members, router.self_checks = [MemberReport("n2", member, True)], dict
     sender = Sender(AllowList.parse(allow), OwnPorts(router), **options)
     await sender.own_ports.refresh()
     try:
-        return [await sender.post(Destination(Endpoint(url, "")), {}, b"x", timeout_s) for _ in range(times)][-1]
+        return [await sender.post(Destination(Endpoint(url, "")), {}, body, timeout_s) for _ in range(times)][-1]
     finally:
         await sender.close()
 
@@ -178,6 +179,42 @@ async def test_request_is_repeated_once_if_a_reused_connection_closes(hook, clos
     monkeypatch.setattr(sender_module, "STALE_S", 30)
     hook.respond = respond
     assert ((await post(hook.url, times=2)).kind, len(hook.posts)) == (kind, requests)
+
+
+@pytest.mark.parametrize("size", [48_000, 2**20])
+def test_request_cannot_arrive_after_its_timeout(size):
+    """It would follow its own retry and later messages of its group, perhaps signed with a replaced secret."""
+
+    async def read_after_timeout(listener):
+        result = await post(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout_s=2, body=bytes(size))
+        assert result.reason == "no response within 2 s"
+        connection, _ = listener.accept()
+        with connection:
+            connection.settimeout(30)
+            received = 0
+            with suppress(ConnectionResetError):
+                while data := await asyncio.to_thread(connection.recv, 65536):
+                    received += len(data)
+        return received
+
+    with socket.socket() as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)  # the rest waits at the sender
+        listener.bind(("127.0.0.1", 0))
+        listener.listen()
+        assert uvloop.run(read_after_timeout(listener)) < size
+
+
+async def test_connection_is_not_reset_after_a_response():
+    ended = asyncio.Future()
+
+    async def respond(reader, writer):
+        await reader.readuntil(b"\r\n\r\nx")
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        ended.set_result(await asyncio.gather(reader.read(), return_exceptions=True))
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        assert ((await post(url_of(server))).kind, await ended) == (Kind.DELIVERED, [b""])
 
 
 async def test_connections_have_tcp_keepalive(hook):
