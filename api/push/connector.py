@@ -65,12 +65,18 @@ class BoundedHandler(ResponseHandler):
         super().set_exception(*error)
 
     def close(self) -> None:
-        """Reset the connection if no response has begun. Otherwise unsent bytes could arrive after a later request."""
-        if self.transport is not None and self._requests and not self._bytes_read:
-            if (opened := self.transport.get_extra_info("socket")) is not None:
-                with suppress(OSError):
+        """Discard the unsent bytes of a request that has no response. They could arrive after a later request.
+
+        That resets the connection, so it is not done if all have arrived: the endpoint may still write its response.
+        """
+        if self.transport and not self._bytes_read and (opened := self.transport.get_extra_info("socket")):
+            with suppress(ImportError, OSError, ValueError):
+                import fcntl  # these modules do not exist on Windows
+                import termios
+
+                if any(fcntl.ioctl(opened.fileno(), termios.TIOCOUTQ, bytes(4))):
                     opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            self.abort()
+                    self.abort()
         super().close()
 
     def _is_in_body(self) -> bool:

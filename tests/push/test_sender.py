@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import ssl
+import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -181,6 +182,7 @@ async def test_request_is_repeated_once_if_a_reused_connection_closes(hook, clos
     assert ((await post(hook.url, times=2)).kind, len(hook.posts)) == (kind, requests)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports a socket's unsent bytes with TIOCOUTQ")
 @pytest.mark.parametrize("size", [48_000, 2**20])
 def test_request_cannot_arrive_after_its_timeout(size):
     """It would follow its own retry and later messages of its group, perhaps signed with a replaced secret."""
@@ -204,17 +206,19 @@ def test_request_cannot_arrive_after_its_timeout(size):
         assert uvloop.run(read_after_timeout(listener)) < size
 
 
-async def test_connection_is_not_reset_after_a_response():
+@pytest.mark.parametrize(("response", "kind"), [(b"HTTP/1.1 204 OK\r\n\r\n", Kind.DELIVERED), (b"", Kind.FAILED)])
+async def test_connection_is_not_reset_if_its_request_has_arrived(response, kind):
+    """After a reset, a handler that responds late would fail at its first write."""
     ended = asyncio.Future()
 
     async def respond(reader, writer):
         await reader.readuntil(b"\r\n\r\nx")
-        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        writer.write(response)
         ended.set_result(await asyncio.gather(reader.read(), return_exceptions=True))
         writer.close()
 
     async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
-        assert ((await post(url_of(server))).kind, await ended) == (Kind.DELIVERED, [b""])
+        assert ((await post(url_of(server), timeout_s=2)).kind, await ended) == (kind, [b""])
 
 
 async def test_connections_have_tcp_keepalive(hook):
