@@ -139,15 +139,7 @@ class Keyed(Command[Any], frozen=True, tag=11):
     Its level, names, rights and cost are those of `operation` too.
     """
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=True,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=_cost_of_keyed,
-    )
+    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=True, cost=_cost_of_keyed)
 
     key: bytes
     """The 16-byte digest of the idempotency key."""

@@ -8,7 +8,7 @@ from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN, SNS_LEVEL
 from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
+from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
 from trimaran.storage.options import Run
 from trimaran.storage.records import Original, Routed
 from trimaran.storage.rights import Right
@@ -34,13 +34,10 @@ def _cost_of_publish(publish: Publish, layout: QueueLayout) -> int:
 class Publish(Command["Published"], frozen=True, tag=19):
     """Send messages atomically to the queues of all matching subscriptions. The messages are in the item's block."""
 
-    traits = CommandTraits(
+    traits = send_traits(
         LEVEL_MIN,
         Right.SEND,
         Scope.TOPIC,
-        adds_data=True,
-        runs_while_paused=False,
-        only_moves_messages=True,
         cost=_cost_of_publish,
         message_count=lambda publish: publish.count * (1 + publish.enveloped),
     )

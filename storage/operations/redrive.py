@@ -16,7 +16,7 @@ from trimaran.storage.levels import (
 )
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost, management_traits
+from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
 from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import before_kinds
@@ -120,15 +120,7 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
 class StepRedrive(Command[Done], frozen=True, tag=25):
     """Move a batch of a task's messages. Proposed by the leader, and ignored unless `step` is the task's next step."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.ONE_SHARD,
-        adds_data=False,
-        runs_while_paused=False,
-        only_moves_messages=False,
-        cost=fixed_cost,
-    )
+    traits = leader_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, cost=fixed_cost)
 
     number: int
     """The queue's number."""

@@ -11,7 +11,7 @@ import msgspec
 from trimaran.storage.levels import RETRY_NOW_LEVEL
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.operations.command import Command, Returns
-from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope, Traits
+from trimaran.storage.operations.traits import QueueLayout, Scope, Traits, management_traits
 from trimaran.storage.rights import Right
 
 RUNS_MAX = ENTRY_COST_MAX
@@ -25,15 +25,7 @@ def _cost(operation: RetryNow, layout: QueueLayout) -> int:
 class RetryNow(Command["RetriedNow"], frozen=True, tag=182):
     """End the delay of those listed messages that wait for a retry. Their attempts stay as they are."""
 
-    traits = CommandTraits(
-        RETRY_NOW_LEVEL,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=_cost,
-    )
+    traits = management_traits(RETRY_NOW_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False, cost=_cost)
 
     queue: str
     runs: list[tuple[int, int]]

@@ -8,7 +8,7 @@ from trimaran.storage.levels import ALL_OWNERS_LEVEL, LEVEL_MIN
 from trimaran.storage.limits import ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.publish import Target
-from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, fixed_cost, management_traits
+from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
 from trimaran.storage.options import SCHEDULE_NAME, Plan
 from trimaran.storage.records import Schedule
 from trimaran.storage.rights import Need, Right
@@ -72,16 +72,7 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=22):
     even across leader changes.
     """
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.ADMINISTER,
-        Scope.SCHEDULE,
-        adds_data=False,
-        runs_while_paused=False,
-        only_moves_messages=False,
-        cost=fixed_cost,
-        message_count=lambda _: 1,
-    )
+    traits = leader_traits(LEVEL_MIN, Right.ADMINISTER, Scope.SCHEDULE, cost=fixed_cost, message_count=lambda _: 1)
 
     schedule: str
     version: int

@@ -12,7 +12,7 @@ from trimaran.storage.instants import Instant
 from trimaran.storage.levels import LEVEL_MIN, SEND_KEYS_LEVEL, SQS_DEDUP_LEVEL
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
+from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
 from trimaran.storage.options import Run
 from trimaran.storage.rights import Right
 from trimaran.storage.settings import DAY_MS
@@ -44,16 +44,7 @@ def _cost_of_send(send: Send, layout: QueueLayout) -> int:
 class Send(Command["Sent"], frozen=True, tag=4):
     """Add messages to a queue atomically. Their bodies are in the item's block."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.SEND,
-        Scope.QUEUE,
-        adds_data=True,
-        runs_while_paused=False,
-        only_moves_messages=True,
-        cost=_cost_of_send,
-        message_count=lambda send: send.count,
-    )
+    traits = send_traits(LEVEL_MIN, Right.SEND, Scope.QUEUE, cost=_cost_of_send, message_count=lambda send: send.count)
 
     queue: str
     count: int

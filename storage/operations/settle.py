@@ -20,7 +20,7 @@ from trimaran.storage.limits import (
     fits,
 )
 from trimaran.storage.operations.command import Command
-from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
+from trimaran.storage.operations.traits import QueueLayout, Scope, settlement_traits
 from trimaran.storage.rights import Right
 
 SPAN_COST = 4
@@ -68,15 +68,7 @@ def _cost_of_nack(nack: Nack, layout: QueueLayout) -> int:
 class Ack(Command["Settled"], frozen=True, tag=6):
     """Acknowledge processed messages: delete those that are still leased under their claim's token."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.RECEIVE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=True,
-        cost=_cost_of_claims,
-    )
+    traits = settlement_traits(LEVEL_MIN, Right.RECEIVE, Scope.QUEUE, cost=_cost_of_claims)
 
     queue: str
     claims: list[Claim]
@@ -93,15 +85,7 @@ class Ack(Command["Settled"], frozen=True, tag=6):
 class Nack(Command["Settled"], frozen=True, tag=7):
     """Return unprocessed messages to the queue, or dead-letter them if this was their last attempt."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.RECEIVE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=True,
-        cost=_cost_of_nack,
-    )
+    traits = settlement_traits(LEVEL_MIN, Right.RECEIVE, Scope.QUEUE, cost=_cost_of_nack)
 
     queue: str
     claims: list[Claim]
@@ -134,15 +118,7 @@ class Nack(Command["Settled"], frozen=True, tag=7):
 class Extend(Command["Settled"], frozen=True, tag=8):
     """Extend or shorten the leases of messages."""
 
-    traits = CommandTraits(
-        LEVEL_MIN,
-        Right.RECEIVE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=True,
-        cost=_cost_of_claims,
-    )
+    traits = settlement_traits(LEVEL_MIN, Right.RECEIVE, Scope.QUEUE, cost=_cost_of_claims)
 
     queue: str
     claims: list[Claim]
@@ -165,15 +141,7 @@ def _cost_of_ending(operation: EndLeases, layout: QueueLayout) -> int:
 class EndLeases(Command["Settled"], frozen=True, tag=181):
     """End leases as if they had expired, unless they have changed since they were found. Those count as stale."""
 
-    traits = CommandTraits(
-        END_LEASES_LEVEL,
-        Right.ADMINISTER,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=True,
-        cost=_cost_of_ending,
-    )
+    traits = settlement_traits(END_LEASES_LEVEL, Right.ADMINISTER, Scope.QUEUE, cost=_cost_of_ending)
 
     queue: str
     claims: list[Claim]

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -89,11 +90,17 @@ class CommandTraits(Traits, frozen=True, kw_only=True):
     """The leader limits the total cost of a log entry."""
 
 
-def management_traits(level: int, right: Right, scope: Scope, *, adds_data: bool) -> CommandTraits:
-    """Return the traits of a command that has a fixed cost, needs a full tick, and also runs in a paused cluster."""
-    return CommandTraits(
-        level, right, scope, adds_data=adds_data, runs_while_paused=True, only_moves_messages=False, cost=fixed_cost
-    )
+management_traits = partial(CommandTraits, runs_while_paused=True, only_moves_messages=False, cost=fixed_cost)
+"""The traits of a command that manages a resource. It needs a full tick, and also runs in a paused cluster."""
+
+send_traits = partial(CommandTraits, adds_data=True, runs_while_paused=False, only_moves_messages=True)
+"""The traits of a command that stores messages. Full disks and a paused cluster both refuse it."""
+
+settlement_traits = partial(CommandTraits, adds_data=False, runs_while_paused=True, only_moves_messages=True)
+"""The traits of a command that ends or extends leases. It also runs with full disks, and in a paused cluster."""
+
+leader_traits = partial(CommandTraits, adds_data=False, runs_while_paused=False, only_moves_messages=False)
+"""The traits of a command that the leader issues by itself. It runs with full disks, but not in a paused cluster."""
 
 
 def check_traits(operation: type[msgspec.Struct], expected: type[Traits]) -> None:

@@ -9,7 +9,7 @@ from trimaran.storage.limits import TRANSACTION_MESSAGES_MAX, TRANSACTION_STEPS_
 from trimaran.storage.operations.command import Command, distinct, level_of
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Settled, SettleOperation
-from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
+from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
 from trimaran.storage.rights import Need, Right
 
 Step = Send | SettleOperation
@@ -30,13 +30,10 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
     A stale claim refuses the whole transaction, and `Refused.stale` lists its messages.
     """
 
-    traits = CommandTraits(
+    traits = send_traits(
         LEVEL_MIN,
         Right.SEND,
         Scope.ONE_SHARD,
-        adds_data=True,
-        runs_while_paused=False,
-        only_moves_messages=True,
         cost=_cost_of_steps,
         message_count=lambda transaction: sum(send.count for send in transaction.sends),
     )

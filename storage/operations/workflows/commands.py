@@ -17,7 +17,7 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations.command import Command, Done, distinct
 from trimaran.storage.operations.settle import Ack, Claim
-from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope
+from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Scope, management_traits, send_traits
 from trimaran.storage.options import Options
 from trimaran.storage.records.workflows import Kind
 from trimaran.storage.rights import Need, Right
@@ -117,13 +117,10 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
 class CompleteStep(Command[Done], frozen=True, tag=161):
     """Ack a message. If it is a step, it succeeds with the result in the item's block. A stale receipt is refused."""
 
-    traits = CommandTraits(
+    traits = send_traits(
         WORKFLOWS_LEVEL,
         Right.RECEIVE,
         Scope.QUEUE,
-        adds_data=True,
-        runs_while_paused=False,
-        only_moves_messages=True,
         cost=_cost_of_progress,
         message_count=lambda completion: int(completion.has_result),
     )
@@ -152,15 +149,7 @@ class CompleteStep(Command[Done], frozen=True, tag=161):
 class CancelWorkflow(Command[Done], frozen=True, tag=162):
     """Enqueue no more steps of a workflow, and remove those that are enqueued. `queue` is any of its queues."""
 
-    traits = CommandTraits(
-        WORKFLOWS_LEVEL,
-        Right.MANAGE,
-        Scope.QUEUE,
-        adds_data=False,
-        runs_while_paused=True,
-        only_moves_messages=False,
-        cost=_cost_of_progress,
-    )
+    traits = management_traits(WORKFLOWS_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False, cost=_cost_of_progress)
 
     queue: str
     workflow: str
