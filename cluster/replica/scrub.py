@@ -164,6 +164,8 @@ class Scrub:
         self._format = FORMAT_MIN
         """The store format at the last marker."""
         self._marked_s = -inf
+        self._joined_s: dict[int, float] = {}
+        """When this replica began its part of each unfinished pass. After a restart, the pass may be much older."""
         self._has_new_marker = False
         self._digesting: BackgroundRead | None = None
         self._digested_marker = (0, 0)
@@ -212,12 +214,13 @@ class Scrub:
             self.damage = str(error)
             self.damaged_entries = error.entries
             return
-        self._count_finished_pass(now_ms)  # first, so that no report pairs this pass with an earlier one's verdict
+        self._count_finished_pass(now_ms, now_s)  # first, so that no report pairs this pass with an earlier verdict
         self._compare_digests(now_s)
 
     def _start_digest(self, now_s: float) -> None:
         assert self._marker is not None
         self._marked_s = now_s
+        self._joined_s.setdefault(self._marker.pass_ms, now_s)
         if self._digesting is not None and self._digested_marker[1] != self._marker.pass_ms:
             self._digesting.close()  # the leader starts a pass without waiting for the last digests of the previous one
             self._digesting = None
@@ -275,7 +278,7 @@ class Scrub:
             self._log_check = self._store.start_check(self._pace)
             self._log_check_ms = self._marker.pass_ms
 
-    def _count_finished_pass(self, now_ms: int) -> None:
+    def _count_finished_pass(self, now_ms: int, now_s: float) -> None:
         """Count the pass as finished on this node once both the last span and the log have been read."""
         marker = self._marker
         digested = self._digested
@@ -287,7 +290,8 @@ class Scrub:
             self.counters.ended_ms = now_ms
             self.counters.passes += 1
             self.counters.clean_passes += self._known_damage_ms < pass_ms
-            _log.info("scrub finished", took_ms=now_ms - pass_ms)
+            _log.info("scrub finished", took_ms=round(1000 * (now_s - self._joined_s.get(pass_ms, now_s))))
+            self._joined_s = {later_ms: at_s for later_ms, at_s in self._joined_s.items() if later_ms > pass_ms}
             # Drop the votes of earlier passes. This pass has rechecked the spans that they left undecided.
             self._votes = {index: votes for index, votes in self._votes.items() if votes.pass_ms >= pass_ms}
 

@@ -145,6 +145,22 @@ def test_pass_is_counted_once_both_the_state_and_the_log_were_read(cause, counts
     assert (scrub.damage, scrub.damaged_entries) == (("bad", {4}) if cause == "bad" else (None, set()))
 
 
+@table("next_pass", alone=(False,), next_pass_has_begun=(True,))
+def test_logged_duration_of_a_pass_excludes_the_time_before_this_replica_joined_it(next_pass):
+    scrub = Rig()
+    scrub.end(scrub.spans[0], b"k")
+    scrub.on_marker(6, marker(1000, b"k"))
+    scrub.after_commit(3_600_000, 101)
+    scrub.spans[1].end()
+    scrub.after_commit(3_600_000, 101)
+    if next_pass:
+        scrub.on_marker(7, marker(3_601_000))
+    scrub.checks[0].end()
+    with capture_logs() as logs:
+        scrub.after_commit(3_601_500, 102.5)
+    assert [(log["event"], log["took_ms"]) for log in logs] == [("scrub finished", 2500)]
+
+
 @table("own_is_disputed, later_are_disputed", calm=(False, False), one_dispute=(True, False), all_disputed=(True, True))
 def test_digests_of_recent_markers_and_recent_disputes_are_resent(own_is_disputed, later_are_disputed):
     scrub = Rig()
