@@ -10,7 +10,7 @@ from tests.chaos.fault import Fault
 from tests.chaos.fleet import RECOVERY_S
 from tests.chaos.network import between
 from tests.waiting import eventually
-from trimaran.storage.log.format import PAGE_BYTES
+from trimaran.storage.log.format import HEADER_PAGES, PAGE_BYTES
 
 LOG_IS_SHORT = "the log has lost entries"
 SENDS = 3
@@ -52,7 +52,7 @@ class CutLog(Fault):
         for name in current:
             fleet.down(name)
         newest = max(path.parent.glob("*.log"))
-        self.damage(newest, size_bytes if newest == path else newest.stat().st_size // 2)
+        self.damage(newest, size_bytes if newest == path else HEADER_PAGES * PAGE_BYTES)
 
         fleet.network.cuts = set()
         fleet.network.apply()

@@ -13,12 +13,13 @@ from tests.lifetime.procedures.members import leaders, may_stop
 from tests.lifetime.procedures.recovery import INSPECT, UNAVAILABLE, newest
 from tests.lifetime.safeguards import DAMAGE, SLOW_DISK_HANDOVER
 from tests.lifetime.violation import Violation, until_none
+from trimaran.storage.log.format import HEADER_PAGES, PAGE_BYTES
 
 RECOVER_COPY, SERVE_COPY = commands("recovery.md", "Conflicting histories", "recover").splitlines()
 LIST_COPY = commands("recovery.md", "Conflicting histories", "message list")
 follows("recovery.md", "Conflicting histories", steps=4)
 
-ATTEMPTS, PAGE_BYTES = 10, 4096
+ATTEMPTS = 10
 WRITE_BYTES = 8 * PAGE_BYTES
 """The size of the last write. If the log is cut in its middle, it looks like one that a crash has interrupted."""
 
@@ -30,6 +31,17 @@ def _checkpoints(machine: Machine) -> list[int]:
 def _newest_logs(machine: Machine) -> dict[Path, bytes]:
     paths = [max(folder.glob("*.log")) for folder in machine.disk.place.glob("shard-*/store/log")]
     return {path: path.read_bytes() for path in paths}
+
+
+def cut_size(earlier: bytes | None, contents: bytes, kept_bytes: int) -> int | None:
+    """Return a size at which a segment loses some of the data written since `earlier`, or None if it is unchanged.
+
+    A new segment keeps only its header, because its first frame may be smaller than `kept_bytes`.
+    """
+    if earlier is None:
+        return HEADER_PAGES * PAGE_BYTES
+    pages = (slice(start, start + PAGE_BYTES) for start in range(0, len(contents), PAGE_BYTES))
+    return next((page.start + kept_bytes for page in pages if contents[page] != earlier[page]), None)
 
 
 async def _write_and_freeze(journal: Journal, machine: Machine) -> dict[Path, bytes]:
@@ -61,12 +73,10 @@ async def cut_log_short(life: Life) -> None:
             machine.kill()
         damaged.has_injected_damage = True
         kept_bytes = life.rng.choice((0, WRITE_BYTES // 2))
-        site.report(f"  the log of {damaged.name} keeps {kept_bytes} bytes of its last write")
         for path, contents in _newest_logs(damaged).items():
-            earlier = before.get(path, contents[: len(contents) // 2])
-            pages = (slice(start, start + PAGE_BYTES) for start in range(0, len(contents), PAGE_BYTES))
-            if changed := next((page for page in pages if contents[page] != earlier[page]), None):
-                os.truncate(path, changed.start + kept_bytes)
+            if size := cut_size(before.get(path), contents, kept_bytes):
+                site.report(f"  {path.relative_to(damaged.disk.place)} of {damaged.name} is cut to {size} bytes")
+                os.truncate(path, size)
         detections = life.watcher.triggered[DAMAGE]
         await site.start(damaged, behind)
 
