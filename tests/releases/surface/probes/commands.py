@@ -104,7 +104,8 @@ def surface_for(release, found, global_options):
         cases = {subject: aspects["case"] for subject, aspects in release.items() if "case" in aspects}
     else:
         cases = dict(case for path, arguments in found for case in cases_of(path, arguments))
-        cases |= {f"trimaran {flag}": ([flag, "7", "serve"], [], 0) for each in global_options for flag in flags(each)}
+        for option in global_options:
+            cases |= {f"trimaran {flag}": ([flag, *values(option)[0], "serve"], [], 0) for flag in flags(option)}
     surface = {subject: {"case": cases[subject]} for subject in accepted(cases)}
     assert release or len(surface) == len(cases), f"`values` has nothing valid for {cases.keys() - surface.keys()}"
     for path, arguments in [*found, ([], global_options)]:
