@@ -15,7 +15,7 @@ from trimaran.storage.base.protocols import State
 LEVEL_MIN = 7
 """The oldest level, whose state has no level record. Its number is that of the wire protocol of release 0.1.0."""
 
-LEVEL_MAX = 11
+LEVEL_MAX = 12
 """The highest level that this release implements."""
 
 RELEASED_LEVEL = 11
