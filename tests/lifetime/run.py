@@ -71,7 +71,8 @@ class Plan(msgspec.Struct, frozen=True):
         if earlier and rng.random() < 0.5:  # always of three, so that a new release changes few plans
             later = earlier[1:] or earlier
             with_raise = [name for name in earlier if RELEASES[name].level != LEVEL_MAX]
-            drawn = rng.choice((earlier[0], later[seed % len(later)], with_raise[-1]))
+            in_turn = later[(seed - 12) // 3 % len(later)]  # three seeds each; CI's seed 11 always gets the newest
+            drawn = rng.choice((earlier[0], in_turn, with_raise[-1]))
         first = drawn if first is None else first
         predates_https = bool(first) and not RELEASES[first].rolling_upgrade
         https = rng.random() < 0.5 and not predates_https
