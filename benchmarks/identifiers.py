@@ -163,10 +163,15 @@ def _open(directory: Path, is_cached: bool) -> str:
     before_kib = _counters("/proc/self/status")["RssAnon"]
     began_s = time.monotonic()
     with closing(DiskStore(directory, bytes_max=BYTES_MAX)) as store:
-        took_s = time.monotonic() - began_s
+        opened_s = time.monotonic()
+        count = store.key_index.count
+        indexing_s = time.monotonic() - opened_s
         used_mib = (_counters("/proc/self/status")["RssAnon"] - before_kib) / 1024
         source = "the page cache" if is_cached else "the disk"
-        return f"  opened from {source} in {took_s:.1f} s, with {used_mib:.0f} MiB; {store.key_index.count:,} indexed"
+        return (
+            f"  opened from {source} in {opened_s - began_s:.2f} s; "
+            f"{count:,} keys indexed in {indexing_s:.1f} s, with {used_mib:.0f} MiB"
+        )
 
 
 def main() -> None:

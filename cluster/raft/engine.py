@@ -20,6 +20,7 @@ between idle replicas need no transaction. It must then call `next_wakeup` again
 
     Trust, Enrollment                      whether this replica may vote, and which cluster it belongs to
     Log                                    entries, commit index, applying and compaction
+    Retention                              which entries are kept for other members
     RaftCore                               PySyncObj: role, term, vote and the commit rule
     SnapshotSender, SnapshotReceiver       snapshot transfer
     Elections                              election timer and pre-vote
@@ -47,6 +48,7 @@ from trimaran.cluster.raft.membership import Membership, Memberships, configured
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Message
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.replication import Replication
+from trimaran.cluster.raft.retention import Retention
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.sync_times import SLOW_S
@@ -111,13 +113,16 @@ class Engine:
 
         timeouts = self._timeouts = Timeouts(tuning, rng)
         log = self._log = Log(context, journal, self.memberships, is_last_entry)
+        retention = self._retention = Retention(context, journal)
         core = self._core = RaftCore(context, log, timeouts)
         self._snapshot_sender = SnapshotSender(store, tuning, host.send, connected=self._connected)
         self._snapshot_receiver = SnapshotReceiver(store, tuning, host.send, self._connected)
         self._elections = Elections(context, core, journal, trust, enrollment, timeouts, was_torn=store.was_torn)
-        self._replication = Replication(context, journal)
+        self._replication = Replication(context, journal, retention)
         self._leader = LeaderRole(context, core, log, trust, self._replication)
-        self._follower = FollowerRole(context, core, log, trust, enrollment, self._elections, self._snapshot_receiver)
+        self._follower = FollowerRole(
+            context, core, log, trust, enrollment, self._elections, self._snapshot_receiver, retention
+        )
         core.attach(self._elections, self._leader)
 
     # --- input --------------------------------------------------------------------------------------------------------
@@ -235,8 +240,7 @@ class Engine:
         leader.hand_over_if_slow()
         leader.advance_handover()
         core.advance()
-        floors = self._replication.floors() + self._snapshot_sender.floors + self.backup_floors
-        self._log.compact(floors, is_low_on_space=self.is_low_on_space)
+        self._compact()
         leader.promote_learner()
         now_s = self._monotonic()
         self._timeouts.allowance.expire(now_s)
@@ -248,6 +252,12 @@ class Engine:
             self._snapshot_receiver.step(core.current_term, self._log.commit_index, now_s)
         refusal = f"the store of {self.name} is damaged" if self.name in leader.ineligible else ""
         self._snapshot_sender.step(core.current_term, refusal, now_s)
+
+    def _compact(self) -> None:
+        is_low_on_space = self.is_low_on_space
+        followers = self._replication.followers
+        floor = self._retention.floor(followers, self._snapshot_sender.floors, is_low_on_space=is_low_on_space)
+        self._log.compact([floor, *self.backup_floors], is_low_on_space=is_low_on_space)
 
     def commit(self) -> None:
         """On the leader, commit and apply what a majority holds. This is the part of `tick` that clients wait for."""
@@ -279,7 +289,9 @@ class Engine:
         """Return the monotonic time at which `tick` must run even if no message arrives."""
         core = self._core
         log = self._log
-        if log.commit_index > log.applied_index or core.can_commit() or self._leader.handover.is_new:
+        if log.is_indexing or log.commit_index > log.applied_index:
+            return self._monotonic()
+        if core.can_commit() or self._leader.handover.is_new:
             return self._monotonic()
         if core.is_leader:
             wakeup_s = core.next_heartbeat_s
@@ -398,6 +410,16 @@ class Engine:
         return self._log.applied_index
 
     @property
+    def is_indexing(self) -> bool:
+        """Whether the store is still indexing its keys, so that no entry can be applied yet."""
+        return self._log.is_indexing
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether it will take some time until all committed entries are applied."""
+        return self._log.has_backlog
+
+    @property
     def is_fenced(self) -> bool:
         """Whether this copy has applied the entry after which it stops following."""
         return self._log.is_fenced and self._log.applied_index == self._journal.last_index
@@ -486,6 +508,11 @@ class Engine:
     def needs_snapshot(self) -> bool:
         """Whether this replica is behind the start of the leader's log, and is fetching a snapshot."""
         return self._snapshot_receiver.is_active
+
+    @property
+    def snapshot_cause(self) -> str:
+        """If the leader released the log while this replica was catching up, why. Empty unless `needs_snapshot`."""
+        return self._follower.snapshot_cause if self.needs_snapshot else ""
 
     @property
     def needs_old_space(self) -> bool:

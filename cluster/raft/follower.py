@@ -18,6 +18,7 @@ from trimaran.cluster.raft.messages import (
     SnapshotProgress,
 )
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
+from trimaran.cluster.raft.retention import Retention
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.trust import Trust
 from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
@@ -35,6 +36,7 @@ class FollowerRole:
         enrollment: Enrollment,
         elections: Elections,
         snapshots: SnapshotReceiver,
+        retention: Retention,
     ) -> None:
         self._name = context.name
         self._host = context.host
@@ -46,8 +48,11 @@ class FollowerRole:
         self._enrollment = enrollment
         self._elections = elections
         self._snapshots = snapshots
+        self._retention = retention
         self._syncs = context.syncs
         self._assembler = EntryAssembler()
+        self.snapshot_cause = ""
+        """The `cause` of the latest `SnapshotNeeded`."""
 
     # --- messages that need less than a full tick ---------------------------------------------------------------------
 
@@ -88,6 +93,7 @@ class FollowerRole:
             self._journal.check_same(prev_index, message.prev_fingerprint)
         self._follow(node, message.term)
         self._host.on_leader_time(message.clock_ms, message.resumption)
+        self._retention.catching_up = message.catching_up
         if lacks_prev:
             self._respond(node, message, ok=False)
             return
@@ -154,6 +160,7 @@ class FollowerRole:
             self._syncs.last_us,
             self._syncs.slow_s > 0,
             None if message.clock_ms else host.resumption(),
+            self._log.has_backlog,
         )
         host.send(node, response)
 
@@ -162,6 +169,7 @@ class FollowerRole:
         if message.term < self._core.current_term:
             return
         self._follow(node, message.term)
+        self.snapshot_cause = message.cause
         snapshots = self._snapshots
         snapshots.start(message.sources, message.last_index)
         snapshots.on_leader_commit(message.commit_index, self._monotonic())

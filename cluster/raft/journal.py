@@ -171,6 +171,10 @@ class Journal:
         """Store the term, and the member that this replica voted for in it."""
         self._store.set_meta("hard", _TERM.pack(term) + (voted_for or "").encode())
 
+    def index_keys(self) -> bool:
+        """Index some more of the store's keys. Return whether the index is complete."""
+        return self._store.index_keys()
+
     def set_applied(self, index: int, term: int) -> None:
         """Record that all entries up to `index` are applied."""
         self.applied_index = index

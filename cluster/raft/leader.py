@@ -171,10 +171,11 @@ class LeaderRole:
             self.observe_commit(message.commit_us / 1e6)
         follower.commit_us = message.commit_us
         follower.is_slow = message.is_slow
+        follower.has_backlog = message.has_backlog
         if message.ok:
             follower.accepted(message.match_index, message.part_end, now_s)
         else:
-            follower.rejected(message.prev_index, message.next_index)
+            follower.rejected(message.prev_index, self._replication.next_probe(node, message))
         if message.trusted:
             follower.echo_s = max(follower.echo_s, message.echo)
             if message.echo > self._quorum_echo_s:
@@ -297,6 +298,9 @@ class LeaderRole:
             target = self._replication.followers.get(to or "")
             if target is None or target.echo_s < self._monotonic() - self._tuning.election_min_s / 2:
                 return
+            # Requests would wait until the target has applied its backlog.
+            if target.has_backlog:
+                return
             # A target with a slow disk would hand the leadership straight back.
             if target.is_slow and not self._syncs.slow_s:
                 return
@@ -334,7 +338,10 @@ class LeaderRole:
             return
         last_index = self._journal.last_index
         now_s = self._monotonic()
-        target = self.handover.choose_target(self._eligible(), last_index, now_s, self.last_choice)
+        eligible = self._eligible()
+        followers = self._replication.followers
+        without_backlog = {name: index for name, index in eligible.items() if not followers[name].has_backlog}
+        target = self.handover.choose_target(without_backlog or eligible, last_index, now_s, self.last_choice)
         if target is not None:
             self._host.send(target, TimeoutNow(self._core.current_term))
 

@@ -14,6 +14,9 @@ from trimaran.cluster.raft.journal import MARK_KIND, ConflictError, Journal
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND, Memberships
 from trimaran.storage.operations.entry import ENTRY_KIND
 
+BACKLOG_ENTRIES = 1000
+"""A replica with more committed entries to apply than this is not ready, and should not become the leader."""
+
 
 class Log:
     """The journal, the memberships in it, and the commit and applied indexes."""
@@ -35,6 +38,8 @@ class Log:
         """Index of the last entry known to be committed. On a leader, PySyncObj's commit rule advances it."""
         self.applied_index = journal.applied_index
         """Index of the last applied entry."""
+        self.is_indexing = not journal.index_keys()
+        """Whether the store is still indexing its keys. Meanwhile entries are appended and committed, not applied."""
         self._end_samples = deque([(self._monotonic(), journal.first_index)])
         """Samples of (time, next index to append) that cover the last `Tuning.log_retention_s`."""
         self._is_last_entry = is_last_entry
@@ -42,6 +47,11 @@ class Log:
         """Whether no further entry may be appended, unless the last one is truncated."""
         if is_last_entry is not None and (last := journal.last_entry()) is not None:
             self.is_fenced = is_last_entry(last.payload)
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether it will take some time until all committed entries are applied."""
+        return self.is_indexing or self.commit_index - self.applied_index > BACKLOG_ENTRIES
 
     def append(self, index: int, term: int, payload: bytes) -> bool:
         """Append an entry. Return whether that changed the membership in effect."""
@@ -77,6 +87,9 @@ class Log:
 
     def apply_committed(self) -> None:
         """Apply committed entries until the tick's limit on entries, bytes or time is reached, or a mark is applied."""
+        if self.is_indexing:
+            self.is_indexing = not self.journal.index_keys()
+            return
         index = self.applied_index
         payload_bytes = 0
         deadline_s = self._monotonic() + self._tuning.apply_s

@@ -44,7 +44,8 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     was durable before it was elected. `prev_index` 0 precedes all entries and always matches. `clock_ms` is the
     leader's cluster time (0 if unknown). `echo` is its monotonic time in seconds, which the response returns.
     While the leader looks for the index at which the logs match, `prev_fingerprint` is that of its entry `prev_index`.
-    `resumption` belongs to `clock_ms`, and is None from releases up to 0.4.0.
+    `resumption` belongs to `clock_ms`, and is None from releases up to 0.4.0. `catching_up` has the first index that
+    each lagging member needs (`cluster.raft.retention`), and is empty from releases up to 0.5.0.
     """
 
     urgent: ClassVar[bool] = True
@@ -58,6 +59,7 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     part: EntryPart | None = None
     prev_fingerprint: bytes = b""
     resumption: Resumption | None = None
+    catching_up: dict[str, int] = {}
 
 
 class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
@@ -72,6 +74,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     estimate_ms: while it has no cluster time, its estimate of that (`cluster.raft.clock`).
     commit_us, is_slow: how long its last commit took, or 0, and whether its disk is slow (`cluster.raft.sync_times`).
     resumption: while the leader has no cluster time, the latest that this replica knows; None up to release 0.4.0.
+    has_backlog: whether it would keep clients waiting if it led now (`Log.has_backlog`); False up to release 0.5.0.
     """
 
     urgent: ClassVar[bool] = False
@@ -90,6 +93,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     commit_us: int = 0
     is_slow: bool = False
     resumption: Resumption | None = None
+    has_backlog: bool = False
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
@@ -165,6 +169,7 @@ class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Tells a follower that the entries it needs have been compacted. Response: `SnapshotProgress`.
 
     `sources` lists the replicas that can send a snapshot, in order of preference. The indexes are the leader's.
+    `cause` is set if the leader released those entries while the follower was already catching up, and says why.
     """
 
     urgent: ClassVar[bool] = True
@@ -172,6 +177,7 @@ class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
     last_index: int
     commit_index: int
     sources: list[str]
+    cause: str = ""
 
 
 class SnapshotProgress(msgspec.Struct, array_like=True, frozen=True, tag=10):

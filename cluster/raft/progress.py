@@ -59,6 +59,10 @@ class Progress:
     """The progress that the follower last reported, if it is fetching a snapshot."""
     resume_after: int = 0
     """Index after which the follower will need the log once its snapshot is installed. 0 if not known yet."""
+    snapshot_cause: str = ""
+    """Why the leader released the log while the follower was catching up. Empty once it has caught up."""
+    has_backlog: bool = False
+    """Whether the follower holds entries that will take it some time to apply, as in its latest `AppendResponse`."""
     last_ack_s: float = -inf
     """Time at which the follower last acknowledged a message in flight."""
     commit_us: int = 0
@@ -70,12 +74,17 @@ class Progress:
 
     def restart(self, next_index: int) -> None:
         """Reset for a new connection: the messages in flight are lost, and the follower may have lost its store."""
-        self._probe(next_index)
+        self.resume(next_index)
         self.acked_index = max(self.acked_index, self.match_index)
         self.match_index = 0
         self.admit_index = None
         self.is_caught_up = False
         self._catch_up_round = (0, -inf)
+
+    @property
+    def is_fetching_snapshot(self) -> bool:
+        """Whether the follower has reported a snapshot transfer on the current connection."""
+        return self.snapshot_percent is not None
 
     def can_send(self, messages_max: int, bytes_max: int) -> bool:
         """Return whether the window allows another message with entries."""
@@ -131,10 +140,12 @@ class Progress:
 
         Catching up is measured in rounds (Ongaro's thesis, section 4.2.1). A round ends when the follower holds all
         that the leader had at its start. The follower is caught up if the round took less than `timeout_s`, or if it
-        holds the whole log.
+        holds the whole log. It must also have applied nearly all of it, or it could not take over.
         """
         goal_index, since_s = self._catch_up_round
-        if self.match_index >= goal_index:
+        if self.has_backlog:
+            self.is_caught_up = False
+        elif self.match_index >= goal_index:
             self.is_caught_up = now_s - since_s < timeout_s or self.match_index == last_index
             self._catch_up_round = (last_index, now_s)
 
@@ -143,7 +154,7 @@ class Progress:
         return self.is_caught_up and now_s - self._catch_up_round[1] < timeout_s
 
     def resume(self, next_index: int) -> None:
-        """Resume log replication after a snapshot."""
+        """Resume log replication at `next_index`, and forget any snapshot transfer."""
         self._probe(next_index)
         self.snapshot_percent = None
         self.resume_after = 0

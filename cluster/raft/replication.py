@@ -16,19 +16,28 @@ from math import inf
 
 from trimaran.cluster.raft.host import Context
 from trimaran.cluster.raft.journal import Journal
-from trimaran.cluster.raft.messages import AckReminder, AppendEntries, EntryPart, SnapshotNeeded, SnapshotProgress
+from trimaran.cluster.raft.messages import (
+    AckReminder,
+    AppendEntries,
+    AppendResponse,
+    EntryPart,
+    SnapshotNeeded,
+    SnapshotProgress,
+)
 from trimaran.cluster.raft.progress import Progress
+from trimaran.cluster.raft.retention import Retention
 from trimaran.storage.base.protocols import LogEntry
 
 
 class Replication:
     """Sends entries and heartbeats to the followers. `followers` is empty while this replica is not the leader."""
 
-    def __init__(self, context: Context, journal: Journal) -> None:
+    def __init__(self, context: Context, journal: Journal, retention: Retention) -> None:
         self._host = context.host
         self._tuning = context.tuning
         self._connected = context.connected
         self._journal = journal
+        self._retention = retention
         self._term = 0
         self.followers: dict[str, Progress] = {}
 
@@ -60,6 +69,17 @@ class Replication:
                 node, AckReminder(self._term, index, journal.term(index) if index >= journal.first_index else None)
             )
 
+    def next_probe(self, node: str, rejection: AppendResponse) -> int:
+        """Return the index from which to probe a follower after a rejection.
+
+        The follower names the entry after its commit index, but may hold more. If the log was retained for it, that
+        part of the log is tried first.
+        """
+        retained_index = self._retention.catching_up.get(node, 0)
+        if rejection.next_index < retained_index <= rejection.prev_index:
+            return retained_index
+        return rejection.next_index
+
     def needs_snapshot(self, follower: Progress) -> bool:
         """Return whether the next entry that `follower` needs has been compacted."""
         return follower.next_index < self._journal.first_index
@@ -83,18 +103,6 @@ class Replication:
         echoes = sorted([follower.echo_s for name, follower in self.followers.items() if name in voters])
         return echoes[-(len(voters) // 2)] if echoes else -inf
 
-    def floors(self) -> list[int]:
-        """Return the indexes from which connected followers need the log."""
-        floors = []
-        for name in self._connected & self.followers.keys():
-            follower = self.followers[name]
-            if not self.needs_snapshot(follower):
-                # `match_index` is 0 until the follower's first response, so nothing is compacted before then.
-                floors.append(follower.match_index + 1)
-            elif follower.resume_after:
-                floors.append(follower.resume_after + 1)
-        return floors
-
     def fastest(self, candidates: Set[str], count: int, now_s: float) -> list[str] | None:
         """Return the `count` candidates with the highest match index. The earlier acknowledgement breaks a tie.
 
@@ -105,7 +113,7 @@ class Replication:
         ranked = [
             (-follower.match_index, follower.last_ack_s, name)
             for name, follower in self.followers.items()
-            if follower.echo_s > since_s and not follower.probing and name in candidates
+            if follower.echo_s > since_s and not (follower.probing or follower.has_backlog) and name in candidates
         ]
         return [name for _, _, name in sorted(ranked)[:count]] if len(ranked) >= count else None
 
@@ -136,7 +144,9 @@ class Replication:
             if not self.needs_snapshot(follower):
                 self._replicate(name, follower, commit_index, now_s)
             elif follower.heartbeat_due:
-                self._host.send(name, SnapshotNeeded(self._term, self._journal.last_index, commit_index, sources(name)))
+                last_index = self._journal.last_index
+                cause = follower.snapshot_cause
+                self._host.send(name, SnapshotNeeded(self._term, last_index, commit_index, sources(name), cause))
                 self._send_entries(name, follower, 0, [], commit_index, now_s)
 
     def _replicate(self, name: str, follower: Progress, commit_index: int, now_s: float) -> None:
@@ -194,6 +204,16 @@ class Replication:
         resumption = self._host.resumption()
         fingerprint = self._journal.fingerprint(prev_index) if follower.probing else b""
         message = AppendEntries(
-            self._term, prev_index, prev_term, entries, commit_index, clock_ms, now_s, part, fingerprint, resumption
+            self._term,
+            prev_index,
+            prev_term,
+            entries,
+            commit_index,
+            clock_ms,
+            now_s,
+            part,
+            fingerprint,
+            resumption,
+            self._retention.catching_up,
         )
         self._host.send(name, message)

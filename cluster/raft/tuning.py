@@ -92,7 +92,14 @@ class Tuning:
     """Size of the cache of recent entries, which serves slightly lagging followers without disk reads."""
 
     log_retention_s: float = 10.0
-    """How long entries are retained for disconnected members. A member that is away for longer needs a snapshot."""
+    """How long entries are retained for a member that was up to date when it disconnected. If it is away for longer,
+    it needs a snapshot, which is usually quicker than replaying the log.
+    """
+
+    catch_up_log_bytes: int = 4096 * MIB
+    """Maximum size of the log that is retained for a member that is catching up (`cluster.raft.retention`). At 10 MB a
+    second it lasts seven minutes, which covers the snapshot of a store with millions of idempotency keys.
+    """
 
     snapshot_chunk_bytes: int = 128 * 1024
     """Size of a snapshot chunk. It equals `batch_bytes`, for the same reason."""

@@ -6,7 +6,6 @@ A backup must never stop the cluster. Its reads are therefore paced, and the log
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import count
@@ -24,6 +23,7 @@ from trimaran.cluster.network.wire import (
 from trimaran.cluster.raft.clock import ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import Message, SnapshotChunk
+from trimaran.cluster.raft.retention import SizeLimit
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.base.protocols import Store
@@ -34,9 +34,6 @@ from trimaran.storage.placement import find_ownership, read_shard_map
 
 ENTRY_OVERHEAD_BYTES = 1024
 """Added to the size of each entry, because a small entry occupies more of the log and of a tick than its payload."""
-
-_SAMPLES = 16
-"""Number of steps in which the retained part of the log is measured."""
 
 
 def refusal_of(node: str, request: BackupRequest) -> BackupResponse:
@@ -87,8 +84,7 @@ class BackupSource:
         self._sender = SnapshotSender(store, paced, self._send, reserve_bytes)
         self._readers: dict[object, _Reader] = {}
         self._numbers = count()
-        self._sizes = deque[tuple[int, int]]()
-        """Samples of (first index not included, size of the log before it), oldest first, while there are readers."""
+        self._limit = SizeLimit(tuning.backup_log_bytes, ENTRY_OVERHEAD_BYTES)
 
     @property
     def next_s(self) -> float:
@@ -125,25 +121,11 @@ class BackupSource:
     def floors(self) -> list[int]:
         """Return the indexes from which the log is retained for backups."""
         if not self._readers or self._engine.is_low_on_space:
-            self._sizes.clear()
+            self._limit.reset()
             return []
         wanted = [reader.keep_after + 1 for reader in self._readers.values() if reader.keep_after is not None]
-        oldest = self._oldest_retained()
+        oldest = self._limit.oldest_index(self._engine.last_index, self._engine.appended_bytes)
         return [max(index, oldest) for index in wanted + self._sender.floors]
-
-    def _oldest_retained(self) -> int:
-        """Return the index from which the log has grown by no more than the limit."""
-        engine = self._engine
-        sizes = self._sizes
-        limit = self._tuning.backup_log_bytes
-        size = engine.appended_bytes + ENTRY_OVERHEAD_BYTES * engine.last_index
-        if not sizes:
-            sizes.append((0, size))
-        elif size - sizes[-1][1] >= limit // _SAMPLES:
-            sizes.append((engine.last_index + 1, size))
-        while size - sizes[0][1] > limit:
-            sizes.popleft()
-        return sizes[0][0]
 
     def step(self, *, is_damaged: bool) -> None:
         """Send the responses that are due. Raises `StorageFailure` if the store cannot be read."""

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from trimaran.cluster.network.wire import StoreState
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.log import BACKLOG_ENTRIES
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.staleness import Staleness
 
-BEHIND_ENTRIES_MAX = 1000
-"""Maximum number of committed but unapplied entries on a ready replica."""
 NO_LEADER = "no leader is known"
 
 
@@ -20,6 +19,10 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         return f"this replica is damaged and is waiting to be repaired from the other nodes: {damage}"
     if engine.leader is not None and engine.snapshot_error is not None:
         return engine.snapshot_error
+    if engine.leader is not None and engine.snapshot_cause:
+        return f"this replica was catching up, and must start again from a snapshot: {engine.snapshot_cause}"
+    if engine.is_indexing:
+        return "this replica is catching up: it is indexing its idempotency keys and dedup ids"
     if engine.is_lost:
         cause = "started empty" if shard_of(engine.name) else "was reset after damage"
         if engine.last_index > 1:
@@ -54,9 +57,11 @@ def store_state(engine: Engine, damage: str | None, staleness: Staleness) -> Sto
         return "partial"
     if damage is not None:
         return "damaged"
-    is_behind = engine.needs_snapshot or (engine.leader is not None and _is_behind(engine, staleness))
+    is_behind = (
+        engine.needs_snapshot or engine.is_indexing or (engine.leader is not None and _is_behind(engine, staleness))
+    )
     return "behind" if is_behind else "intact"
 
 
 def _is_behind(engine: Engine, staleness: Staleness) -> bool:
-    return not staleness.has_caught_up or staleness.commit_index - engine.applied_index > BEHIND_ENTRIES_MAX
+    return not staleness.has_caught_up or staleness.commit_index - engine.applied_index > BACKLOG_ENTRIES

@@ -229,7 +229,6 @@ def _open(stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Id
         keeps_segment_size=True,  # the node's own size limit is unknown here, and may be small
         identity=store_name(number, name, identity.cluster),
         keys=keys,
-        runs_rules=False,
     )
     stack.callback(store.close)
     if store.damage is not None and not store.repair.is_salvageable_alone(store.damage):

@@ -63,6 +63,9 @@ from trimaran.storage.queries.answer import answer
 POLL_S = 0.1
 """Interval at which a replica reads its clocks, and measures its free disk space."""
 
+BACKLOG_ELECTION_DELAY_S = 0.3
+"""Extra election delay of a replica that has much to apply. It lets a replica that can serve at once win first."""
+
 
 class Replica:
     """One replica of a shard."""
@@ -327,7 +330,8 @@ class Replica:
         self.scrub.after_commit(self.clock.now_ms(), now_s)
         self._health.after_tick(now_s, self.scrub.damage)
         self.backups.step(is_damaged=self._health.cause is not None)
-        engine.election_delay_s = max(self._health.election_delay_s, self._disk_space.election_delay_s)
+        backlog_delay_s = BACKLOG_ELECTION_DELAY_S if engine.has_backlog else 0.0
+        engine.election_delay_s = max(self._health.election_delay_s, self._disk_space.election_delay_s, backlog_delay_s)
 
     def short_tick(self) -> float:
         """Do only the work that clients are waiting for, or nothing if other events are pending.

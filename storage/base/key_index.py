@@ -2,7 +2,7 @@
 
     ~ POSITION KEY      the record of KEY; POSITION has eight bytes
 
-A store builds the index when it opens, and updates it at every write, so it depends on the state alone. A record takes
+A store builds the index after it opens, and updates it at every write, so it depends on the state alone. A record takes
 one *slot* of twelve bytes in a bucket: four bytes of its key's hash, and its position. Python's hash differs between
 processes, so clients cannot aim their keys at one bucket. No result depends on the hash, because a match is only a
 candidate, which the caller looks up in the state.

@@ -52,8 +52,9 @@ class SnapshotError(Exception):
 class State(Protocol):
     """The queue state as the rules see it. Keys are at most 400 bytes, and the rules never store empty values."""
 
-    key_index: KeyIndex
-    """Finds the appended records. Only `put` and `delete` change it."""
+    @property
+    def key_index(self) -> KeyIndex:
+        """Finds the appended records. Only `put` and `delete` change it."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
@@ -306,6 +307,12 @@ class Store(State, Protocol):
 
     def set_applied(self, index: int, term: int) -> None:
         """Record that all entries up to this one have been applied to the state."""
+
+    def index_keys(self) -> bool:
+        """Add some milliseconds' worth of records to `key_index`. Return whether it is complete.
+
+        Reading `key_index` before then completes it in one go, which takes seconds for each million records.
+        """
 
     @property
     def checkpoint_index(self) -> int:

@@ -35,6 +35,7 @@ from trimaran.storage.base.disk import (
     STORE,
     lock_directory,
 )
+from trimaran.storage.base.key_index import KeyIndex
 from trimaran.storage.base.private_files import ensure_private_folder
 from trimaran.storage.base.protocols import BodyBatch, DamageError, LogEntry, StorageFailure
 from trimaran.storage.base.store_key import find_key
@@ -90,7 +91,6 @@ class DiskStore:
     `identity` names the replica; a directory that was first opened with a different identity is rejected.
     An encrypted store needs its key among `keys`. A new store is encrypted with the first of them.
     With `held`, a commit into a deleted file fails, and `close` writes deleted files back.
-    Without `runs_rules`, the store has no `key_index`, whose pages take time to read and may be damaged.
 
     `on_migration(old, new)` is called before a store of an older format is migrated, and
     `on_migration_progress(done_bytes, all_bytes)` periodically during the migration. `on_checkpoint(seconds)` is called
@@ -113,9 +113,7 @@ class DiskStore:
         on_migration_progress: Callable[[int, int], None] = lambda done_bytes, all_bytes: None,
         on_checkpoint: Callable[[float], None] = lambda seconds: None,
         held: HeldFiles | None = None,
-        runs_rules: bool = True,
     ) -> None:
-        self._runs_rules = runs_rules
         self._held = held
         self._log_path = str(directory / STORE / LOG)
         self._on_checkpoint = on_checkpoint
@@ -147,8 +145,6 @@ class DiskStore:
         self._state = open_state(self._directory, identity, bytes_max, keys)
         checkpoint = self._state.checkpoint
         try:
-            if self._runs_rules:
-                self.key_index = self._state.build_key_index()
             key = find_key(self._directory, keys)
             self.is_encrypted = key is not None
             self.key_id = "" if key is None else key.id
@@ -204,6 +200,20 @@ class DiskStore:
         return self._guard.failure is not None
 
     # --- state --------------------------------------------------------------------------------------------------------
+
+    @property
+    def key_index(self) -> KeyIndex:
+        """The index of the appended records. It is completed first, unless `index_keys` has done that."""
+        while not self._state.is_indexed:
+            self.index_keys()
+        return self._state.key_index
+
+    @fail_stop
+    def index_keys(self) -> bool:
+        """Add some milliseconds' worth of records to `key_index`. Return whether it is complete."""
+        if not self._state.is_indexed:
+            self._state.index_keys()
+        return self._state.is_indexed
 
     # These four inline the fail-stop check: `fail_stop` costs more than they do, and each entry calls them dozens of
     # times.
@@ -444,8 +454,6 @@ class DiskStore:
                 self._checkpoint()
         self._log.close()
         self._witness.close()
-        if self._runs_rules:
-            self.key_index.clear()
         self._state.close()
         self._guard.stop(StorageFailure("the store is closed"))
         self._release()

@@ -51,6 +51,11 @@ written. Their pages may have left the page cache by then, and each would block 
 RECORDS_PER_PAGE = 25
 """A low estimate for such records, which determines how many pages are read ahead."""
 
+INDEX_STEP_KEYS = 4096
+"""Keys that one call of `index_keys` adds to the index, in about 10 ms."""
+
+_AFTER_ALL_KEYS = b"\xff"
+
 RESIDENT_BYTES_MAX = 48 * 1024 * 1024
 """Mapped bytes that may count as resident memory before they are released."""
 
@@ -120,6 +125,9 @@ class LmdbState:
         self._decode = values.decode
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
+        self.key_index = KeyIndex()
+        """Has the appended records before `_unindexed_key`."""
+        self._unindexed_key = APPENDED
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
             """The description of the log stored with the last checkpoint."""
@@ -130,22 +138,28 @@ class LmdbState:
         """Number of records written since the last checkpoint."""
         self._hot: dict[bytes, bytes] = {}
         """Write-back cache of hot records. It is flushed before any ordered lookup that could see them."""
-        self._key_index = KeyIndex()
         self._expired: list[bytes] = []
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
         """Bytes allocated after the last page, as of the last `reserve`."""
 
-    def build_key_index(self) -> KeyIndex:
-        """Index the appended records. Their values are not read, so a damaged one does not prevent the opening."""
-        index = self._key_index = KeyIndex()
+    @property
+    def is_indexed(self) -> bool:
+        """Whether `key_index` has all appended records."""
+        return self._unindexed_key is _AFTER_ALL_KEYS
+
+    def index_keys(self) -> None:
+        """Index the next appended records. Their values are not read, so a damaged one is no obstacle."""
         cursor = self._txn.cursor(db=self._state)
-        stored_keys = map(bytes, cursor.iternext(values=False) if cursor.set_range(APPENDED) else ())
-        while part := list(islice(stored_keys, 10_000)):
-            read_ahead(self.path, self.page_bytes, part[-1], len(part) // RECORDS_PER_PAGE)
-            index.add(part)
-            self._resident.trim()
-        return index
+        remaining = cursor.iternext(values=False) if seek(cursor, self._unindexed_key) else ()
+        stored_keys = list(map(bytes, islice(remaining, INDEX_STEP_KEYS + 1)))
+        if len(stored_keys) > INDEX_STEP_KEYS:
+            self._unindexed_key = stored_keys.pop()
+            read_ahead(self.path, self.page_bytes, self._unindexed_key, INDEX_STEP_KEYS // RECORDS_PER_PAGE)
+        else:
+            self._unindexed_key = _AFTER_ALL_KEYS
+        self.key_index.add(stored_keys)
+        self._resident.trim()
 
     @property
     def transaction(self) -> Transaction:
@@ -181,8 +195,8 @@ class LmdbState:
             return
         if key < APPENDED:
             self._txn.put(key, self._encode(key, value), db=self._state)
-        elif self._txn.replace(key, self._encode(key, value), self._state) is None:
-            self._key_index.add((key,))
+        elif self._txn.replace(key, self._encode(key, value), self._state) is None and key < self._unindexed_key:
+            self.key_index.add((key,))
         self.changes += 1
 
     def delete(self, key: bytes) -> None:
@@ -191,8 +205,8 @@ class LmdbState:
             self._hot.pop(key, None)
             if not self._txn.delete(key, db=self._state):
                 self._check_absence(self._txn.cursor(db=self._state), key)
-            elif key >= APPENDED:
-                self._key_index.remove(key)
+            elif APPENDED <= key < self._unindexed_key:
+                self.key_index.remove(key)
             if key.startswith(EXPIRING):
                 self._expired.append(key)
             self.changes += 1
@@ -285,6 +299,7 @@ class LmdbState:
 
     def close(self) -> None:
         """Discard changes since the last checkpoint and close the files. All background readers must have finished."""
+        self.key_index.clear()
         self._txn.abort()
         self.tables.env.close()
 

@@ -313,6 +313,10 @@ class MemoryStore:
 
     # --- ticks --------------------------------------------------------------------------------------------------------
 
+    def index_keys(self) -> bool:
+        """Return True: loading has built the whole index."""
+        return True
+
     def set_applied(self, index: int, term: int) -> None:
         """Record that all entries up to this one have been applied to the state."""
         assert self._writing, "written outside a transaction"

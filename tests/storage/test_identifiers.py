@@ -1,14 +1,18 @@
 """The place of idempotency keys and dedup ids, and the index that finds them. The model tests cover their rules."""
 
 import random
+from contextlib import closing
 
 import pytest
 
 from tests.storage.harness import ALL_KINDS, Place, at_level, identifiers_of, tick, transfer_snapshot
+from tests.storage.model.invariants import check_key_index
 from tests.storage.test_idempotency import BLOCK, send
 from tests.storage.test_machine import Shard, claim
 from trimaran.storage.base import key_index
 from trimaran.storage.base.key_index import APPENDED, KeyIndex
+from trimaran.storage.database import lmdb_state
+from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.levels import APPENDED_IDS_LEVEL
 from trimaran.storage.limits import KEY_WINDOW_MS
 from trimaran.storage.operations.entry import encode_item
@@ -124,3 +128,21 @@ def test_deleted_queue_leaves_no_dedup_id():
     shard.do(DeleteQueue("q"))
     shard.after(0)
     assert_none_left(shard)
+
+
+@pytest.mark.parametrize("steps", range(5))
+def test_index_that_is_built_in_steps_has_the_writes_between_them(tmp_path, monkeypatch, steps):
+    monkeypatch.setattr(lmdb_state, "INDEX_STEP_KEYS", 2)
+    stored = [APPENDED + number.to_bytes(8) + b"key %d" % number for number in range(12)]
+    with closing(DiskStore(tmp_path, bytes_max=1 << 26)) as store, tick(store):
+        for key in stored[::2]:
+            store.put(key, b"old")
+    with closing(DiskStore(tmp_path, bytes_max=1 << 26)) as store:
+        assert [store.index_keys() for _ in range(steps)] == [False, False, True, True][:steps]
+        with tick(store):
+            for key in stored[1:]:
+                store.put(key, b"new")
+            for key in stored[::3]:
+                store.delete(key)
+        check_key_index(store)
+        assert store.key_index.count == 8

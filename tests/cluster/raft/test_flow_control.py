@@ -10,6 +10,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import AckReminder, AppendEntries, EntryPart, SnapshotNeeded, SnapshotProgress
 from trimaran.cluster.raft.progress import Progress
 from trimaran.cluster.raft.replication import Replication
+from trimaran.cluster.raft.retention import Retention
 from trimaran.cluster.raft.tuning import MIB, Tuning
 from trimaran.cluster.raft.window import MEASURED_BYTES_MIN, WINDOW_S, Window
 from trimaran.storage.base.protocols import LogEntry
@@ -133,9 +134,14 @@ class Sender(Replication):
         host = SimpleNamespace(send=lambda _, message: self.sent.append(message), cluster_time_ms=lambda: 77)
         host.resumption = lambda: None
         tuning = Tuning(batch_bytes=4, batch_entries=3, defer_s=1)
-        super().__init__(Context("a", host, float, tuning, {"b", "c"}), self.journal)
+        context = Context("a", host, float, tuning, {"b", "c"})
+        self.retention = Retention(context, self.journal)
+        super().__init__(context, self.journal, self.retention)
         self.start(2, ())
         self.followers = followers
+
+    def floor(self):
+        return self.retention.floor(self.followers, [], is_low_on_space=False)
 
     def run(self, now_s=0, needed=None):
         self.sent.clear()
@@ -193,13 +199,13 @@ def test_replication_waits_for_a_snapshot_and_retains_the_log_after_it():
     progress = Progress(2)
     sender = Sender(b"x", b=progress, z=Progress(3))
     assert sender.run() == [SnapshotNeeded(2, 3, 2, ["a"]), append(0)]
-    assert sender.run() == sender.floors() == []
+    assert (sender.run(), sender.floor()) == ([], sender.journal.last_index + 1)
     for name in ("b", "unknown"):
-        sender.on_snapshot_progress(name, SnapshotProgress(2, 2, 40, 6))
-    assert (progress.snapshot_percent, sender.floors()) == (40, [7])
+        sender.on_snapshot_progress(name, SnapshotProgress(2, 2, 40, 2))
+    assert (progress.snapshot_percent, sender.floor()) == (40, 3)
     for next_index in (3, 2):
         sender.on_snapshot_progress("b", SnapshotProgress(2, next_index, 90, 6))
-        assert (progress, sender.floors()) == (Progress(3, window=progress.window), [1])
+        assert (progress, sender.floor()) == (Progress(3, window=progress.window), 1)
 
 
 @pytest.mark.parametrize(("count", "expected"), [(2, ["d", "c"]), (3, ["d", "c", "b"]), (4, None)])

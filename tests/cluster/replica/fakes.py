@@ -64,11 +64,18 @@ def follower(*known: Membership, **changes: object) -> Fake:
     known = known or (ABC,)
     memberships = SimpleNamespace(known=list(known), applied=known[0], latest=known[-1], version=4, is_changed=True)
     values = {"name": "a", "leader": "b", "membership": known[-1], "memberships": memberships, "data_id": "data-a"}
-    values |= {"current_term": 3, "first_index": 5, "snapshot_error": None, "initialized_peers": []}
+    values |= {
+        "current_term": 3,
+        "first_index": 5,
+        "snapshot_error": None,
+        "snapshot_cause": "",
+        "initialized_peers": [],
+    }
     values |= dict.fromkeys(("last_index", "durable_index", "commit_index", "applied_index"), 9)
     values |= dict.fromkeys(("is_trusted", "initialized", "has_applied_own_term", "has_quorum"), True)
     values |= dict.fromkeys(("is_leader", "is_lost", "is_removed", "is_blank", "is_fenced"), False)
     values |= dict.fromkeys(("needs_snapshot", "needs_old_space", "is_low_on_space"), False)
+    values |= dict.fromkeys(("is_indexing", "has_backlog"), False)
     return Fake(Engine, **values | changes)
 
 

@@ -9,10 +9,11 @@ import msgspec
 from tests.cluster.replica.fakes import ABC, Mail, follower, table
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics
 from trimaran.cluster.network.wire import MemberReport
+from trimaran.cluster.raft.log import BACKLOG_ENTRIES
 from trimaran.cluster.raft.membership import configured
 from trimaran.cluster.raft.messages import Admit, ResetApproved, ResetRequest
 from trimaran.cluster.replica.health import TURN_ROUNDS, Health
-from trimaran.cluster.replica.readiness import BEHIND_ENTRIES_MAX, not_ready_reason, store_state
+from trimaran.cluster.replica.readiness import not_ready_reason, store_state
 from trimaran.cluster.replica.reporting import member_reports, shard_metrics
 from trimaran.cluster.replica.scrub import ScrubCounters
 from trimaran.cluster.replica.staleness import Staleness
@@ -162,7 +163,7 @@ def test_readiness_names_the_most_important_obstacle(changes, reason, state):
     staleness = Staleness()
     staleness.committed(8, 10)
     staleness.applied(8, 10 + changes.get("stale_s", 2))
-    staleness.committed(9 + BEHIND_ENTRIES_MAX, 20)
+    staleness.committed(9 + BACKLOG_ENTRIES, 20)
     arguments = follower(**changes), changes.get("damage"), staleness
     assert re.search(reason, str(not_ready_reason(*arguments, is_migrating="is_migrating" in changes)))
     assert store_state(*arguments) == state

@@ -13,7 +13,7 @@ from trimaran.storage import keys
 from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_pages import read_ahead
-from trimaran.storage.database.lmdb_state import EXPIRING, LmdbState
+from trimaran.storage.database.lmdb_state import EXPIRING, INDEX_STEP_KEYS, LmdbState
 from trimaran.storage.limits import KEY_WINDOW_MS
 from trimaran.storage.log.recovery import NO_CHECKPOINT
 
@@ -109,9 +109,11 @@ def test_every_record_that_an_identifier_adds_has_a_prefix_that_is_read_ahead():
 
 
 def test_index_is_built_from_pages_that_were_read_ahead(tmp_path, advised):
-    with closing(filled(tmp_path, 25_000)) as state:
-        state.build_key_index()
-    assert {number for page in advised for number in page} >= set(range(10_000, 25_000))
+    filled(tmp_path, 25_000).close()
+    with closing(LmdbState(tmp_path, 1 << 28)) as state:
+        while not state.is_indexed:
+            state.index_keys()
+    assert {number for page in advised for number in page} >= set(range(INDEX_STEP_KEYS, 25_000))
 
 
 @pytest.mark.parametrize("count", [0, 1])
