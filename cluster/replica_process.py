@@ -28,6 +28,7 @@ from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import AppendEntries, Message, decode_message
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.replica.crash_check import ONLY_COPY_REMEDY
 from trimaran.cluster.replica.handshake import Handshake
 from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
 from trimaran.cluster.replica.identity import FILE as IDENTITY_FILE
@@ -379,7 +380,7 @@ class ReplicaProcess:
             change = self._lifecycle.tick()
         except StorageFailure as error:
             if not self._held.lost():
-                fail("storage failed", error, code=exit_code(error))
+                fail("storage failed", error, code=exit_code(error), remedy=remedy_for(error))
             self._restore_files()
             return
         except UnsupportedLevelError as error:
@@ -615,3 +616,13 @@ def _wait_for_space() -> None:
 def exit_code(error: StorageFailure | UnusableError) -> int:
     """Return the exit code for a storage error. A failed disk has its own code, because a restart would not help."""
     return EXIT_FAILED if isinstance(error, DamageError) else EXIT_DISK_FAILED
+
+
+def remedy_for(error: StorageFailure) -> str:
+    """Return the advice for an error that ends the process. Damage does that only if no peer can repair it."""
+    if isinstance(error, DamageError):
+        return f"{ONLY_COPY_REMEDY}, unless the line before this one names another remedy"
+    return (
+        "repair or replace the disk, and keep the old one until the node is ready again: an empty node catches up "
+        "only from a healthy majority of each of its shards"
+    )

@@ -18,6 +18,11 @@ from trimaran.storage.database.lmdb_tables import FILE
 from trimaran.storage.database.lmdb_verification import verify_file
 from trimaran.storage.database.store_directory import store_codec
 
+ONLY_COPY_REMEDY = (
+    "there is no other replica to repair from, so this is the only copy: keep it, and restore a backup into another "
+    "directory"
+)
+
 _log = structlog.get_logger()
 
 
@@ -40,3 +45,17 @@ def verify_after_crash(directory: Path, known_cause: str, keys: Sequence[Storage
     except OSError as error:
         raise StorageFailure(f"cannot verify the state: {error}") from error
     return None
+
+
+def report_damage_after_crash(directory: Path, known_cause: str, keys: Sequence[StorageKey]) -> None:
+    """Like `verify_after_crash`, for a replica without peers. It only logs a finding, because nothing can repair that.
+
+    The replica then tries to start anyway, because it may never need the damaged page.
+    """
+    try:
+        finding = verify_after_crash(directory, known_cause, keys)
+    except DamageError as error:
+        finding = error
+    if finding is not None:
+        path = directory / STORE / STATE / FILE
+        _log.critical("the state is damaged", file=str(path), cause=str(finding), remedy=ONLY_COPY_REMEDY)

@@ -22,7 +22,7 @@ from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.trust import mark_lost
-from trimaran.cluster.replica.crash_check import verify_after_crash
+from trimaran.cluster.replica.crash_check import report_damage_after_crash, verify_after_crash
 from trimaran.cluster.replica.known_damage.lost_writes import describe_loss
 from trimaran.cluster.replica.remembered_members import RememberedMembers
 from trimaran.cluster.replica.repairs import NextStep, Repairs
@@ -122,9 +122,7 @@ class Lifecycle:
         """Open the store and build the replica on it. Return a stub if that fails, or for a `blocking_error`."""
         self.close()
         try:
-            # Without peers there is no repair, so a finding could only prevent the start.
-            known_cause = self._known.tolerance.state_cause
-            finding = None if self._members.is_alone else verify_after_crash(self._directory, known_cause, self._keys)
+            finding = self._verify_after_crash()
             store = self.store = self._open_store()
             store.tolerate(self._known.tolerance)
             loss = describe_loss(store) if store.has_lost_data and self._members.is_alone else ""
@@ -154,6 +152,14 @@ class Lifecycle:
         self._was_lost = replica.engine.is_lost
         self._is_state_aside = False
         return replica
+
+    def _verify_after_crash(self) -> DamageError | None:
+        """Return damage that the peers must repair before the replica runs."""
+        known_cause = self._known.tolerance.state_cause
+        if self._members.is_alone:
+            report_damage_after_crash(self._directory, known_cause, self._keys)
+            return None
+        return verify_after_crash(self._directory, known_cause, self._keys)
 
     def _mark_lost_if_needed(self, store: DiskStore) -> None:
         """Mark the replica as lost if it may have forgotten votes or acknowledged entries.

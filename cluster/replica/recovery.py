@@ -22,7 +22,8 @@ A cluster with shards is recovered shard by shard instead, and keeps its id (`cl
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -40,9 +41,13 @@ from trimaran.cluster.replica.shards.founding import is_copy
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, read_layout
 from trimaran.cluster.replica.side_files import read_damage_record, read_members, remove_damage_record, write_members
 from trimaran.storage.base.cipher import StorageKey
-from trimaran.storage.base.protocols import StorageFailure, Store
+from trimaran.storage.base.disk import STATE, lock_directory
+from trimaran.storage.base.protocols import DamageError, StorageFailure, Store
 from trimaran.storage.base.store_key import store_folder
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.database.lmdb_tables import FILE
+from trimaran.storage.database.lmdb_verification import verify_file
+from trimaran.storage.database.store_directory import store_codec
 from trimaran.storage.dates import read_calendar
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
 from trimaran.storage.operations.shards.operations import PutShardMap
@@ -181,21 +186,29 @@ class Survivor(NamedTuple):
 
 
 @contextmanager
-def survivor(data: Path, keys: Sequence[StorageKey] = ()) -> Iterator[Survivor]:
-    """Open the stores in `data`, the data directory of a stopped node.
+def survivor(
+    data: Path, keys: Sequence[StorageKey] = (), on_damage: Callable[[DamageError], None] = lambda finding: None
+) -> Iterator[Survivor]:
+    """Verify and open the stores in `data`, the data directory of a stopped node.
+
+    `on_damage` gets the finding for a damaged state before LMDB opens it, because that can crash the process.
 
     Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also if the node is running) or `StorageFailure`.
     """
     identity = read(data)
     with ExitStack() as stack:
-        shards = [_open(stack, data, keys, identity, identity.node)]
+
+        def open_shard(name: str) -> SurvivorShard:
+            return _open(stack, data, keys, identity, name, on_damage)
+
+        shards = [open_shard(identity.node)]
         unusable = {}
         layout = _latest_layout(data, shards[0].store, configured(identity.members, identity.cluster))
         shard_map = layout.shard_map
         for name in layout.replicas_on(identity.node):
             if (number := shard_of(name)) in shard_map.shards and name in shard_map.shards[number].replicas:
                 try:
-                    shards.append(_open_data_shard(stack, data, keys, identity, name))
+                    shards.append(_check_data_shard(open_shard(name)))
                 except (NotRecoverableError, StorageFailure) as error:
                     unusable[number] = f"its replica of shard {number} cannot be used ({error})"
         yield Survivor(identity, sorted(shards, key=lambda shard: shard.number), layout, unusable)
@@ -218,11 +231,20 @@ def _latest_layout(data: Path, store: Store, founders: Membership) -> Layout:
     return Layout(membership.cluster, nodes, shard_map, layout.key_policy)
 
 
-def _open(stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Identity, name: str) -> SurvivorShard:
+def _open(
+    stack: ExitStack,
+    data: Path,
+    keys: Sequence[StorageKey],
+    identity: Identity,
+    name: str,
+    on_damage: Callable[[DamageError], None],
+) -> SurvivorShard:
     directory = directory_of(data, name)
     number = shard_of(name)
     if not store_folder(directory).exists():
         raise NotRecoverableError("it has no store")
+    if (state_damage := _verify_state(directory, keys)) is not None:
+        on_damage(state_damage)
     store = DiskStore(
         directory,
         bytes_max=sum(path.stat().st_size for path in store_folder(directory).glob("*/*")) + _HEADROOM_BYTES,
@@ -235,16 +257,26 @@ def _open(stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Id
         raise store.damage
     if store.has_lost_data:
         return SurvivorShard(number, directory, store, describe_loss(store), name)
-    if store.damage is not None:
-        return SurvivorShard(number, directory, store, str(store.damage), name)
+    if (damage := store.damage or state_damage) is not None:
+        return SurvivorShard(number, directory, store, str(damage), name)
     record = read_damage_record(directory)
     return SurvivorShard(number, directory, store, record.cause if record is not None else None, name)
 
 
-def _open_data_shard(
-    stack: ExitStack, data: Path, keys: Sequence[StorageKey], identity: Identity, name: str
-) -> SurvivorShard:
-    shard = _open(stack, data, keys, identity, name)
+def _verify_state(directory: Path, keys: Sequence[StorageKey]) -> DamageError | None:
+    """Read every page of a state, and return the first damage. Raises `UnusableError` or `OSError`."""
+    codec = store_codec(directory, keys)
+    path = store_folder(directory) / STATE / FILE
+    lock = lock_directory(directory)  # the pages of a running node would look damaged
+    try:
+        return verify_file(path, codec) if path.exists() else None
+    except DamageError as error:
+        return error
+    finally:
+        os.close(lock)
+
+
+def _check_data_shard(shard: SurvivorShard) -> SurvivorShard:
     if is_copy(shard.store):
         raise NotRecoverableError("it has not learned of its split yet; start the node once, and stop it again")
     # The log of a new replica starts with the entries of the shard's parent, which alone are not enough to recover the

@@ -144,9 +144,12 @@ class RateLimitedWarning:
             self._logged_s = now_s
 
 
-def fail(event: str, error: BaseException, *, code: int = EXIT_FAILED, with_traceback: bool = True) -> NoReturn:
+def fail(
+    event: str, error: BaseException, *, code: int = EXIT_FAILED, with_traceback: bool = True, **fields: str
+) -> NoReturn:
     """Log the error and exit immediately, because the process's state is unreliable and it must send nothing more."""
-    structlog.get_logger().critical(event, error=f"{type(error).__name__}: {error}", exc_info=with_traceback and error)
+    cause = f"{type(error).__name__}: {error}"
+    structlog.get_logger().critical(event, error=cause, exc_info=with_traceback and error, **fields)
     sys.stderr.flush()
     os._exit(code)
 

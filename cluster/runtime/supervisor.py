@@ -209,3 +209,4 @@ async def _stop(child: Child, process: Process, stop_s: float) -> None:
     if child.crash_marker is not None and (has_hung or process.returncode in _CRASHES):
         with suppress(OSError):  # the disk has failed, or the child has no data yet
             child.crash_marker.touch(0o600)
+            _log.warning("the next start will verify the state, and name any damage", process=child.name)

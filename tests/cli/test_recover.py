@@ -6,6 +6,7 @@ import io
 import json
 import os
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ from trimaran.cluster.replica.recovery import survivor
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, write_layout
 from trimaran.cluster.replica.side_files import DamageRecord, read_members, write_damage_record, write_members
 from trimaran.storage.base.disk import lock_directory
+from trimaran.storage.base.key_index import APPENDED
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.operations.entry import encode_entry
 from trimaran.storage.records.shards import DataShard, ShardMap
@@ -84,10 +86,24 @@ def memberships(data: Path) -> list[Membership]:
         return [found.membership for found in node.summarize()]
 
 
-def test_recover_does_not_read_the_pages_of_idempotency_keys(data, capsys, monkeypatch):
+@pytest.mark.parametrize(("damage", "finding"), [("page", "data.mdb is damaged: page"), ("record", "checksum")])
+def test_recover_names_damage_that_only_indexing_the_keys_would_reach(data, capsys, monkeypatch, damage, finding):
     """LMDB aborts the process at a damaged page."""
-    monkeypatch.delattr("trimaran.storage.database.lmdb_state.LmdbState.build_key_index")
-    assert recover(data, capsys, monkeypatch)[0] == 0
+    identity = store_name(0, "n1", claim_directory(data, "n1", PEERS).cluster)
+    with closing(DiskStore(directory_of(data, "n1"), bytes_max=2**26, identity=identity)) as store, tick(store):
+        for number in range(2000):
+            store.put(APPENDED + number.to_bytes(8) + b"key", b"<%d>" % number)
+    assert json.loads(recover(data, capsys, monkeypatch, "--json")[1])["shards"][0]["damage"] is None
+    (path,) = data.rglob("data.mdb")
+    content = bytearray(path.read_bytes())
+    at = content.rindex(b"<1000>")
+    start, end = (at, at + 1) if damage == "record" else (at // 4096 * 4096, at // 4096 * 4096 + 4096)
+    content[start:end] = bytes(end - start)
+    path.write_bytes(content)
+    code, shown, errors = recover(data, capsys, monkeypatch, "--json")
+    assert code == 0
+    assert finding in json.loads(shown)["shards"][0]["damage"]
+    assert "restore a backup" in errors
 
 
 def test_recover_shows_the_state_and_changes_nothing(

@@ -70,7 +70,7 @@ def recover(
     from trimaran.storage.base.protocols import StorageFailure
 
     try:
-        with survivor(data, read_keys(storage_key or recorded_location(data))) as node:
+        with survivor(data, read_keys(storage_key or recorded_location(data)), _print_damage) as node:
             name = node.identity.node
             found = node.summarize()
             _show(node, found, json=json)
@@ -102,6 +102,10 @@ def recover(
         f"{name} is now the only node of cluster {alone.cluster}. Start it, and add empty nodes with "
         f"trimaran cluster add, under names other than {', '.join(alone.removed) or 'its own'}"
     )
+
+
+def _print_damage(finding: Exception) -> None:
+    print_stderr(f"The state is damaged: {finding}. Recover another node if there is one, or restore a backup.")
 
 
 def _check_choice(node: Survivor, has_chosen: bool) -> None:

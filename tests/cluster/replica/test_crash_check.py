@@ -6,6 +6,7 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
+from structlog.testing import capture_logs
 
 from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.replica.damage import check_nothing_is_lost, damages, filled, flip, follower, is_healthy, state_of
@@ -101,3 +102,16 @@ def test_bad_record_on_every_replica_does_not_prevent_the_start(tmp_path, names)
         cluster.start()
         cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
         check_nothing_is_lost(cluster)
+
+
+@pytest.mark.parametrize(("old", "new"), [(b"last value", b"last valuE"), (b"\xff the last", b"\xfe the last")])
+def test_single_replica_names_its_damage_at_every_start_and_tries_to_serve(tmp_path, old, new):
+    with closing(DiskCluster(tmp_path, "a")) as cluster:
+        crash(with_unread_records(filled(cluster)), "a", old=old, new=new)
+        for _ in range(2):
+            with capture_logs() as logs:
+                cluster.start()
+            (line,) = [each for each in logs if each["event"] == "the state is damaged"]
+            assert (line["file"], "restore a backup" in line["remedy"]) == (str(state_of(cluster.path("a"))), True)
+            cluster.run_until(lambda: cluster.replicas["a"].report().serving)
+            cluster.stop("a")
