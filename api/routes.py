@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from functools import wraps
+
+from aiohttp import web
+
 from trimaran.api.aws import endpoint
+from trimaran.api.gateway.context import CLIENT
 from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.api.native import (
@@ -28,6 +33,18 @@ from trimaran.api.openapi.route import Route
 from trimaran.api.stream import endpoint as stream_endpoint
 from trimaran.storage.rights import Right
 
+
+def _after_connecting(route: Route) -> Route:
+    """Make a route wait for the connections to nodes that have just started, which it would take for unreachable."""
+
+    @wraps(route.handler)
+    async def handler(request: web.Request) -> web.StreamResponse:
+        await request.config_dict[CLIENT].finish_connecting()
+        return await route.handler(request)
+
+    return route._replace(handler=handler)
+
+
 ROUTES: tuple[Route, ...] = (
     # Routes are matched in this order, so the most frequent come first.
     *send.ROUTES,
@@ -51,18 +68,18 @@ ROUTES: tuple[Route, ...] = (
     *checks.ROUTES,
     *owners.ROUTES,
     *audit.ROUTES,
-    *problems.ROUTES,
+    *map(_after_connecting, problems.ROUTES),
     *search.ROUTES,
     *flow.ROUTES,
     *holders.ROUTES,
     *consumers.ROUTES,
     *browse.ROUTES,
-    *cluster.ROUTES,
-    *members.ROUTES,
-    *shards.ROUTES,
-    *upgrade.ROUTES,
+    *map(_after_connecting, cluster.ROUTES),
+    *map(_after_connecting, members.ROUTES),
+    *map(_after_connecting, shards.ROUTES),
+    *map(_after_connecting, upgrade.ROUTES),
     *backup.ROUTES,
-    *encryption.ROUTES,
+    *map(_after_connecting, encryption.ROUTES),
     *access_keys.ROUTES,
     *temporary_keys.ROUTES,
     *simple.ROUTES,

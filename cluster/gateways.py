@@ -405,6 +405,7 @@ class Gateways:
             is_stopping=is_stopping,
             silent_gateways=sum(left < 0 for left in self._heartbeats_left.values()),
             commit_s=0 if isinstance(replica, RepairStub) else replica.engine.syncs.last_us // 1_000_000,
+            connected_peers=sorted(replica.connected_peers),
         )
 
     def _with_members(self, report: Report) -> Report:
@@ -426,6 +427,7 @@ def _urgent_fields(report: Report) -> tuple[object, ...]:
         *(report.leader, report.term, report.serving, report.has_quorum, report.not_ready_reason),
         *(report.members_version, report.is_removed, report.access_index, report.cluster, report.full_reason),
         *(report.level, report.map_version, report.store_state, report.fenced, report.calendar_offset_ms),
+        report.connected_peers,
     )
 
 

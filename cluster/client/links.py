@@ -54,6 +54,9 @@ NO_QUORUM_S = 0.3
 wait out an ordinary election.
 """
 
+CONNECTING_S = 1.0
+"""How long a link counts as connecting while its attempt neither succeeds nor fails. Status requests wait for it."""
+
 _log = structlog.get_logger()
 
 
@@ -82,6 +85,20 @@ class Link:
         """Further silence that slow commits excuse. A new connection resends all requests, which slows them more."""
         self.cause = ""
         """Why the last connection attempt failed, or why the connection was lost."""
+        self.redial = asyncio.Event()
+        """Ends the delay before the next attempt."""
+        self.connecting_until_s = 0.0
+
+    @property
+    def is_connecting(self) -> bool:
+        """Whether the link is down, but an attempt that should succeed has just begun."""
+        return self.report is None and time.monotonic() < self.connecting_until_s
+
+    def redial_now(self) -> None:
+        """Connect without a delay, unless the link is up."""
+        if self.report is None:
+            self.connecting_until_s = time.monotonic() + CONNECTING_S
+            self.redial.set()
 
 
 class Links:
@@ -156,6 +173,11 @@ class Links:
         return {name: link.report for name, link in self._links.items() if link.report is not None}
 
     @property
+    def is_connecting(self) -> bool:
+        """Whether a replica that looks unreachable is about to be connected."""
+        return any(link.is_connecting for link in self._links.values())
+
+    @property
     def is_isolated(self) -> bool:
         """Whether this node has had no majority for longer than `NO_QUORUM_S`, and has no responsive leader.
 
@@ -223,6 +245,13 @@ class Links:
         self._choose_leader()
         self._follow_members()
 
+    def _dial_new_peers(self, previous: Report | None, report: Report) -> None:
+        """Skip the backoff of the replicas that the reporting replica has reached since its previous report."""
+        known = previous.connected_peers if previous is not None else []
+        for name in report.connected_peers:
+            if name not in known and name in self._links:
+                self._links[name].redial_now()
+
     def _on_lost(self, name: str, link: Link) -> None:
         if name == self._node:
             self._on_own_lost()
@@ -236,6 +265,7 @@ class Links:
             self._addresses[name] = address
             if is_new:
                 self._links[name] = Link()
+                self._links[name].redial_now()
                 self._tasks[name] = forever(self._keep_connected(name))
 
     async def _keep_connected(self, name: str) -> None:
@@ -243,12 +273,13 @@ class Links:
 
         async def dial_once(address: str) -> str:
             link.cause = await self._dial(name, address)
+            link.connecting_until_s = 0.0
             return link.cause
 
         def failed(address: str, cause: str) -> None:
             _log.warning("cannot reach shard", peer=name, cause=cause)
 
-        await keep_dialling(name, self._hello, lambda: (self._addresses[name],), dial_once, failed)
+        await keep_dialling(name, self._hello, lambda: (self._addresses[name],), dial_once, failed, link.redial)
 
     def _hello(self) -> Hello:
         return Hello(
@@ -280,11 +311,13 @@ class Links:
                 request = msgspec.msgpack.decode(payload, type=ConsumersRequest)
                 connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(self.report_consumers(request)))
             elif kind == REPORT:
+                previous = link.report
                 link.report = report_decoder.decode(payload)
                 link.commit_s = link.report.commit_s
                 link.heard_s = time.monotonic()
                 link.allowance.observe(max(link.commit_s, link.report.slow_sync_ms / 1000), link.heard_s)
                 self._on_report(name, link.report)
+                self._dial_new_peers(previous, link.report)
                 if self.leader is not None and self.leader.name == name:
                     self.clock.adopt(link.report, link.heard_s)
                 self._after_report(name, link.report)

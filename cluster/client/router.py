@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.cluster.client.links import CONNECTING_S
 from trimaran.cluster.client.merging import NO_BLOCK
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.shards.data_shard import DataShardClient
@@ -54,6 +55,7 @@ RETRY_S = (0.05, 0.8)
 """Initial and maximum delay before an operation that was answered `MOVED` is retried, unless a new map arrives."""
 SIDE_TIMEOUT_MS = 2000
 """Timeout for reading the map, and for the requests to data shards that may fail without failing the client's."""
+CONNECTING_POLL_S = 0.01
 STILL_MOVING = "the queue is moving to another shard, which took too long"
 SPLIT_UNDECIDED = "a split has not been decided in time, and its new shard may still be paused"
 
@@ -443,6 +445,14 @@ class ShardRouter:
         return LocalReadResponse(0, outcome, b"", sum(each.applied_index for each in responses), staleness_ms)
 
     # --- status -------------------------------------------------------------------------------------------------------
+
+    async def finish_connecting(self) -> None:
+        """Wait briefly for the replicas that are being connected, so that `status` shows a ready node as reachable."""
+        deadline_s = time.monotonic() + CONNECTING_S
+        while any(client.links.is_connecting for client in self.clients.values()):
+            if time.monotonic() >= deadline_s:
+                return
+            await asyncio.sleep(CONNECTING_POLL_S)
 
     def status(self) -> Status:
         """Return the cluster's status from the latest reports. Does no I/O."""

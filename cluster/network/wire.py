@@ -217,6 +217,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     calendar is ahead of it. may_clock_be_behind: whether its wall clock could not show a downtime.
     silent_gateways: in shard 0, how many of its node's gateways do not respond. commit_s: the whole seconds that its
     last commit took. Both are 0 from releases up to 0.4.0.
+    connected_peers: the replicas that it is connected to; empty from releases up to 0.5.0.
     """
 
     node: str
@@ -256,6 +257,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     may_clock_be_behind: bool = False
     silent_gateways: int = 0
     commit_s: int = 0
+    connected_peers: list[str] = []
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):

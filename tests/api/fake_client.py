@@ -263,6 +263,9 @@ class FakeClient(ShardRouter, ShardClient):
         nodes = [node.name for node in self.status().nodes if node.reachable]
         return dict.fromkeys(nodes, ResourcesResponse(1, 412 * 2**20, 87 * 2**30, 164 * 2**20))
 
+    async def finish_connecting(self) -> None:
+        pass
+
     def problems(self) -> list[Finding]:
         return self.found
 

@@ -8,7 +8,6 @@ import pytest
 from tests.processes.nodes import Cluster
 from tests.storage.harness import tick
 from tests.waiting import eventually
-from trimaran.cli.terminal.replicas import replicas_by_shard
 from trimaran.cluster.replica.recovery import survivor
 from trimaran.storage import machine
 from trimaran.storage.operations.entry import encode_entry, encode_item
@@ -39,11 +38,6 @@ async def make_three_states(cluster, diverge=diverge, prefix="only"):
     async def have_all_shards():
         return {(await cluster.call(name, "GET", "/readyz?for=rollout"))[0] for name in cluster.nodes} == {200}
 
-    async def n1_reaches_all():
-        """A resync needs that, and a gateway may redial a replica up to a second after the replica is ready."""
-        shards = replicas_by_shard(await cluster.ok("n1", "GET", "/v1/cluster")).values()
-        return all({each["name"] for each in shard if each["reachable"]} == cluster.nodes.keys() for shard in shards)
-
     for attempt in range(5):
         await cluster.digests()
         for node in cluster.nodes.values():
@@ -53,7 +47,6 @@ async def make_three_states(cluster, diverge=diverge, prefix="only"):
         for node in cluster.nodes.values():
             node.start()
         await eventually(have_all_shards, "every replica is ready")
-        await eventually(n1_reaches_all, "n1 reaches every replica")
         states = {name: await local_queues(cluster, name) for name in cluster.nodes}
         if all(f"{prefix}-{name}-{attempt}" in queues for name, queues in states.items()):
             return states

@@ -10,8 +10,10 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from tests.waiting import eventually
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.network import sockets
 from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import (
@@ -247,3 +249,21 @@ async def test_gateway_reports_a_peer_that_closes_before_its_hello(members: list
     await two.until(lambda: len(two.hellos) > 1)
     troubles = {node.name: node.trouble for node in client.status().nodes if not node.reachable}
     assert troubles == {"n2": "the peer closed the connection; check its log"}
+
+
+async def test_member_that_another_replica_has_reached_is_reachable_without_a_backoff(members, client, monkeypatch):
+    monkeypatch.setattr(sockets, "REDIAL_S", (3600, 3600))
+    monkeypatch.setattr("trimaran.cluster.client.links.CONNECTING_S", 3600)
+    monkeypatch.setattr("trimaran.cluster.client.router.CONNECTING_S", 3600)
+    own, restarting = members[:2]
+    restarting.hangs_up = True
+    own.say(own, restarting)
+    await eventually(lambda: len(client.status().nodes) == 2)
+    await client.finish_connecting()
+    assert ([node.reachable for node in client.status().nodes], len(restarting.hellos)) == ([True, False], 1)
+    restarting.hangs_up = False
+    own.report = msgspec.structs.replace(own.report, connected_peers=["n2"])
+    own.say()
+    await eventually(lambda: client.shard_0.links.own.report.connected_peers, poll_s=0)
+    await client.finish_connecting()
+    assert [node.reachable for node in client.status().nodes] == [True, True]
