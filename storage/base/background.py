@@ -12,10 +12,13 @@ PAUSE_S = 0.0005
 """Minimum pause between two steps. It releases the GIL, so that a waiting thread runs immediately."""
 
 Pause = Callable[[int], None]
-"""Callback that a task calls with the number of bytes just read. A step between calls takes well under 1 ms."""
+"""Callback that a task calls with the number of bytes just read. A step between calls is short (`in_steps`)."""
 
 
-_STEP_BYTES = 1 << 16
+SHORT_STEP_BYTES = 1 << 16
+"""A few tenths of a millisecond of work, for a task beside a replica that clients are waiting for."""
+LONG_STEP_BYTES = 1 << 20
+"""A few milliseconds of work, for a task that the replica itself is waiting for. Short steps would mostly pause."""
 _ITEM_BYTES = 1 << 11
 """Fixed cost of processing one item, however small, expressed as an equivalent number of bytes."""
 
@@ -24,14 +27,14 @@ def no_pause(size: int) -> None:
     """A `Pause` that returns immediately."""
 
 
-def in_steps(pause: Pause) -> Pause:
-    """Wrap `pause` for use with many small items: pause only after a few tenths of a millisecond of work."""
+def in_steps(pause: Pause, step_bytes: int = SHORT_STEP_BYTES) -> Pause:
+    """Wrap `pause` for use with many small items: pause only after the work of `step_bytes`."""
     done = 0
 
     def step(size: int) -> None:
         nonlocal done
         done += size + _ITEM_BYTES
-        if done >= _STEP_BYTES:
+        if done >= step_bytes:
             pause(done)
             done = 0
 

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause, in_steps
+from trimaran.storage.base.background import LONG_STEP_BYTES, UNTHROTTLED, BackgroundTask, Pause, in_steps
 from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
 from trimaran.storage.base.protocols import BodyBatch, DamageError, SnapshotError, StorageFailure
 from trimaran.storage.database import formats
@@ -226,7 +226,7 @@ class DiskSnapshotInstaller:
                     raise ValueError(
                         f"the snapshot ends at (index, term) {checkpoint.index, checkpoint.term}, not {applied}"
                     )
-                step = in_steps(trimming(path, pause))
+                step = in_steps(trimming(path, pause), LONG_STEP_BYTES)
                 for view, stored in txn.cursor(db=snapshot.state):
                     values.decode(bytes(view), stored)
                     step(len(stored))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from trimaran.storage.base.background import Pause, in_steps
+from trimaran.storage.base.background import LONG_STEP_BYTES, Pause, in_steps
 from trimaran.storage.base.cipher import OVERHEAD_BYTES
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.database.checksums import ValueCodec
@@ -49,7 +49,7 @@ def copy_state(
 
     target = open_tables(path, 4 * (copy_bytes(txn, source) + _TRANSACTION_BYTES), shared=False, values=values)
     try:
-        step = in_steps(trimming(path, pause))
+        step = in_steps(trimming(path, pause), LONG_STEP_BYTES)
         records = iter(txn.cursor(db=source.state))
         is_done = False
         while not is_done:

@@ -53,7 +53,6 @@ def deployed(repository, tmp_path_factory):
             machines.run(block)
         wait_until_ready(machines)
         machines.placeholders["ID:SECRET"] = created_key(machines.run(CREATE_KEY))
-        wait_until(lambda: machines.attempt(WORKSTATION, SHOW_CLUSTER).code == 0, "the nodes reach each other")
         assert machines.run(SHOW_CLUSTER).count("voter") == 3
         yield machines
 

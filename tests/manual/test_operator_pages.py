@@ -4,7 +4,6 @@ The steps that change the host (creating a user, installing with pip, systemctl)
 """
 
 import base64
-import json
 import re
 import ssl
 from collections.abc import Iterator
@@ -74,14 +73,6 @@ async def deploy(site: Site) -> None:
         await eventually(is_ready, f"{node.name} is ready", START_S)
 
     site.placeholders["ID:SECRET"] = created_key(site.run(page.take("admin key")))
-
-    async def are_connected() -> bool:
-        """Readiness needs only a majority, but `trimaran cluster` fails until the node reaches all others."""
-        responses = [await get(site, f"{node.url}/v1/cluster", site.placeholders["ID:SECRET"]) for node in site.nodes]
-        found = [json.loads(text) for status, text in responses if status == 200]
-        return [(sum(node["reachable"] for node in each["nodes"]), each["warnings"]) for each in found] == [(3, [])] * 3
-
-    await eventually(are_connected, "the nodes reach each other")
     assert site.run(page.take("admin key")).count("voter") == 3
     application_key = created_key(site.run(page.take("Connect an application")))
     site.placeholders |= {"APP_ID:APP_SECRET": application_key, KEY_ID: application_key.partition(":")[0]}

@@ -216,7 +216,7 @@ class Cluster:
             await eventually(is_ready, f"{name} is ready", self.start_timeout_s)
 
     async def connected(self) -> None:
-        """Wait until all nodes are ready and reach each other. Readiness needs only a majority.
+        """Wait until all nodes are ready and reach each other, which takes up to a second more before release 0.6.0.
 
         A node that requires an access key does not show its connections, so only its readiness counts.
         """
