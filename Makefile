@@ -115,7 +115,10 @@ test-releases: test-setup ## Run the last two releases' own tests against this c
 	$(BIN)/python -m tests.releases.suites $(RELEASES) -- --numprocesses 2
 
 test-releases-ci: $(VENV)/ready ## Run the part of `make test-releases` that CI runs
-	$(BIN)/python -m tests.releases.suites --quick
+	$(BIN)/python -m tests.releases.suites --quick -- --numprocesses 2
+
+test-upgrades: $(VENV)/ready ## Upgrade real clusters from every release; CI takes a sample
+	TRIMARAN_TEST_EVERY_RELEASE=1 $(BIN)/python -m pytest --quiet -m processes tests/releases
 
 test-seeds: test-simulation test-lifetime ## Run both fixed samples below
 

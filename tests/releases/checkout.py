@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import fcntl
 import io
+import os
 import shutil
 import subprocess
 import sys
@@ -44,6 +45,13 @@ class Release:
 
 
 RELEASES = {name: Release(name, **entry) for name, entry in tomllib.loads((HERE / "releases.toml").read_text()).items()}
+TESTS_EVERY_RELEASE = os.environ.get("TRIMARAN_TEST_EVERY_RELEASE") == "1"
+"""Set by `make test-upgrades`. Otherwise the costly tests take a sample, so that a release does not lengthen CI."""
+
+
+def sample(names: list[str], *positions: int) -> list[str]:
+    """Return the names at these positions, or all of them in `make test-upgrades`."""
+    return names if TESTS_EVERY_RELEASE else [names[position] for position in positions]
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.processes.nodes import Cluster
-from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, missing_history
+from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, missing_history, sample
 
 PRODUCT_FILE = re.compile(r"# code object from '?(/[^\s'#]*/(?:api|cluster|storage)/[^\s'#]*)")
 """Python writes the line break separately, so the lines of a node's processes can run together."""
@@ -16,7 +16,7 @@ PRODUCT_FILE = re.compile(r"# code object from '?(/[^\s'#]*/(?:api|cluster|stora
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("name", RELEASES)
+@pytest.mark.parametrize("name", sample([*RELEASES], 0, -1))
 @pytest.mark.extended
 async def test_checkout_supplies_the_code_of_every_process_of_a_node(name, tmp_path):
     old = checkout(name)

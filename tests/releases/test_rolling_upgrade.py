@@ -14,13 +14,13 @@ import pytest
 from tests.chaos.fleet import forbidden_events
 from tests.chaos.load import Load, LoadProfile
 from tests.cli.test_local import first_port
-from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
+from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, sample
 from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import BALLAST, RollingCluster, force_snapshot
 from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.storage.levels import LEVEL_MAX
 
-ROLLING = [each for each in RELEASES.values() if each.rolling_upgrade]
+ROLLING = [name for name, release in RELEASES.items() if release.rolling_upgrade]
 pytestmark = pytest.mark.processes
 
 HABITS = LoadProfile(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
@@ -35,11 +35,11 @@ DiskSnapshotInstaller.checked = property(lambda install: not os.path.exists({fla
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("release", ROLLING, ids=lambda release: release.name)
+@pytest.mark.parametrize("release", sample(ROLLING, 0, -1))
 async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(release, tmp_path):
     """A release with today's level has no upgrade to finish, and its nodes can always come back."""
-    old = checkout(release.name)
-    raises_level = release.level < LEVEL_MAX
+    old, level = checkout(release), RELEASES[release].level
+    raises_level = level < LEVEL_MAX
     async with RollingCluster(tmp_path, old) as cluster:
         last = await cluster.leader()
         first, second = (name for name in cluster.nodes if name != last)
@@ -64,7 +64,7 @@ async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(
             await check_finish_is_refused(cluster, leader, old_nodes=[follower])
         await cluster.switch(follower, WORKING_TREE)
 
-        assert (await cluster.all_connected(leader))["level"] == release.level
+        assert (await cluster.all_connected(leader))["level"] == level
         result = await cluster.command(leader, "cluster", "upgrade", "finish", "--yes")
         assert result == (0, f"level {LEVEL_MAX}\n")
         for name in cluster.nodes:
@@ -204,9 +204,9 @@ async def local_cluster(code, directory, port):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("release", [ROLLING[0], ROLLING[-1]], ids=lambda release: release.name)
+@pytest.mark.parametrize("release", sample(ROLLING, 0))
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):
-    async with local_cluster(checkout(release.name), tmp_path, port := first_port(3)) as request:
+    async with local_cluster(checkout(release), tmp_path, port := first_port(3)) as request:
         request("PUT", "/v1/queues/q", {})
         request("POST", "/v1/queues/q/messages", {"body": "from the old release"})
     async with local_cluster(WORKING_TREE, tmp_path, port) as request:

@@ -1,4 +1,4 @@
-"""A cluster with data shards goes from a release to the working tree one node at a time, under load."""
+"""A cluster with data shards goes from earlier releases to the working tree one node at a time, under load."""
 
 import signal
 
@@ -9,7 +9,7 @@ from tests.chaos.fleet import forbidden_events
 from tests.chaos.load import Load
 from tests.golden.directory import OPTIONS
 from tests.golden.sharded import WITH_SHARDS
-from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
+from tests.releases.checkout import RELEASES, TESTS_EVERY_RELEASE, WORKING_TREE, checkout
 from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import RollingCluster
 from tests.releases.test_rolling_upgrade import HABITS
@@ -18,13 +18,20 @@ from trimaran.cluster.replica.shards.layout import stored_replicas
 from trimaran.storage.levels import LEVEL_MAX, read_level
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended, pytest.mark.alone]
+MIXED = [WITH_SHARDS[position] for position in (-1, -2, -3, 0)]
+"""The releases of n1 to n4. The oldest one is upgraded last, so the level cannot rise earlier."""
+CLUSTERS = {"mixed": MIXED} | {name: [name] * 4 for name in WITH_SHARDS if TESTS_EVERY_RELEASE}
 
 
-@pytest.mark.parametrize("name", WITH_SHARDS)
-async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them_last(name, tmp_path):
+@pytest.mark.parametrize("releases", CLUSTERS.values(), ids=CLUSTERS)
+async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them_last(releases, tmp_path):
     """n4 has no replica of a data shard and is upgraded last, so its old gateway uses shards that are all upgraded."""
-    old, holders = checkout(name), ["n1", "n2", "n3"]
-    async with RollingCluster(tmp_path, old, 4, (*OPTIONS, "--auto-finish-upgrade")) as cluster:
+    holders, level = ["n1", "n2", "n3"], RELEASES[releases[-1]].level
+    cluster = RollingCluster(tmp_path, WORKING_TREE, 4, (*OPTIONS, "--auto-finish-upgrade"))
+    old = dict(zip(cluster.nodes, map(checkout, releases), strict=True))
+    for node, release in old.items():
+        release.install(cluster.nodes[node])
+    async with cluster:
         for queue in HABITS.queues:
             await cluster.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": queue in HABITS.fifo_queues})
         await cluster.change("enable", nodes=holders)
@@ -37,8 +44,8 @@ async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them
         for node in holders[1:]:
             await cluster.switch(node, WORKING_TREE)
         await cluster.healthy()
-        assert (await cluster.status("n4"))["level"] == RELEASES[name].level
-        await cluster.switch("n2", old)
+        assert (await cluster.status("n4"))["level"] == level
+        await cluster.switch("n2", old["n2"])
         await cluster.healthy()
         await cluster.switch("n2", WORKING_TREE)
         await cluster.switch("n4", WORKING_TREE)
@@ -47,7 +54,7 @@ async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them
             logs = [cluster.nodes[node].log.read_text() for node in holders]
             return all(log.count(f'"to_level": {LEVEL_MAX}') == 3 for log in logs)
 
-        if RELEASES[name].level < LEVEL_MAX:
+        if level < LEVEL_MAX:
             await eventually(are_all_raised, "all three shards have finished the upgrade by themselves")
         await load.finish()
         assert cluster.failures == []

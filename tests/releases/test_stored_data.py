@@ -5,17 +5,18 @@ import signal
 import pytest
 
 from tests.processes.nodes import Cluster
-from tests.releases.checkout import RELEASES, checkout
+from tests.releases.checkout import RELEASES, checkout, sample
 from tests.releases.data import access, messages, routing, upgrade
 from tests.releases.data.aws import Aws
 from tests.releases.data.session import Session
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("git")]
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
 RAISED = [name for name, release in RELEASES.items() if release.level and release.level < LEVEL_MAX]
 UPGRADES = [
-    *(pytest.param(name, False, id=name) for name in RELEASES if name not in RAISED[1:-1]),
+    *(pytest.param(name, False, id=name) for name in RELEASES if name not in RAISED),
+    *(pytest.param(name, False, id=name) for name in sample(RAISED, -1)),
     *(pytest.param(name, True, id=f"{name}-finished") for name in RAISED),
 ]
 """All data is compared at its own level and after the raise. The oldest and the newest level are also used unraised."""
@@ -65,8 +66,7 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, "n1", "n2")
 
         await upgrade.start_working_tree(cluster)
-        if level := RELEASES[release].level:
-            assert (await api("GET /v1/cluster"))["level"] == level
+        assert (await api("GET /v1/cluster"))["level"] == (RELEASES[release].level or LEVEL_MIN)
         if finish:
             assert losses(before, await read_everything(api, aws)) == []
             await upgrade.finish(api)
