@@ -22,6 +22,7 @@ from tests.chaos.tools import in_sandbox, obstacle
 from tests.clients import npm
 from tests.lifetime.campaign import completed, unperformed, untriggered
 from tests.lifetime.procedures import PROCEDURES
+from tests.lifetime.production import command as production
 from tests.lifetime.run import Plan, Verdict
 from tests.releases.checkout import RELEASES, missing_history
 from tests.scenarios import driver
@@ -34,7 +35,10 @@ def seeds(text: str) -> list[int]:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.lifetime", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.lifetime", description=__doc__, allow_abbrev=False)
+    parser.add_argument(
+        "--production", action="store_true", help="run at production size; with --help, show the options of that"
+    )
     parser.add_argument("--seeds", type=seeds, default="1", help="such as 7, or 1,7,20..29")
     parser.add_argument("--length", type=int, default=6, help="the number of procedures in each run")
     parser.add_argument("--procedures", nargs="+", default=[], choices=PROCEDURES, metavar="NAME", help="run these")
@@ -107,10 +111,13 @@ def choose_driver() -> None:
 
 
 def main() -> int:
-    arguments = parse()
+    is_production = "--production" in sys.argv
+    arguments = production.parse() if is_production else parse()
     if why := obstacle() or next(filter(None, map(missing_history, RELEASES.values())), None):
         print_progress(f"skipped: {why}")
         return SKIPPED
+    if is_production:
+        return production.main(arguments)
     choose_driver()
 
     def run(seed: int, preferred: list[str]) -> Verdict:

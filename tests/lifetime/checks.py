@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -105,8 +106,8 @@ def _used(folder: Path) -> int:
 class LogWatcher:
     """Follows the nodes' processes and logs. It counts maintenance and safeguards, and fails on unexplained events."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, site: Site, on_event: Callable[[dict[str, Any]], None] = lambda event: None) -> None:
+        self._site, self._on_event = site, on_event
         self._offsets = Counter[Path]()
         self._counts = Counter(dict.fromkeys(COUNTED_EVENTS.values(), 0))
         self.triggered = Counter(dict.fromkeys(SAFEGUARDS.values(), 0))
@@ -124,6 +125,7 @@ class LogWatcher:
             for line in text.splitlines():
                 fields = json.loads(line) if line.startswith("{") and line.endswith("}") else {}
                 event = fields.get("event")
+                self._on_event(fields)
                 if event == DAMAGE_EVENT and not machine.has_injected_damage:
                     raise Violation(f"{machine.name} reports damage, but none was injected: {line}")
                 if event in COUNTED_EVENTS:

@@ -14,6 +14,7 @@ import tomllib
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
+from enum import StrEnum
 from pathlib import Path
 
 from tests.chaos.disks import Disk
@@ -30,8 +31,8 @@ COUNTS, TOOLS, HOSTS = (SITE / name for name in ("counts", "bin", "hosts"))
 SWEEP = SITE / "sweep"
 """While this file exists, a gateway that has found abandoned leases writes to it, and stalls."""
 CONFIG, DATA = "/etc/trimaran/trimaran.toml", "/var/lib/trimaran"
-DISK_BYTES = 1024 * MIB
-LARGE_DISK_BYTES, LARGE_MEMORY_BYTES = 2048 * MIB, 512 * MIB
+LARGE_MEMORY_BYTES = 512 * MIB
+PRODUCTION_SYNC_S = 0.002
 JUST_BOOTED_S = -86_400.0
 """The uptime after a boot. It is negative, so that it stays short however slowly the nodes start."""
 COMMAND_TIMEOUT_S = 3 * TIMEOUT_S
@@ -41,6 +42,17 @@ _TOOLS = {
     "scp": f'target=${{*: -1}}; target=${{target#root@}}; cp "${{@:1:$#-1}}" {HOSTS}/"${{target%%:*}}"/',
 }
 """Stand-ins for `sudo -u trimaran`, `runuser -u trimaran --` and `scp FILE... root@ADDRESS:/etc/trimaran/`."""
+
+
+class Size(StrEnum):
+    """The kind of run. `tests.lifetime` describes them."""
+
+    SMALL = "small"
+    LARGE = "large"
+    PRODUCTION = "production"
+
+
+DISK_BYTES = {Size.SMALL: 1024 * MIB, Size.LARGE: 2048 * MIB, Size.PRODUCTION: 16_384 * MIB}
 
 
 def prepare_sandbox() -> None:
@@ -78,13 +90,13 @@ def _toml_lines(table: dict, prefix: str = "") -> Iterator[str]:
 class Computer:
     """A home directory and an installed release. The operator's workstation needs no more."""
 
-    def __init__(self, name: str, logs: Path, *, is_large: bool) -> None:
-        self.name, self.logs, self.home, self.is_large = name, logs, SITE / name, is_large
+    def __init__(self, name: str, logs: Path, size: Size) -> None:
+        self.name, self.logs, self.home, self.size = name, logs, SITE / name, size
         self.prefix: tuple[str, ...] = ()
         (self.home / "bin").mkdir(parents=True)
         self.has_time_service = False
         self.boot()
-        self.delay_syncs(0)
+        self.delay_syncs(PRODUCTION_SYNC_S if size is Size.PRODUCTION else 0)
 
     def _set(self, name: str, value: object) -> None:
         """Replace a file that the running processes read (`inside/sitecustomize.py`)."""
@@ -117,7 +129,7 @@ class Computer:
             "PYTHONSAFEPATH": "1",
             "TRIMARAN_CHAOS_CLOCK": str(self.home / ".clock"),
             "TRIMARAN_LIFETIME_MACHINE": str(self.home),
-            "TRIMARAN_LIFETIME_LARGE": "yes" if self.is_large else "",
+            "TRIMARAN_LIFETIME_SIZE": self.size,
             "TRIMARAN_LIFETIME_SWEEP": str(SWEEP),
             "TRIMARAN_LIFETIME_COUNTS": str(COUNTS),
         }
@@ -170,12 +182,11 @@ async def stop_service(service: Node) -> None:
 class Machine(Computer):
     """The machine of the node with the same name."""
 
-    def __init__(self, name: str, address: str, logs: Path, *, is_large: bool) -> None:
-        super().__init__(name, logs, is_large=is_large)
+    def __init__(self, name: str, address: str, logs: Path, size: Size) -> None:
+        super().__init__(name, logs, size)
         self.etc = self.home / "etc"
         self.etc.mkdir()
-        self._disk_bytes = LARGE_DISK_BYTES if is_large else DISK_BYTES
-        self.disk = Disk(DISKS / name, self._disk_bytes)
+        self.disk = self._new_disk()
         self.node: Node | None = None
         """The node's service while it is meant to run."""
         self.backup: Node | None = None
@@ -184,7 +195,7 @@ class Machine(Computer):
         mounts = f"mount --bind {self.etc} /etc/trimaran; mount --bind {self.disk.place} {DATA}; umount -l {DISKS}"
         self.prefix = ("nsenter", f"--net=/run/netns/{name}", "unshare", "--mount")
         self.prefix += ("sh", "-ec", f'{mounts}; exec "$@"', "sh")
-        if is_large:  # a control group would outlast the sandbox, so these limits are those of processes
+        if size is Size.LARGE:  # a control group would outlast the sandbox, so these limits are those of processes
             cores = sorted(os.sched_getaffinity(0))
             core = cores[int(name[1:]) % len(cores)]
             self.prefix += ("taskset", "--cpu-list", str(core), "prlimit", f"--data={LARGE_MEMORY_BYTES}")
@@ -193,6 +204,12 @@ class Machine(Computer):
         run("ip", "link", "set", f"to-{name}", "master", "bridge0", "up")
         run("ip", "-n", name, "link", "set", "lo", "up")
         self._connect(address)
+
+    def _new_disk(self) -> Disk:
+        disk = Disk(DISKS / self.name, DISK_BYTES[self.size])
+        if self.size is Size.PRODUCTION:  # the image is in memory, which deleted files must release
+            run("mount", "-o", "remount,discard", str(disk.place))
+        return disk
 
     def _connect(self, address: str) -> None:
         self.address = address
@@ -266,7 +283,7 @@ class Machine(Computer):
         self.kill()
         self.disk.destroy()
         self.disk.place.rmdir()
-        self.disk, self.has_injected_damage = Disk(self.disk.place, self._disk_bytes), False
+        self.disk, self.has_injected_damage = self._new_disk(), False
 
     def destroy(self) -> None:
         """Make the machine vanish without closing its connections."""

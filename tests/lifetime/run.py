@@ -16,7 +16,7 @@ from tests.lifetime.applications import Dying
 from tests.lifetime.backlog import Backlog
 from tests.lifetime.checks import LogWatcher, disk_use_is_at_baseline, doctor_is_silent, replicas_agree
 from tests.lifetime.client import Client
-from tests.lifetime.machine import MIB
+from tests.lifetime.machine import MIB, Size
 from tests.lifetime.procedures import PROCEDURES, Life
 from tests.lifetime.procedures.backups import keep_backups_running, pruned_points
 from tests.lifetime.procedures.deploy import deploy
@@ -120,7 +120,8 @@ class Run:
         release = checkout(plan.release) if plan.release else WORKING_TREE
         self._rng = random.Random(f"order/{plan.seed}")
         rng = random.Random(f"site/{plan.seed}")
-        site = Site(directory, rng, release, self._report, https=plan.https, ca=plan.ca, large=plan.large)
+        size = Size.LARGE if plan.large else Size.SMALL
+        site = Site(directory, rng, release, self._report, https=plan.https, ca=plan.ca, size=size)
         traffic = Traffic(Client(site, sends_empty_bodies=plan.empty_bodies), str(plan.seed))
         self._watcher = LogWatcher(site)
         self._life = Life(site, traffic, self._watcher)

@@ -15,7 +15,7 @@ import aiohttp
 from tests.chaos.network import HUB, Network
 from tests.lifetime.clocks import Clocks
 from tests.lifetime.issuer import Issuer
-from tests.lifetime.machine import JUST_BOOTED_S, Computer, Machine, prepare_sandbox
+from tests.lifetime.machine import JUST_BOOTED_S, Computer, Machine, Size, prepare_sandbox
 from tests.lifetime.manual import substitute
 from tests.lifetime.violation import Violation, until_none
 from tests.releases.checkout import RELEASES, WORKING_TREE, Checkout
@@ -42,13 +42,14 @@ class Site:
         *,
         https: bool,
         ca: bool,
-        large: bool,
+        size: Size,
     ) -> None:
         self.logs, self.rng, self.release, self.report = logs, rng, release, report
-        self.has_https, self.has_ca, self.is_large = https, ca, large
+        self.has_https, self.has_ca, self.size = https, ca, size
+        self.is_large = size is not Size.SMALL
         prepare_sandbox()
         Network().build()
-        self.workstation = Computer("workstation", logs, is_large=large)
+        self.workstation = Computer("workstation", logs, size)
         self.workstation.install(release, is_under_test=True)
         self.members: list[Machine] = []
         """The nodes that the clients use and that `peers` lists."""
@@ -79,7 +80,7 @@ class Site:
         self._named += 1
         if not address and self._free_addresses and self.rng.random() < 0.7:
             address = self._free_addresses.pop()
-        machine = Machine(f"n{self._named}", address or self.new_address(), self.logs, is_large=self.is_large)
+        machine = Machine(f"n{self._named}", address or self.new_address(), self.logs, self.size)
         machine.set_wall_clock(self.clocks.offset_s)
         machine.install(self.release, is_under_test=True)
         self.machines.append(machine)

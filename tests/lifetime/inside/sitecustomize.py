@@ -16,8 +16,9 @@ from importlib.machinery import PathFinder
 
 MIB = 1024 * 1024
 POLL_S = 0.01
-COUNTS, MACHINE, SWEEP, IS_LARGE = (
-    os.environ[f"TRIMARAN_LIFETIME_{name}"] for name in ("COUNTS", "MACHINE", "SWEEP", "LARGE")
+STALL_S = 0.5
+COUNTS, MACHINE, SWEEP, SIZE = (
+    os.environ[f"TRIMARAN_LIFETIME_{name}"] for name in ("COUNTS", "MACHINE", "SWEEP", "SIZE")
 )
 
 
@@ -53,7 +54,7 @@ def slowed(sync):
 
 
 def housekeeping(module):
-    if not IS_LARGE:
+    if SIZE == "small":
         replace(module, COMPACTION_BYTES_MIN=2 * MIB, BACKOFF_S=1.0, BACKOFF_LOW_SPACE_S=1.0)
     finish = module.Housekeeping._finish
 
@@ -78,7 +79,7 @@ def lmdb_state(module):
 
 def tuning(module):
     # The log keeps the cached entries. In files of 1 MiB, the default cache alone can take 30 MiB of disk space.
-    if not IS_LARGE:
+    if SIZE == "small":
         module.Tuning.__init__ = functools.partialmethod(
             module.Tuning.__init__, log_retention_s=3.0, cache_bytes=4 * MIB
         )
@@ -117,7 +118,45 @@ def departures(module):
     module.Departures.__init__ = lambda self, client, **others: create(self, StallingClient(client), **others)
 
 
-PATCHES = {
+def key_counts(module):
+    """After each checkpoint, write the replica's number of idempotency keys to a file. No API shows that number."""
+    from trimaran.storage import keys, records
+
+    lmdb_state(module)
+    write = module.LmdbState.write_checkpoint
+
+    def recorded(self, checkpoint):
+        write(self, checkpoint)
+        if (shard := self.get(keys.SHARD_KEY)) is not None:
+            path = os.path.join(MACHINE, f".keys-{self.path.parents[2].name}")
+            with open(f"{path}.new", "w") as file:
+                file.write(str(records.decode_shard(shard).keys))
+            os.replace(f"{path}.new", path)
+
+    module.LmdbState.write_checkpoint = recorded
+
+
+def stalls(module):
+    """Log each long delay of the event loop. The product only counts it in a histogram, which a restart clears."""
+    import structlog
+
+    probe = module.ProcessMeter._probe
+
+    def logged(self):
+        if (lag_s := self._loop.time() - self._due_s) >= STALL_S:
+            structlog.get_logger().warning("the event loop stalled", seconds=round(lag_s, 1))
+        probe(self)
+
+    module.ProcessMeter._probe = logged
+
+
+PRODUCTION_PATCHES = {
+    "trimaran.storage.log.housekeeping": housekeeping,
+    "trimaran.storage.database.lmdb_state": key_counts,
+    "trimaran.cluster.runtime.machine_clock": machine_clock,
+    "trimaran.cluster.metrics": stalls,
+}
+COMPRESSED_PATCHES = {
     "trimaran.storage.log.housekeeping": housekeeping,
     "trimaran.storage.database.lmdb_state": lmdb_state,
     "trimaran.cluster.raft.tuning": tuning,
@@ -126,6 +165,7 @@ PATCHES = {
     "trimaran.api.stream.departures": departures,
     "trimaran.cluster.backup.writer": functools.partial(replace, LOG_POINT_S=2.0),
 }
+PATCHES = PRODUCTION_PATCHES if SIZE == "production" else COMPRESSED_PATCHES
 
 
 class PatchingFinder:

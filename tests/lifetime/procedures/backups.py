@@ -90,30 +90,36 @@ async def take_backup(life: Life) -> None:
     await site.run(CHECK, KEY | {BUCKET: str(destination)})
 
 
+async def restore_onto_new_machines(site: Site, destination: str, at: str = "", *, gives_ports: bool = False) -> None:
+    """Prepare three new machines with the old seal key, and restore onto them. Their nodes are not started."""
+    await site.run("rm -rf old-certs; mv trimaran-certs old-certs; cat old-certs/seal.key* > seal.key")
+    await prepare_cluster(site, INIT_WITH_SEAL_KEY)
+    first, *others = site.members
+    common = {"/etc/trimaran/backup.key": KEY["backup.key"], BUCKET: destination}
+    first_block, other_block = RESTORE_FIRST.replace(f"--at {EXAMPLE_TIME}", at), RESTORE_OTHER
+    example = re.search(r"--restore-id \S+", RESTORE_OTHER)[0]
+    if gives_ports:
+        common |= {f"n{number}=": f"{machine.name}=" for number, machine in enumerate(site.members, 1)}
+        others[0].configure(shard_ports="7901-7916")
+        first_block, other_block = RESTORE_WITH_PORTS, f"{RESTORE_WITH_PORTS.strip()} {example}"
+    restore_id = re.search(r"--restore-id \S+", await site.run(first_block, common, on=first))[0]
+    for machine in others:
+        await site.run(other_block, common | {example: restore_id}, on=machine)
+
+
 async def _restore(life: Life, backup: Backup, at: str = "") -> None:
     """Lose all machines, and restore onto three new ones days later. `at` has the flags that choose the point."""
     site = life.site
     async with life.traffic.paused():
         site.destroy(*site.members)
         site.pass_days(life.days_of_downtime(), is_confirmed=True)  # the new machines have just booted, though
-        await site.run("rm -rf old-certs; mv trimaran-certs old-certs; cat old-certs/seal.key* > seal.key")
-        await prepare_cluster(site, INIT_WITH_SEAL_KEY)
-        first, *others = site.members
-        common = {"/etc/trimaran/backup.key": KEY["backup.key"], BUCKET: backup.destination}
-        first_block, other_block = RESTORE_FIRST.replace(f"--at {EXAMPLE_TIME}", at), RESTORE_OTHER
-        example = re.search(r"--restore-id \S+", RESTORE_OTHER)[0]
-        if not at and backup.has_shards and life.rng.random() < 0.5:
-            common |= {f"n{number}=": f"{machine.name}=" for number, machine in enumerate(site.members, 1)}
-            others[0].configure(shard_ports="7901-7916")
-            first_block, other_block = RESTORE_WITH_PORTS, f"{RESTORE_WITH_PORTS.strip()} {example}"
-        restore_id = re.search(r"--restore-id \S+", await site.run(first_block, common, on=first))[0]
-        for machine in others:
-            await site.run(other_block, common | {example: restore_id}, on=machine)
+        gives_ports = not at and backup.has_shards and life.rng.random() < 0.5
+        await restore_onto_new_machines(site, backup.destination, at, gives_ports=gives_ports)
         site.use_key(backup.key)
         life.traffic.roll_back(backup.models)
         await start_nodes(site, *site.members)
         await life.traffic.audit()  # the operator inspects the queues
-        await doctor_reports(site, first, "paused")
+        await doctor_reports(site, site.members[0], "paused")
         await site.run(RESUME)
         await backup.check_journal()
         life.has_shards = backup.has_shards

@@ -4,7 +4,7 @@ import asyncio
 import re
 
 from tests.chaos.network import HTTP_PORT, HUB
-from tests.lifetime.machine import MIB, Machine
+from tests.lifetime.machine import MIB, Machine, Size
 from tests.lifetime.manual import commands
 from tests.lifetime.site import Site, level_of
 from tests.releases.checkout import Checkout
@@ -42,6 +42,8 @@ def _settings(site: Site) -> dict[str, int | None]:
 
 def _allow_calls(site: Site, machine: Machine) -> None:
     """Let the node call the workstation's push endpoints and issuer. Earlier releases reject the settings."""
+    if site.size is Size.PRODUCTION:
+        return
     level = level_of(machine.release)
     machine.configure(oidc=site.issuer.settings if level >= GRANTS_LEVEL else None)
     machine.configure(
