@@ -11,7 +11,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Every target needs Linux, except for these.
 PORTABLE := help lint docs lock clean $(VENV)/%
 # These targets create network namespaces and mounts.
-PRIVILEGED := $(if $(filter test-remaining test-extended test-seeds test-lifetime test-containers chaos lifetime soak,$(MAKECMDGOALS)),--privileged )
+PRIVILEGED := $(if $(filter test-remaining test-extended test-seeds test-lifetime test-containers chaos lifetime lifetime-production soak,$(MAKECMDGOALS)),--privileged )
 # The volume hides the checkout's own .venv, which is for another system.
 define USE_A_CONTAINER
 This target needs Linux. Run it in a container:
@@ -164,6 +164,10 @@ LIFETIME ?= --seeds 1..20 --jobs 2
 lifetime: $(VENV)/ready ## Take real clusters through the manual's procedures; needs root (LIFETIME)
 	@$(INSTALLER) chaos curl jq javascript
 	$(BIN)/python -m tests.lifetime $(LIFETIME)
+
+lifetime-production: $(VENV)/ready ## Take a cluster of production size through the procedures; needs root (PRODUCTION)
+	@$(INSTALLER) chaos
+	$(BIN)/python -m tests.lifetime --production $(PRODUCTION)
 
 MINUTES ?= 10
 BACKLOG_GIB ?= 0

@@ -32,4 +32,24 @@ The run has limits. Clocks and slow syncs are simulated inside the nodes' proces
 step of the clocks, which would count as downtime. Earlier releases seldom compact before their upgrade, and those
 before 0.3.0 get no empty bodies, which they take for damage. It checks no signatures of SNS, has no S3, no systemd and
 no control groups, and at most 290 days pass, because OpenSSL reads the real clock.
+
+`--production` is a run without a seed and without compressed time (`tests.lifetime.production`). It starts from 1.5
+million idempotency keys, 200,000 dedup ids, a backlog of a million messages of 256 bytes, and 1,000 queues. The last
+release's rules have applied them to its stores, with a window of 14 days for the keys, so that none expires. The
+cluster has HTTPS, access keys, encryption and the default settings. Its disks are in memory, and each sync takes 2 ms
+longer. In 64 queues, the traffic sends batches of ten messages of 1 KiB, and receives and acks them. Each request has
+an idempotency key. Only the restore interrupts it. The checks of that run are:
+
+- Before each procedure: Every replica has at least the initial number of idempotency keys.
+- During it: A replica that the procedure starts installs at most one snapshot, and any other none. Each election
+  follows the start of its shard, or a handover for a stop, a removal or the balance. No request fails, except that a
+  connection to a stopped node may break. No message is lost, doubled, altered or out of order. The traffic reaches
+  80 % of its rate.
+- After it: `doctor` is silent, each queue has its backlog, and a sample of the old keys and dedup ids still
+  deduplicates. A restore returns each of the traffic's queues to a state that it had during the backup.
+- At the end: Every message of the backlog is received and compared, and the replicas agree.
+
+The run continues after a failed check if the cluster is healthy. A second snapshot pauses the traffic for the rest of
+that procedure, which might otherwise never end. Timeouts between replicas, and stalls of an event loop from 0.5 s, are
+only printed. The initial keys do not expire, so the cluster deletes fewer keys than a real one.
 """
