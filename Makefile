@@ -244,7 +244,7 @@ bench-scale: $(VENV)/ready ## Measure a cluster that grows from 3 to 9 nodes (SC
 bench-deployed: $(VENV)/ready ## Compare requests with HTTPS, keys and encryption with bare ones (DEPLOYED)
 	$(BIN)/python -m benchmarks.deployed $(DEPLOYED)
 
-bench-overload: $(VENV)/ready ## Measure a crowd of new clients, and three times the capacity (OVERLOAD)
+bench-overload: $(VENV)/ready ## Measure a crowd of new clients, three times the capacity, and a pause (OVERLOAD)
 	$(BIN)/python -m benchmarks.overload $(OVERLOAD)
 
 bench-oidc: $(VENV)/ready ## Compare temporary keys with a permanent one (OIDC)

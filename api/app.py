@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 from collections import ChainMap
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import cache, partial
 
@@ -125,8 +126,9 @@ class HttpServer:
         settings: HttpSettings,
         certificate: Certificate | None = None,
         outer_middlewares: Sequence[Middleware] = (),
+        sockets_max: Callable[[], int] = lambda: sys.maxsize,
     ) -> None:
-        """With a `certificate`, serve only HTTPS."""
+        """With a `certificate`, serve only HTTPS. `sockets_max` returns how many descriptors clients may use."""
         app = application(client, settings, outer_middlewares)
         self._drain = app[DRAIN]
         self.meter = app[METER]
@@ -139,7 +141,7 @@ class HttpServer:
         self._shortcuts = Shortcuts((lambda *_: None) if outer_middlewares else shortcut_for)
         self._batcher = Batcher(app, asyncio.create_task)
         connect = partial(HotConnection, shortcuts=self._shortcuts, batcher=self._batcher)
-        self._runner = GuardedRunner(app, settings, self._drain, self.meter, connect)
+        self._runner = GuardedRunner(app, settings, self._drain, self.meter, connect, sockets_max)
         self._certificate = certificate
         self._port: HttpsPort | None = None
         self._certificate_watch: asyncio.Task[None] | None = None
@@ -150,7 +152,7 @@ class HttpServer:
         self.meter.process.start()
         if self._certificate is not None:
             assert isinstance(self._runner.server, GuardedServer)
-            self._port = HttpsPort(self._runner.server, self._certificate, self._batcher.lag_s)
+            self._port = HttpsPort(self._runner.server, self._certificate)
             self._certificate_watch = forever(self._certificate.watch())
             return await self._port.listen(host, port, shared=True)
         for each in listening_hosts(host):

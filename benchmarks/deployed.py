@@ -15,7 +15,7 @@ import asyncio
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from random import randrange
@@ -28,7 +28,7 @@ import uvloop
 from benchmarks.scale.measurements import cpu_s
 from benchmarks.versus.processes import leader_of, pids_by_role
 from benchmarks.versus.system import Via, random_id
-from benchmarks.versus.trimaran import Trimaran
+from benchmarks.versus.trimaran import COMMAND, Trimaran
 from trimaran.cli.terminal.output import print_table
 
 CONNECTIONS = 64
@@ -136,9 +136,9 @@ async def _run(connections: list[Any], load: Load, seconds: float, requests_max:
 
 
 @asynccontextmanager
-async def cluster(*, is_deployed: bool) -> AsyncIterator[Trimaran]:
+async def cluster(*, is_deployed: bool, command: Sequence[str] = COMMAND) -> AsyncIterator[Trimaran]:
     with tempfile.TemporaryDirectory(prefix="trimaran-", ignore_cleanup_errors=True) as folder:
-        system = Trimaran(Path(folder), is_deployed=is_deployed, port_offset=20 * is_deployed)
+        system = Trimaran(Path(folder), is_deployed=is_deployed, port_offset=20 * is_deployed, command=command)
         try:
             await system.start()
             yield system

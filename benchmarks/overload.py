@@ -1,13 +1,17 @@
-"""Measure a cluster from `trimaran init` under a crowd of new clients, and under three times its capacity.
+"""Measure a cluster from `trimaran init` under a crowd of new clients, at three times its capacity, and after a pause.
 
     make bench-overload
     make bench-overload OVERLOAD="--only crowd --clients 2000"
+    make bench-overload OVERLOAD="--program ../other/.venv/bin/trimaran"
 
 crowd   Clients connect to the leader's node, send one message and stay connected: 100 at a time, and all at once.
         Consumers on that node keep extending short leases.
 sends   Requests start at a fixed rate, each on an idle connection or else on a new one. A request that times out
         closes its connection, and is retried with the same idempotency key. Retries count towards the rate. A cgroup
-        limits each node's CPU, so that one process can generate this load. That usually needs root.
+        limits each node's CPU, so that one process can generate this load. That usually needs root. The rate then
+        falls to half of the peak. Liveness probes check one node, on new connections.
+pause   Each disk sync takes 100 ms. A follower's node has 64 connected clients, and 25 more connect each second for one
+        send. That node is suspended for 4 s, as in a live migration.
 
 The exit code is 1 if a target is missed.
 """
@@ -18,11 +22,15 @@ import argparse
 import asyncio
 import gc
 import os
+import random
 import resource
+import signal
+import sys
 import threading
 import time
 from collections import Counter, deque
-from contextlib import ExitStack, closing
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager, closing
 from itertools import count
 from pathlib import Path
 from statistics import mean
@@ -30,15 +38,18 @@ from typing import Any, NamedTuple
 
 import uvloop
 
+from benchmarks import slow_syncs
 from benchmarks.deployed import cluster, post, send
 from benchmarks.scale.cgroups import UnavailableError, limited
 from benchmarks.scale.measurements import cpu_s
+from benchmarks.versus.http import Http
 from benchmarks.versus.processes import leader_of
 from benchmarks.versus.system import random_id
-from benchmarks.versus.trimaran import Trimaran
+from benchmarks.versus.trimaran import COMMAND, Trimaran
 from trimaran.cli.terminal.output import print_table
-from trimaran.cluster.runtime.process import raise_descriptor_limit
+from trimaran.cluster.runtime.process import cancel_all, raise_descriptor_limit
 
+PARTS = ("crowd", "sends", "pause")
 AT_A_TIME = 100
 CROWD_TIMEOUT_S = 60.0
 CONSUMERS = 10
@@ -48,6 +59,16 @@ PEAK_S = 15.0
 """Long enough to include checkpoints."""
 OVERLOAD = 3
 ATTEMPTS = 3
+RECOVERY_S = 20
+LIVENESS_TIMEOUT_S = 5.0
+"""As in the Helm chart."""
+SYNC_MS = 100
+PAUSE_S = 4.0
+BEFORE_PAUSE_S = 10.0
+AFTER_PAUSE_S = 25.0
+CONNECTED = 64
+NEW_PER_S = 25
+NEW_TIMEOUT_S = 2.0
 
 
 class Row(NamedTuple):
@@ -84,6 +105,34 @@ async def _term(system: Trimaran) -> int:
 
 def _new_key() -> bytes:
     return b"Idempotency-Key: %b\r\n" % random_id()
+
+
+@asynccontextmanager
+async def _new_clients(
+    system: Trimaran, node: int, request: Callable[[Any], Awaitable[object]], per_s: float, timeout_s: float
+) -> AsyncIterator[Counter[bool]]:
+    """Let clients connect at random times, for one request each. Counts whether they were served, until they end."""
+    served = Counter[bool]()
+
+    async def visit() -> None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                with closing(await system.connect(node)) as connection:
+                    await request(connection)
+        except OSError:
+            served[False] += 1
+        else:
+            served[True] += 1
+
+    async def arrive() -> None:
+        while True:
+            tasks.create_task(visit())
+            await asyncio.sleep(random.expovariate(per_s))
+
+    async with asyncio.TaskGroup() as tasks:
+        arrivals = tasks.create_task(arrive())
+        yield served
+        arrivals.cancel()
 
 
 # --- a crowd of new clients ---
@@ -170,6 +219,7 @@ class Senders:
         self._retries: deque[tuple[bytes, int]] = deque()
         self.idle: deque[Any] = deque()
         self.counts: Counter[str] = Counter()
+        self.set_rate(0)
 
     async def peak(self, connections: int) -> float:
         """Return the sends per second of clients that each wait for their response."""
@@ -186,18 +236,36 @@ class Senders:
 
         return sum(await asyncio.gather(*map(work, self.idle))) / (time.monotonic() - began_s)
 
-    async def offer(self, per_s: float) -> None:
-        """Start requests at this rate until cancelled."""
-        began_s = time.monotonic()
+    def set_rate(self, per_s: float) -> None:
+        """Set the rate of `offer`. Requests that are overdue at the old rate are dropped."""
+        self._per_s = per_s
+        self._rate_since_s = time.monotonic()
+        self._offered_before = self.counts["offered"]
+
+    async def offer(self) -> None:
+        """Start requests until cancelled."""
         descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 3 // 4
         async with asyncio.TaskGroup() as tasks:
             while True:
-                due = int((time.monotonic() - began_s) * per_s) - self.counts["offered"]
+                planned = self._offered_before + int((time.monotonic() - self._rate_since_s) * self._per_s)
+                due = planned - self.counts["offered"]
+                burst = int(self._per_s / 10)  # a larger one would delay the reading of responses
                 free = descriptors - self.counts["offered"] + self.counts["ended"]
-                for _ in range(min(due, free, int(per_s / 10))):  # a larger burst would delay the reading of responses
+                for _ in range(min(due, free, burst)):
                     self.counts["offered"] += 1
                     tasks.create_task(self._attempt(*(self._retries.popleft() if self._retries else (_new_key(), 1))))
                 await asyncio.sleep(0.01)
+
+    async def recover(self, per_s: float) -> int:
+        """Lower the rate to one that the cluster can serve. Return the last second in which over 1 % of it failed."""
+        self.set_rate(per_s)
+        last = 0
+        for second in range(1, RECOVERY_S + 1):
+            self.counts["failed"] = 0
+            await asyncio.sleep(1)
+            if self.counts["failed"] > per_s / 100:
+                last = second
+        return last
 
     async def _attempt(self, key: bytes, attempt: int) -> None:
         connection = self.idle.popleft() if self.idle else None
@@ -211,6 +279,7 @@ class Senders:
             self.idle.append(connection)
             connection = None
         except OSError:
+            self.counts["failed"] += 1
             self.counts["abandoned"] += connection is not None
             if attempt < ATTEMPTS:
                 self._retries.append((key, attempt + 1))
@@ -228,16 +297,18 @@ async def sends(system: Trimaran, share: float, seconds: int, timeout_s: float) 
             limits.enter_context(limited(str(node), _processes(node), share))
         peak = max([await senders.peak(connections) for connections in PEAK_CONNECTIONS])
         began_s, used_s = time.monotonic(), time.process_time()
-        load = asyncio.create_task(senders.offer(OVERLOAD * peak))
+        senders.set_rate(OVERLOAD * peak)
+        load = asyncio.create_task(senders.offer())
         memory_mib = [_memory_mib(system)]
-        for _ in range(seconds):
-            await asyncio.sleep(1)
-            memory_mib.append(_memory_mib(system))
-        took_s = time.monotonic() - began_s
-        per_s = {name: senders.counts[name] / took_s for name in ("offered", "completed", "connected", "abandoned")}
-        cores = (time.process_time() - used_s) / took_s
-        load.cancel()
-        await asyncio.wait([load])
+        async with _new_clients(system, 0, Http.greet, 1, LIVENESS_TIMEOUT_S) as probes:
+            for _ in range(seconds):
+                await asyncio.sleep(1)
+                memory_mib.append(_memory_mib(system))
+            took_s = time.monotonic() - began_s
+            per_s = {name: senders.counts[name] / took_s for name in ("offered", "completed", "connected", "abandoned")}
+            cores = (time.process_time() - used_s) / took_s
+        recovery_s = await senders.recover(peak / 2)
+        await cancel_all([load])
     for connection in senders.idle:
         connection.close()
     return [
@@ -246,10 +317,48 @@ async def sends(system: Trimaran, share: float, seconds: int, timeout_s: float) 
         Row("Completed in time, relative to the peak", per_s["completed"] / peak, lowest=0.8),
         Row("Sent but failed, relative to the peak", per_s["abandoned"] / peak),
         Row("Handshakes per second", round(per_s["connected"])),
+        Row(f"Failed liveness probes, of {probes.total()}", probes[False]),
+        Row("Seconds until sends succeed again at half of the peak", recovery_s, highest=10),
         Row("Cores used by the load generator", cores),
         Row("MiB of all nodes before the overload", memory_mib[0]),
         Row("Most MiB during the overload", max(memory_mib)),
         Row("The same, relative to its first half", max(memory_mib) / max(memory_mib[: seconds // 2 + 1]), highest=1.2),
+    ]
+
+
+# --- a pause on a slow disk ---
+
+
+async def pause(system: Trimaran) -> list[Row]:
+    """Count the new clients that fail before a pause and after it, at the same load."""
+    node = int((await leader_of(system))[1:]) % len(system.sessions)
+
+    async def keep_sending() -> None:
+        with closing(await system.connect(node)) as connection:
+            while True:
+                await send(connection)
+                await asyncio.sleep(random.random() / 10)
+
+    async def new_clients(seconds: float) -> Counter[bool]:
+        async with _new_clients(system, node, send, NEW_PER_S, NEW_TIMEOUT_S) as served:
+            await asyncio.sleep(seconds)
+        return served
+
+    connected = [asyncio.create_task(keep_sending()) for _ in range(CONNECTED)]
+    before = await new_clients(BEFORE_PAUSE_S)
+    os.killpg(system.sessions[node], signal.SIGSTOP)
+    during = asyncio.create_task(new_clients(PAUSE_S + NEW_TIMEOUT_S))
+    await asyncio.sleep(PAUSE_S)
+    os.killpg(system.sessions[node], signal.SIGCONT)
+    await asyncio.sleep(NEW_TIMEOUT_S)
+    after = await new_clients(AFTER_PAUSE_S)
+    await during
+    cut_off = sum(task.done() for task in connected)
+    await cancel_all(connected)
+    return [
+        Row(f"New clients that failed before the pause, of {before.total()}", before[False], highest=0),
+        Row(f"The same from {NEW_TIMEOUT_S:.0f} s after it, of {after.total()}", after[False], highest=0),
+        Row("Connected clients that got an error", cut_off, highest=0),
     ]
 
 
@@ -263,14 +372,19 @@ async def measure(options: argparse.Namespace) -> bool:
     is_met = True
     asyncio.get_running_loop().set_exception_handler(_report)
     os.environ["TRIMARAN_CONNECTIONS_PER_ADDRESS_MAX"] = "10000"  # all clients have one address
-    for part in [options.only] if options.only else ["crowd", "sends"]:
-        async with cluster(is_deployed=True) as system:
+    for part in [options.only] if options.only else PARTS:
+        command = (str(options.program.absolute()),) if options.program else COMMAND
+        if part == "pause":
+            command = (sys.executable, "-P", slow_syncs.__file__, "--ms", str(SYNC_MS), "--", *command)
+        async with cluster(is_deployed=True, command=command) as system:
             await system.recreate_queue()
             term = await _term(system)
             if part == "crowd":
                 rows = await crowd(system, options.clients)
-            else:
+            elif part == "sends":
                 rows = await sends(system, options.share, options.seconds, options.timeout)
+            else:
+                rows = await pause(system)
             rows.append(Row("Elections", await _term(system) - term, highest=0))
         print_table((part, "result", "target", ""), [row.cells() for row in rows], numbers=("result", "target"))
         is_met &= all(row.is_met for row in rows)
@@ -279,7 +393,8 @@ async def measure(options: argparse.Namespace) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", choices=("crowd", "sends"))
+    parser.add_argument("--only", choices=PARTS)
+    parser.add_argument("--program", type=Path, help="the `trimaran` of another installation, to measure that one")
     parser.add_argument("--clients", type=int, default=5000, help="size of the crowd")
     parser.add_argument("--seconds", type=int, default=60, help="duration of the overload")
     parser.add_argument("--timeout", type=float, default=4.0, help="seconds after which a sender gives up")

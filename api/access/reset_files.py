@@ -6,6 +6,7 @@ rewrite its store.
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import msgspec
@@ -59,6 +60,8 @@ def write_request(data: Path, request: ResetRequest) -> None:
 
 def read_request(data: Path) -> ResetRequest | None:
     """Read the pending request, if there is one. Raises `OSError` and `msgspec.MsgspecError`."""
+    if not os.path.lexists(data / REQUEST_FILE):  # without a free descriptor, opening fails even if there is no file
+        return None
     try:
         return msgspec.json.decode(read_private_file(data / REQUEST_FILE), type=ResetRequest)
     except FileNotFoundError:

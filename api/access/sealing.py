@@ -21,6 +21,7 @@ from pathlib import Path
 import structlog
 
 from trimaran.api.input.text import decode_text
+from trimaran.cluster.runtime.process import lacks_descriptors
 from trimaran.storage.base import seal_file
 from trimaran.storage.base.private_files import write_atomically
 from trimaran.storage.base.seal_file import FINGERPRINT_BYTES, KEY_BYTES, fingerprint, id_of
@@ -118,6 +119,8 @@ class SealFile:
             except SealError as error:
                 if not self._keys:
                     raise
+                if lacks_descriptors(error):
+                    return self._keys  # the next call tries again
                 self._read_error = str(error) if seen else f"{self.path} is gone"
             self._seen = seen
         return self._keys

@@ -11,10 +11,9 @@ respond. If it times out there, its clients get `not_done`, and can retry even i
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from itertools import islice, repeat
+from itertools import repeat
 from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
@@ -34,8 +33,6 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack
 from trimaran.storage.options import Run, append_runs
 
-LAG_REQUESTS = 32
-"""A gateway with fewer waiting requests has no lag: more clients would make its batches more efficient."""
 _T = TypeVar("_T")
 
 
@@ -81,10 +78,9 @@ class Member(Protocol):
 
 
 class _Batch:
-    __slots__ = ("began_s", "count", "members", "parts", "size", "task")
+    __slots__ = ("count", "members", "parts", "size", "task")
 
     def __init__(self) -> None:
-        self.began_s = time.monotonic()
         self.members: list[Member] = []
         self.parts: list[Any] = []
         self.count = self.size = 0
@@ -120,11 +116,6 @@ class Batcher:
         batch = self._waiting.pop(member, None)
         if batch is not None and batch.task is not None and not self._is_awaited(batch):
             batch.task.cancel()
-
-    def lag_s(self) -> float:
-        """Return how long the oldest `LAG_REQUESTS` requests have all been waiting for the cluster."""
-        batch = next(islice(self._waiting.values(), LAG_REQUESTS - 1, None), None)
-        return 0.0 if batch is None else time.monotonic() - batch.began_s
 
     def traced(self, first: Any, work: Awaitable[_T]) -> Awaitable[_T]:
         """Wrap the work of the batch that begins with this member."""

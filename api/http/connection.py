@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
@@ -17,6 +18,7 @@ from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.aiohttp_internals import check_private_names
 from trimaran.api.http.client_sockets import limit_kernel_buffer, limit_unread_time, limited_address
+from trimaran.api.http.deadline import Deadline
 from trimaran.api.http.drain import LINGER_S
 from trimaran.api.http.encoder import WRITE_BYTES, ChunkedJson, SmallWrites
 from trimaran.api.http.half_close import GRACE_S, HalfClosedTransport
@@ -38,6 +40,8 @@ together.
 """
 CLOSE_DELAY_S = 1.0
 """How long a client has to read the error response before its connection is dropped."""
+LATE_S = 1.0
+"""A timer that runs this much too late indicates a pause."""
 UPLOAD_POLL_S = 0.05
 """Interval at which a shutdown checks whether a request has arrived completely."""
 LARGE_READ_BYTES = 32 * 1024
@@ -82,21 +86,18 @@ class Connection(RequestHandler):
         self._head_timeout_s = server.settings.header_timeout_ms / 1000
         self._write_timeout_s = server.settings.body_timeout_ms / 1000
         self._successor: asyncio.Protocol | None = None
-        """The protocol that gets all events after an upgrade. This object then only counts the connection."""
-        self._head_timer: asyncio.TimerHandle | None = None
-        self._write_timer: asyncio.TimerHandle | None = None
+        """The protocol that gets all events after an upgrade, or if the connection is beyond a limit."""
+        self._head_timer: Deadline | None = None
+        self._write_timer: Deadline | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Refuse the connection if it exceeds a limit. Otherwise start the deadline for its first request head."""
         peername = transport.get_extra_info("peername")
         self._remote = str(peername[0]) if isinstance(peername, tuple) else ""
         address = limited_address(peername)
-        problem = self._server.admit(address)
-        if problem is not None:
-            # The cast is needed because uvloop's transports do not inherit from `asyncio.Transport`.
-            stream = cast(asyncio.Transport, transport)
-            stream.write(raw_error(problem))
-            stream.close()
+        self._successor = self._server.admit(address)
+        if self._successor is not None:
+            self._successor.connection_made(transport)
             return
         self._address = address
         self.reservation = Reservation(self._server.budget, address)
@@ -107,10 +108,10 @@ class Connection(RequestHandler):
         limit_kernel_buffer(transport)
         limit_unread_time(transport, self._server.settings.body_timeout_ms)
         self._server.clients.add(self)
-        self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
+        self._head_timer = Deadline(self._head_timeout_s, self.force_close)
 
     def data_received(self, data: bytes) -> None:
-        """Pass data to the parser, or after an upgrade to the successor."""
+        """Pass data to the parser, or to the successor if there is one."""
         if not data:  # aiohttp passes empty data to resume parsing
             super().data_received(data)
             return
@@ -133,7 +134,7 @@ class Connection(RequestHandler):
         elif self._head_timer is None and self._waiter is not None and not self._waiter.done():
             if len(data) <= 4 and not data.strip(b"\r\n"):
                 return  # a blank line after a request does not begin a head (RFC 9112, section 2.2)
-            self._head_timer = self._loop.call_later(self._head_timeout_s, self.force_close)
+            self._head_timer = Deadline(self._head_timeout_s, self.force_close)
             self._unchecked_bytes = 0
         self._unchecked_bytes += len(data)
         if self._unchecked_bytes > UNCOUNTED_BYTES and not self._force_close:
@@ -144,6 +145,12 @@ class Connection(RequestHandler):
         if self._head_timer is not None:
             self._head_timer.cancel()
             self._head_timer = None
+
+    def _process_keepalive(self) -> None:
+        """If the idle timeout has passed during a pause of the gateway, first read the request that may be waiting."""
+        if (now_s := self._loop.time()) > self._next_keepalive_close_time + LATE_S:
+            self._next_keepalive_close_time = now_s + LATE_S
+        super()._process_keepalive()
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Keep the connection open if the client may still be waiting for a response. See `api.http.half_close`."""
@@ -312,7 +319,7 @@ class Connection(RequestHandler):
         if self.transport is None:
             return
         if (unsent := self.transport.get_write_buffer_size()) < unsent_before:
-            self._write_timer = self._loop.call_later(self._write_timeout_s, self._check_progress, unsent)
+            self._write_timer = Deadline(self._write_timeout_s, partial(self._check_progress, unsent))
         else:
             self.transport.abort()
 
@@ -358,6 +365,6 @@ def _must_be_sent(request: web.BaseRequest) -> bool:
     return request.method not in READ_METHODS or "Action" in request.query or request.path == "/metrics"
 
 
-def _cancel(timer: asyncio.TimerHandle | None) -> None:
+def _cancel(timer: Deadline | None) -> None:
     if timer is not None:
         timer.cancel()

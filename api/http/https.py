@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import ssl
 import time
@@ -11,11 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import structlog
-
+from trimaran.api.http.deadline import client_timeout
 from trimaran.client.pem import as_ascii
 from trimaran.cluster.network.sockets import Listener
-from trimaran.cluster.network.tcp_state import has_peer_left, since_sent_s
+from trimaran.cluster.network.tcp_state import has_peer_left
 from trimaran.cluster.network.tls import Tls, TlsError, WatchedCertificates, load_certificate
 
 if TYPE_CHECKING:
@@ -25,24 +25,14 @@ if TYPE_CHECKING:
 
 HANDSHAKES_MAX = 5000
 """Most concurrent TLS handshakes. Each costs about as much memory as a connection, and uses a free one's descriptor."""
-HANDSHAKES_MIN = 256
-"""The limit when fewer connections than this are free. Even a refusal needs a handshake."""
-STALL_S = 5.0
-"""How long a client may take for one step of its handshake while other connections wait."""
-LONG_WAIT_S = 1.0
-ABANDONED_MIN = 16
-"""So many connections in a row whose clients left during a long wait indicate an overload. Fewer are health checks."""
-OVERLOAD_S = 5.0
-OVERLOAD_S_MAX = 30.0
-"""An overload ends 5 s after its last sign, or at this age: a slow disk causes lag too, and the pauses cause waits."""
-OVERLOAD_BACKLOG = 2
-"""Length of the accept queue in an overload. In a long queue, every client would time out. The kernel
-ignores the excess attempts at no cost to this process, and TCP repeats them.
+STALL_S = 3.0
+"""How long a client may take for one step of its handshake while other connections wait. Idle connections delay a
+liveness probe by this much, and the Helm chart's probe waits 5 s.
 """
-LAG_S = 0.1
-"""In an overload, handshakes pause while connected clients wait at least this long. One costs as much as ten sends."""
-SKIPPED_MAX = 128
-"""Most abandoned connections that are closed in one event-loop iteration."""
+SKIPPED_MAX = 16
+"""Most abandoned connections that are closed in one event-loop iteration. In an overload, closing them all would take a
+third of the gateway's CPU time. The accept queue fills up instead, and the kernel ignores further attempts.
+"""
 LOST_HOSTS_S = 3600.0
 """How long to warn that a new certificate lacks host names of its predecessor. The change may be intended."""
 
@@ -129,65 +119,35 @@ def _find_defect(certificate: x509.Certificate, chain: list[x509.Certificate], n
 class HttpsPort(Listener):
     """A listener that passes each connection to `server` after the TLS handshake."""
 
-    def __init__(self, server: GuardedServer, certificate: Certificate, lag_s: Callable[[], float]) -> None:
+    def __init__(self, server: GuardedServer, certificate: Certificate) -> None:
         super().__init__(HANDSHAKES_MAX, STALL_S)
         self._server = server
-        self._lag_s = lag_s
-        self._overload_since_s = self._overload_until_s = 0.0
-        self._growth: asyncio.TimerHandle | None = None
         self._certificate = certificate
         self._options = {
-            "ssl_handshake_timeout": server.settings.header_timeout_ms / 1000,
+            "ssl_handshake_timeout": math.inf,  # `_identify` has a deadline that allows for pauses
             "ssl_shutdown_timeout": server.settings.body_timeout_ms / 1000,  # for the client to read the rest
         }
 
     async def _accept(self, listening: socket.socket) -> tuple[socket.socket, Any]:
         """Return the next connection whose client has not left."""
-        if time.monotonic() < self._overload_until_s and (lag_s := self._lag_s()) >= LAG_S:
-            self._extend_overload()
-            await asyncio.sleep(min(2 * lag_s, LONG_WAIT_S))
         while True:
             accepted, address = await super()._accept(listening)
             with suppress(BlockingIOError):
                 for left in reversed(range(SKIPPED_MAX)):
-                    has_left = has_peer_left(accepted)
-                    if self._shows_overload(since_sent_s(accepted), SKIPPED_MAX - left if has_left else 0):
-                        self._extend_overload()
-                    if not has_left:
+                    if not has_peer_left(accepted):
                         return accepted, address
                     accepted.close()
                     if left:
                         accepted, address = listening.accept()
 
-    def _shows_overload(self, waited_s: float, abandoned: int) -> bool:
-        since_end_s = time.monotonic() - self._overload_until_s
-        if 0 <= since_end_s < OVERLOAD_S:  # the queue is still short, so a long wait since then is evidence enough
-            return LONG_WAIT_S <= waited_s < since_end_s
-        return abandoned >= ABANDONED_MIN and waited_s >= LONG_WAIT_S
-
-    def _extend_overload(self) -> None:
-        now_s = time.monotonic()
-        if now_s >= self._overload_until_s:
-            self._overload_since_s = now_s
-            structlog.get_logger().warning("the gateway is overloaded: delaying new connections")
-        self._overload_until_s = min(now_s + OVERLOAD_S, self._overload_since_s + OVERLOAD_S_MAX)
-        self._set_backlog(OVERLOAD_BACKLOG, self._overload_until_s - now_s)
-
-    def _set_backlog(self, length: int, for_s: float) -> None:
-        """Set the length of the accept queue. It then grows back in steps, in case the overload has not ended."""
-        for listening in () if self._closed else self._sockets:
-            listening.listen(min(length, HANDSHAKES_MAX))
-        if self._growth is not None:
-            self._growth.cancel()
-        if length < HANDSHAKES_MAX:
-            self._growth = asyncio.get_running_loop().call_later(for_s, self._set_backlog, 3 * length, LONG_WAIT_S)
-
     def _limit(self) -> int:
-        free = self._server.settings.connections_max - len(self._server.clients)
-        return min(HANDSHAKES_MAX, max(HANDSHAKES_MIN, free))
+        """A full gateway still has handshakes, for refusals and liveness probes."""
+        free = self._server.clients_max() - len(self._server.clients)
+        return min(HANDSHAKES_MAX, max(self._server.spare(), free))
 
     async def _identify(self, accepted: socket.socket, address: str) -> None:
         with suppress(OSError, TimeoutError):  # the client does not speak TLS, or does not trust the certificate
-            await asyncio.get_running_loop().connect_accepted_socket(
-                self._server, accepted, ssl=self._certificate.server_context(), **self._options
-            )
+            async with client_timeout(self._server.settings.header_timeout_ms / 1000):
+                await asyncio.get_running_loop().connect_accepted_socket(
+                    self._server, accepted, ssl=self._certificate.server_context(), **self._options
+                )

@@ -15,6 +15,7 @@ import msgspec
 from aiohttp import web
 from multidict import CIMultiDict
 
+from trimaran.api.http.deadline import Deadline, client_timeout
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.encoder import ChunkedJson
 from trimaran.api.http.lone_surrogates import decode_repaired
@@ -143,16 +144,16 @@ async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX)
             if len(body) > bytes_max:
                 raise too_large(bytes_max)
             return body
-        async with asyncio.timeout(request.app[SETTINGS].body_timeout_ms / 1000) as timeout:
-            return await _read_within(request, min(bytes_max, request.app[SETTINGS].request_bytes_max), timeout)
+        async with client_timeout(request.app[SETTINGS].body_timeout_ms / 1000) as deadline:
+            return await _read_within(request, min(bytes_max, request.app[SETTINGS].request_bytes_max), deadline)
     except TimeoutError:
         raise _too_slow(request.app[SETTINGS].body_timeout_ms) from None
     except web.HTTPRequestEntityTooLarge:
         raise too_large(min(bytes_max, request.app[SETTINGS].request_bytes_max)) from None
 
 
-async def _read_within(request: web.Request, limit: int, timeout: asyncio.Timeout) -> bytes:
-    """Read a body that is still arriving, and reserve memory for it. Every `PROGRESS_BYTES` restart `timeout`."""
+async def _read_within(request: web.Request, limit: int, deadline: Deadline) -> bytes:
+    """Read a body that is still arriving, and reserve memory for it. Every `PROGRESS_BYTES` restart `deadline`."""
     reservation = reservation_of(request)
     length = request.content_length
     if length is not None:
@@ -168,9 +169,9 @@ async def _read_within(request: web.Request, limit: int, timeout: asyncio.Timeou
             raise too_large(limit)
         if length is None and not reservation.resize(len(body)):
             raise reservation.refusal()
-        if len(body) - timed_bytes >= PROGRESS_BYTES and not timeout.expired():
+        if len(body) - timed_bytes >= PROGRESS_BYTES:
             timed_bytes = len(body)
-            timeout.reschedule(asyncio.get_running_loop().time() + request.app[SETTINGS].body_timeout_ms / 1000)
+            deadline.restart()
     request._read_bytes = bytes(body)  # aiohttp's cache of the body
     return request._read_bytes
 

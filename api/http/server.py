@@ -9,21 +9,26 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
 
 from trimaran.api.http.drain import Drain
+from trimaran.api.http.excess import ExcessConnection, ExcessConnections
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES, MemoryBudget
 from trimaran.api.http.meter import Meter
 from trimaran.api.http.problem import Problem
+from trimaran.api.http.protocol_errors import raw_error
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.runtime.process import RateLimitedWarning
 
 READ_BUFFER_BYTES = 64 * 1024
 """aiohttp's read buffer size. It buffers twice this much of a body that no handler reads yet, plus one more read."""
+SPARE_MIN, SPARE_MAX = 4, 256
+"""Bounds of `GuardedServer.spare`, which depends on the limit of open files."""
 Connect = Callable[..., RequestHandler]
 """Creates an `api.http.connection.Connection`, given the server and aiohttp's options."""
 
@@ -41,11 +46,15 @@ class GuardedServer(web.Server):
         drain: Drain,
         meter: Meter,
         connect: Connect,
+        sockets_max: Callable[[], int],
         **options: Any,
     ) -> None:
+        """`sockets_max` returns the number of descriptors that clients may use, including those that are refused."""
         # With `handler_cancellation`, a disconnect cancels the client's long poll.
         super().__init__(plain.request_handler, request_factory=plain.request_factory, handler_cancellation=True)
         self._connect = connect
+        self._sockets_max = sockets_max
+        self._excess = ExcessConnections(settings.public_url, self.spare)
         self._options = options
         self.hot_bytes_max = min(UNCOUNTED_BYTES, settings.request_bytes_max)
         self.settings = settings
@@ -57,9 +66,17 @@ class GuardedServer(web.Server):
         self._addresses: Counter[str] = Counter()
         self._refusals = RateLimitedWarning("client connections refused")
 
-    def admit(self, address: str) -> Problem | None:
-        """Count a new connection from `address`, or return the problem if it would exceed a limit."""
-        limit = self.settings.connections_max
+    def clients_max(self) -> int:
+        """Return the limit of connections. It is below the setting if the links to replicas need the descriptors."""
+        return max(1, min(self.settings.connections_max, self._sockets_max() - 2 * SPARE_MIN))
+
+    def spare(self) -> int:
+        """Return how many excess connections may be open in a full gateway, and also how many TLS handshakes."""
+        return max(SPARE_MIN, min(SPARE_MAX, (self._sockets_max() - self.settings.connections_max) // 2))
+
+    def admit(self, address: str) -> ExcessConnection | None:
+        """Count a new connection from `address`. If it would exceed a limit, return the protocol that refuses it."""
+        limit = self.clients_max()
         address_limit = self.settings.connections_per_address_max
         if len(self.clients) >= limit:
             problem = _too_many(503, f"This node serves {limit} connections at a time.", limit, "Use another node.")
@@ -70,9 +87,12 @@ class GuardedServer(web.Server):
             self._addresses[address] += 1
             self.meter.connections += 1
             return None
+        return ExcessConnection(self._excess, partial(self._refuse, address, problem))
+
+    def _refuse(self, address: str, problem: Problem) -> bytes:
         self.meter.record_refusal(problem.slug)
         self._refusals.warn(last=address, cause=problem.document["detail"])
-        return problem
+        return raw_error(problem)
 
     def release(self, address: str) -> None:
         """Stop counting an admitted connection from `address`."""
@@ -82,7 +102,8 @@ class GuardedServer(web.Server):
             del self._addresses[address]
 
     def pre_shutdown(self) -> None:
-        """Do nothing. aiohttp would discard all further input, including the rest of a request."""
+        """End only excess connections. aiohttp would discard all further input, including the rest of a request."""
+        self._excess.evict(keep=0)
 
     def __call__(self) -> RequestHandler:
         """Create the protocol for a new connection."""
@@ -98,12 +119,19 @@ class GuardedRunner(web.AppRunner):
     """Runs an application on a `GuardedServer`."""
 
     def __init__(
-        self, app: web.Application, settings: HttpSettings, drain: Drain, meter: Meter, connect: Connect
+        self,
+        app: web.Application,
+        settings: HttpSettings,
+        drain: Drain,
+        meter: Meter,
+        connect: Connect,
+        sockets_max: Callable[[], int],
     ) -> None:
         super().__init__(app, access_log=None, shutdown_timeout=settings.request_timeout_ms / 1000)
         self._settings = settings
         self._drain = drain
         self._meter = meter
+        self._sockets_max = sockets_max
         self._connect = connect
 
     async def _make_server(self) -> web.Server:
@@ -116,6 +144,7 @@ class GuardedRunner(web.AppRunner):
             self._drain,
             self._meter,
             self._connect,
+            self._sockets_max,
             access_log=None,
             auto_decompress=False,
             read_bufsize=READ_BUFFER_BYTES,

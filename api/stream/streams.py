@@ -127,7 +127,9 @@ class Streams:
             self.check_callers()
             self.check_pools(time.monotonic())
             if rounds % SILENCE_CHECK_ROUNDS == 0:
-                await self.check_silence(time.monotonic())
+                now_s = time.monotonic()
+                await asyncio.sleep(0)  # if this process was paused, first read what has arrived in the meantime
+                await self.check_silence(now_s)
         self._checks = None
 
     def check_callers(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Sequence
 from contextlib import closing
 from functools import cache
 from pathlib import Path
@@ -83,8 +84,11 @@ class Trimaran(Servers):
     more_settings = ""
     """Tables that are appended to the settings of deployed nodes."""
 
-    def __init__(self, folder: Path, *, is_deployed: bool = False, port_offset: int = 0) -> None:
+    def __init__(
+        self, folder: Path, *, is_deployed: bool = False, port_offset: int = 0, command: Sequence[str] = COMMAND
+    ) -> None:
         super().__init__(folder, is_deployed=is_deployed)
+        self._command = command
         self._http_port = HTTP_PORT + port_offset
         self._raft_port = RAFT_PORT + port_offset
         self._admin = self.client
@@ -114,12 +118,12 @@ class Trimaran(Servers):
         peers = ",".join(f"{name}={host}:{self._raft_port}" for name, host in HOSTS.items())
         for name, host in HOSTS.items():
             own = ("--node", name, "--data", self.folder / name, "--http", f"{host}:{self._http_port}")
-            self.launch(name, *COMMAND, "serve", *own, "--peers", peers, "--seal-key", self.folder / SEAL_KEY)
+            self.launch(name, *self._command, "serve", *own, "--peers", peers, "--seal-key", self.folder / SEAL_KEY)
 
     async def _launch_deployed(self) -> None:
         files = self.folder / "files"
         await output(
-            *(*COMMAND, "init", *(f"{name}={host}" for name, host in HOSTS.items()), "--dir", str(files)),
+            *(*self._command, "init", *(f"{name}={host}" for name, host in HOSTS.items()), "--dir", str(files)),
             *("--http-port", str(self._http_port), "--raft-port", str(self._raft_port), "--config-dir", "/FILES"),
         )
         self.ca = files / CA_CERT
@@ -127,7 +131,7 @@ class Trimaran(Servers):
         for name in HOSTS:
             settings = files / name / "trimaran.toml"
             settings.write_text(settings.read_text().replace("/FILES", str(files / name)) + self.more_settings)
-            self.launch(name, *COMMAND, "serve", "--config", settings, "--data", self.folder / name)
+            self.launch(name, *self._command, "serve", "--config", settings, "--data", self.folder / name)
 
     async def _wait_for_status(self, path: str, status: int) -> None:
         async with asyncio.timeout(READY_S):

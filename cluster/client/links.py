@@ -168,6 +168,11 @@ class Links:
         """Return the link to a replica, or None if the replica is unknown."""
         return self._links.get(name)
 
+    @property
+    def count(self) -> int:
+        """Number of replicas that this process is connected to, or dials."""
+        return len(self._links)
+
     def reports(self) -> dict[str, Report]:
         """Return the latest report of each connected replica."""
         return {name: link.report for name, link in self._links.items() if link.report is not None}

@@ -75,6 +75,13 @@ def raise_descriptor_limit(wanted: int) -> int:
     return allowed
 
 
+def lacks_descriptors(error: BaseException | None) -> bool:
+    """Whether an error or its cause is a lack of file descriptors. That says nothing about the file to be opened."""
+    if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+        return True
+    return error is not None and lacks_descriptors(error.__cause__)
+
+
 def configure_logging(log_format: str, level: str, **context: Any) -> None:
     """Log to stderr, in the format "json" or "console". `context` is added to every line.
 

@@ -7,14 +7,18 @@ import os
 import pickle
 import re
 import shutil
+import socket
 import struct
 from collections.abc import AsyncIterator
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
+from tests.api.test_https import Place
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX
@@ -264,3 +268,33 @@ async def test_connection_limit_rejects_excess_clients_and_serves_the_others(tmp
         finally:
             for _, writer in [first, *crowd]:
                 writer.close()
+
+
+async def test_full_gateway_does_not_run_out_of_descriptors(tmp_path: Path) -> None:
+    place = Place(tmp_path / "ca")
+    extra = ("--https-cert", str(place.cert), "--https-key", str(place.key), "--connections-per-address-max", "10000")
+    node = Cluster(tmp_path, 1, extra).nodes["n1"]
+    node.prefix = ("prlimit", "--nofile=160:160")
+    port = int(node.url.rpartition(":")[2])
+    tls = place.tls_context()
+
+    def connect() -> HTTPSConnection:
+        return stack.enter_context(closing(HTTPSConnection("127.0.0.1", port, timeout=30, context=tls)))
+
+    def status(connection: HTTPSConnection, path: str) -> int:
+        connection.request("GET", path)
+        with connection.getresponse() as response:
+            response.read()
+            return response.status
+
+    with ExitStack() as stack:
+        node.start()
+        stack.callback(node.kill)
+        await eventually(lambda: b"gateway started" in node.log.read_bytes())
+        clients = [connect() for _ in range(160 - 64)]
+        assert {status(client, "/") for client in clients} == {200}
+        assert (status(connect(), "/"), status(connect(), "/healthz")) == (503, 200)
+        for _ in range(200):
+            stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+        assert status(connect(), "/healthz") == 200, "idle connections do not keep a probe out"
+        assert b"Too many open files" not in node.log.read_bytes()

@@ -14,6 +14,7 @@ from aiohttp.typedefs import Middleware
 from trimaran.api.app import HttpServer
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import prepare
+from trimaran.api.http.server import SPARE_MAX
 from trimaran.api.http.settings import HttpSettings
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.container import in_container
@@ -52,7 +53,13 @@ from trimaran.node.service_state import ServiceState
 
 FLOW_FILE = "flow.db"
 OWN_DESCRIPTORS = 64
-"""File descriptors that a gateway needs in addition to its client connections."""
+"""File descriptors that a gateway needs in addition to its client connections: for its files, its links to up to 24
+replicas, and a few connections beyond the limit.
+"""
+FILE_DESCRIPTORS = 32
+"""The part of those for files, pipes and listening sockets. An idle gateway uses about half of it."""
+WANTED_DESCRIPTORS = FILE_DESCRIPTORS + 2 * SPARE_MAX + 4096
+"""What it reserves if the system allows: enough for the links of the largest cluster."""
 STUCK_CPU_S = 120.0
 """The watchdog's limit. In an overloaded gateway, one iteration of the loop may serve every connection."""
 
@@ -80,7 +87,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
         certificate.check_like_node(tls)
     client = client_type(config.node, f"unix:{gateway.socket}", tls, [certificate] if certificate is not None else [])
     await client.start()
-    connections_max, connections_per_address_max = _connections_max(config)
+    descriptors = raise_descriptor_limit(config.connections_max + WANTED_DESCRIPTORS)
+    connections_max, connections_per_address_max = _connections_max(config, descriptors)
     server = HttpServer(
         client,
         HttpSettings(
@@ -108,6 +116,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
         ),
         certificate,
         around,
+        lambda: descriptors - FILE_DESCRIPTORS - sum(shard.links.count for shard in client.clients.values()),
     )
     prepare()
     configure_collector()
@@ -165,13 +174,13 @@ async def _stop_at_access_key(client: ShardRouter, config: Config) -> None:
     os._exit(EXIT_INVALID_SETTINGS)
 
 
-def _connections_max(config: Config) -> tuple[int, int]:
+def _connections_max(config: Config, descriptors: int) -> tuple[int, int]:
     """Return the total and per-address connection limits, lowered to fit the file descriptor limit.
 
     Connections beyond that limit would be dropped without a response. The per-address limit shrinks in proportion.
     """
     per_address = config.connections_per_address_max or max(1, config.connections_max // 2)
-    allowed = max(1, raise_descriptor_limit(config.connections_max + OWN_DESCRIPTORS) - OWN_DESCRIPTORS)
+    allowed = max(1, min(config.connections_max, descriptors - OWN_DESCRIPTORS))
     if allowed < config.connections_max:
         per_address = max(1, per_address * allowed // config.connections_max)
         wanted = config.connections_max + OWN_DESCRIPTORS

@@ -16,7 +16,7 @@ import structlog
 from trimaran.cluster.network.tls import warn_if_world_readable
 from trimaran.cluster.network.wire import NodeKeys
 from trimaran.cluster.replica.shards.layout import directory_of, stored_replicas
-from trimaran.cluster.runtime.process import worker
+from trimaran.cluster.runtime.process import lacks_descriptors, worker
 from trimaran.node.config import Config
 from trimaran.storage.base.disk import DAMAGED_FOLDER
 from trimaran.storage.base.key_file import StorageKeyError, read_keys
@@ -70,6 +70,8 @@ def describe_keys(config: Config, conversion_error: str) -> NodeKeys | None:
         configured = [key.id for key in read_keys(config.storage_key)]
         file_error = ""
     except StorageKeyError as error:
+        if lacks_descriptors(error):
+            return None
         configured = []
         file_error = str(error)
     try:

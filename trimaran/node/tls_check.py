@@ -10,6 +10,7 @@ from contextlib import suppress
 from trimaran.cluster.diagnosis.problems import TLS_FILES_UNUSABLE
 from trimaran.cluster.network.tls import TlsError, check_files, load_certificate
 from trimaran.cluster.network.wire import Notice
+from trimaran.cluster.runtime.process import lacks_descriptors
 from trimaran.node.config import Config
 from trimaran.node.serve import tls_files
 
@@ -24,6 +25,7 @@ class TlsFileCheck:
         self._config = config
         self._passed: list[object] = []
         """The time and the state of the files at the last check that succeeded."""
+        self._found: list[Notice] = []
 
     def notices(self) -> list[Notice]:
         """Return a critical problem if the files are unusable."""
@@ -37,11 +39,15 @@ class TlsFileCheck:
             if state != self._passed:
                 self._load()
         except TlsError as error:
+            if lacks_descriptors(error):
+                return self._found
             what = f"{config.node} would not start again: {error}"
             remedy = "Do not stop it. Put the files back, or issue new ones; no restart is needed."
-            return [Notice(TLS_FILES_UNUSABLE, "critical", what, remedy, config.node)]
-        self._passed = state
-        return []
+            self._found = [Notice(TLS_FILES_UNUSABLE, "critical", what, remedy, config.node)]
+        else:
+            self._passed = state
+            self._found = []
+        return self._found
 
     def _load(self) -> None:
         config = self._config

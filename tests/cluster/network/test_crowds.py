@@ -6,6 +6,7 @@ import asyncio
 import socket
 import ssl
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -17,7 +18,6 @@ from tests.api.test_https import Place, serial, served
 from tests.cluster.network.certs import Authority
 from tests.cluster.network.test_sockets import come_in, host
 from tests.waiting import eventually
-from trimaran.api.gateway.batcher import Batcher
 from trimaran.api.http import https
 from trimaran.cluster.network import sockets, tcp_state
 
@@ -116,33 +116,13 @@ async def test_peer_that_has_left_gets_no_handshake(tmp_path: Path, opened: Exit
                 assert await asyncio.to_thread(client.recv, 1) == b""
 
 
-async def test_overload_shortens_the_accept_queue_for_a_while(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, opened: ExitStack
-) -> None:
-    monkeypatch.setattr(https, "OVERLOAD_S", 0.05)
+async def test_clients_that_left_during_a_pause_do_not_keep_others_out(tmp_path: Path, opened: ExitStack) -> None:
     place = Place(tmp_path / "ca")
     async with served(place) as port:
-        lengths: list[int] = []
-        monkeypatch.setattr(socket.socket, "listen", lambda _, length: lengths.append(length))
-        many, shortened = https.ABANDONED_MIN, [https.OVERLOAD_BACKLOG, https.HANDSHAKES_MAX]
-        for long_wait_s, count, expected in ((600, many, []), (0, many - 1, []), (0, many, shortened)):
-            monkeypatch.setattr(https, "LONG_WAIT_S", long_wait_s)  # a TCP health check leaves without a long wait
-            for _ in range(count):
-                connect(opened, port).close()
-            assert await serial(port, place.tls_context())
-            await eventually(lambda expected=expected: lengths == expected)
-
-
-async def test_overload_ends_although_the_lag_continues(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, opened: ExitStack
-) -> None:
-    for name, value in {"LONG_WAIT_S": 0, "ABANDONED_MIN": 1, "OVERLOAD_S": 600, "OVERLOAD_S_MAX": 0.2}.items():
-        monkeypatch.setattr(https, name, value)
-    monkeypatch.setattr(Batcher, "lag_s", lambda _: 1.0)
-    place = Place(tmp_path / "ca")
-    async with served(place) as port, asyncio.timeout(10):
-        lengths: list[int] = []
-        monkeypatch.setattr(socket.socket, "listen", lambda _, length: lengths.append(length))
-        connect(opened, port).close()
-        while https.HANDSHAKES_MAX not in lengths:
-            assert await serial(port, place.tls_context())
+        for _ in range(CROWD):
+            connect(opened, port, client_hello()).close()
+        time.sleep(1.1)  # noqa: ASYNC251 - pauses the gateway
+        assert await serial(port, place.tls_context())
+        # The gateway does not run meanwhile, so this times out unless the accept queue has room for all.
+        for _ in range(CROWD):
+            connect(opened, port)

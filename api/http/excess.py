@@ -1,0 +1,94 @@
+"""Connections beyond a limit. They get a refusal, except for a liveness probe: a restart does not help a full node."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from typing import cast
+
+from trimaran.api.http.deadline import Deadline
+from trimaran.api.http.public_url import PublicUrl
+
+WAIT_S = 1.0
+"""How long a client has to send its request head, and then to read the response."""
+HEAD_BYTES_MAX = 8 * 1024
+"""The response does not wait for more of a head than this."""
+_ALIVE_BODY = b'{"status":"alive"}'
+_ALIVE_HEAD = (
+    b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n"
+    b"Content-Length: %d\r\n\r\n" % len(_ALIVE_BODY)
+)
+
+
+class ExcessConnections:
+    """The connections beyond a limit that are still open. A new one evicts the oldest, so idle ones block nobody."""
+
+    def __init__(self, public_url: str, limit: Callable[[], int]) -> None:
+        paths = "|".join(map(re.escape, PublicUrl(public_url).client_paths("/healthz")))
+        self.probe = re.compile(rf"(GET|HEAD) (?:{paths})(?:\?\S*)? HTTP/1\.[01]\r?\n".encode())
+        """Matches the request line of a liveness probe."""
+        self._limit = limit
+        self._open: dict[ExcessConnection, None] = {}
+
+    def add(self, connection: ExcessConnection) -> None:
+        """Count a new connection."""
+        self.evict(keep=self._limit() - 1)
+        self._open[connection] = None
+
+    def discard(self, connection: ExcessConnection) -> None:
+        """Stop counting a connection."""
+        self._open.pop(connection, None)
+
+    def evict(self, keep: int) -> None:
+        """End all but the newest `keep` connections."""
+        for connection in list(self._open)[: max(0, len(self._open) - keep)]:
+            del self._open[connection]
+            connection.evict()
+
+
+class ExcessConnection(asyncio.Protocol):
+    """Responds to one request without the HTTP parser, and closes."""
+
+    def __init__(self, connections: ExcessConnections, refuse: Callable[[], bytes]) -> None:
+        """`refuse` counts the refusal, and returns its response."""
+        self._connections = connections
+        self._refuse = refuse
+        self._head = b""
+        self._has_responded = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for the request head."""
+        # The cast is needed because uvloop's transports do not inherit from `asyncio.Transport`.
+        self._transport = cast(asyncio.Transport, transport)
+        self._deadline = Deadline(WAIT_S, self._respond)
+        self._connections.add(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Respond once the head is complete."""
+        if not self._has_responded:
+            self._head += data[:HEAD_BYTES_MAX]
+            if b"\r\n\r\n" in self._head or len(self._head) >= HEAD_BYTES_MAX:
+                self._respond()
+
+    def evict(self) -> None:
+        """Respond now, and free the descriptor as soon as the event loop has written the response."""
+        self._respond()
+        asyncio.get_running_loop().call_soon(self._transport.abort)
+
+    def _respond(self) -> None:
+        if self._has_responded or self._transport.is_closing():
+            return
+        self._has_responded = True
+        if (probe := self._connections.probe.match(self._head)) is None:
+            self._transport.write(self._refuse())
+        else:
+            self._transport.write(_ALIVE_HEAD + _ALIVE_BODY if probe[1] == b"GET" else _ALIVE_HEAD)
+        self._transport.close()
+        self._deadline.cancel()
+        self._deadline = Deadline(WAIT_S, self._transport.abort)  # TLS stays open until the client closes too
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Free the connection's slot."""
+        self._deadline.cancel()
+        self._connections.discard(self)
