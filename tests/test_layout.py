@@ -173,6 +173,23 @@ def test_only_the_submitter_authorizes_and_applies_idempotency(step: str) -> Non
     assert files == {"api/gateway/submitter.py"}
 
 
+def test_outgoing_connections_take_their_tls_context_from_one_module() -> None:
+    """The defaults of Python, aiohttp and requests refuse some company CAs. Test a new caller in test_company_cas."""
+    unadjusted = r"(?<!accept_company_cas\()ssl\.(create_default_context|SSLContext)\("
+    verifies_nothing = r"ssl\.PROTOCOL_TLS_SERVER|ssl\.PROTOCOL_TLS_CLIENT\)\.load_verify_locations"
+    assert not [name_of(path) for path in PRODUCT if re.search(f"{unadjusted}(?!{verifies_nothing})", path.read_text())]
+    clients = r"\b(ClientSession|TCPConnector|HTTPSConnection|urlopen|build_opener|requests\.Session)\("
+    assert {name_of(path) for path in PRODUCT if re.search(clients, path.read_text())} == {
+        "api/identity/issuer_client.py",
+        "api/monitoring/otlp.py",
+        "api/push/sender.py",
+        "trimaran/cli/local_cluster.py",  # only plain HTTP
+        "trimaran/cli/terminal/readiness.py",
+        "trimaran/client/transport/http.py",
+        "trimaran/client/transport/stream.py",  # uses the connector of http.py
+    }
+
+
 def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:
     assert {package(path) for path in SOURCES if "aiohttp" in tops(path)} == {"api", "node"}
 

@@ -11,6 +11,7 @@ import aiohttp
 from yarl import URL
 
 from trimaran.api.input.issuers import IssuerSettings, is_on_loopback, is_secure_url
+from trimaran.client.pem import certificate_remedy, context_trusting
 
 RESPONSE_BYTES_MAX = 1024 * 1024
 TIMEOUT_S = 5.0
@@ -82,7 +83,9 @@ async def request(
         raise FetchError(f"{url} did not respond within {TIMEOUT_S:.0f} seconds") from None
     except aiohttp.ClientConnectorCertificateError as error:
         why = getattr(error.certificate_error, "verify_message", "")
-        raise FetchError(f"the certificate of {url} is not trusted ({why}); set ca to its CA's file") from None
+        advice = "set ca to its CA's file"
+        remedy = certificate_remedy(error.certificate_error, advice, has_ca_file=settings.ca is not None)
+        raise FetchError(f"the certificate of {url} is not trusted ({why}); {remedy}") from None
     except (aiohttp.ClientError, OSError, ValueError) as error:
         # The text of some errors has the request's headers, or the password of a proxy.
         why = error.strerror if isinstance(error, OSError) else None
@@ -96,9 +99,7 @@ def _origin(url: URL) -> tuple[str, str | None, int | None]:
 def _tls_context(ca: Path | None) -> ssl.SSLContext:
     """The file is read for each request, so that it can be replaced without a restart."""
     try:
-        context = ssl.create_default_context(cafile=ca)
+        return context_trusting(ca)
     except (OSError, ValueError) as error:
         why = "it holds no PEM certificate" if isinstance(error, ssl.SSLError) else getattr(error, "strerror", error)
         raise FetchError(f"its ca cannot be read: {why}") from None
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # on by default from Python 3.13; older Kubernetes CAs fail it
-    return context

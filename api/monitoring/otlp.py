@@ -6,10 +6,15 @@ A thread sends spans from a bounded queue. If the collector is slow or down, spa
 from __future__ import annotations
 
 import logging
+import os
+import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
+from typing import Any
 
+import requests
 import structlog
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
@@ -17,8 +22,10 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 from opentelemetry.trace import Tracer
+from requests.adapters import HTTPAdapter
 
 from trimaran import __version__
+from trimaran.client.pem import accept_company_cas, context_trusting
 from trimaran.cluster.runtime.process import RateLimitedWarning
 
 PATH = "/v1/traces"
@@ -28,6 +35,11 @@ GIL.
 """
 FLUSH_S = 1.0
 """How long a stopping gateway waits to export its last spans. This must fit within the supervisor's grace period."""
+_CREDENTIAL_PROVIDER_VARIABLES = (
+    "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER",
+    "OTEL_PYTHON_EXPORTER_OTLP_HTTP_TRACES_CREDENTIAL_PROVIDER",
+)
+"""Each names a plugin that supplies the exporter's session."""
 
 
 class _SdkWarnings(logging.Handler):
@@ -45,6 +57,32 @@ class _SdkWarnings(logging.Handler):
         )
 
 
+class _CompanyCaAdapter(HTTPAdapter):
+    """Verifies the collector's certificate like that of any other server."""
+
+    def build_connection_pool_key_attributes(
+        self, request: requests.PreparedRequest, verify: bool | str, cert: Any = None
+    ) -> tuple[dict[str, Any], dict[str, Any]]:
+        host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
+        return host, pool | {"ssl_context": _tls_context(trusts_system=verify is True)}
+
+
+@cache
+def _tls_context(*, trusts_system: bool) -> ssl.SSLContext:
+    """For each connection, urllib3 adds the CA file that a variable names, or else the public CAs of certifi."""
+    return context_trusting(None) if trusts_system else accept_company_cas(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+
+
+def create_exporter(url: str) -> OTLPSpanExporter:
+    """Create the exporter for the collector at `url`."""
+    endpoint = url.rstrip("/").removesuffix(PATH) + PATH
+    if any(map(os.environ.get, _CREDENTIAL_PROVIDER_VARIABLES)):
+        return OTLPSpanExporter(endpoint)
+    session = requests.Session()
+    session.mount("https://", _CompanyCaAdapter())
+    return OTLPSpanExporter(endpoint, session=session)
+
+
 @contextmanager
 def exporting(url: str, node: str) -> Iterator[Tracer]:
     """Create a tracer that exports all its spans to the collector at `url`."""
@@ -53,8 +91,7 @@ def exporting(url: str, node: str) -> Iterator[Tracer]:
     own = {"service.name": "trimaran", "service.instance.id": node, "service.version": __version__}
     resource = Resource.create(own).merge(OTELResourceDetector().detect())  # environment variables take precedence
     provider = TracerProvider(ALWAYS_ON, resource, shutdown_on_exit=False)
-    exporter = OTLPSpanExporter(url.rstrip("/").removesuffix(PATH) + PATH)
-    provider.add_span_processor(BatchSpanProcessor(exporter, max_export_batch_size=BATCH_SPANS))
+    provider.add_span_processor(BatchSpanProcessor(create_exporter(url), max_export_batch_size=BATCH_SPANS))
     yield provider.get_tracer("trimaran", __version__)
     # Shut down in a thread, because the call could block for 30 s.
     flush = threading.Thread(target=provider.shutdown, daemon=True)

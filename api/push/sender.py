@@ -29,6 +29,7 @@ from trimaran.api.push.connector import CURRENT_HANDLER, READ_BYTES_MAX, Bounded
 from trimaran.api.push.endpoints import Endpoint, parse_url
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.responses import Kind, Result, result_of
+from trimaran.client.pem import shared_system_context
 from trimaran.client.transport.resolver import Resolver
 
 BUFFER_BYTES = 4096
@@ -172,8 +173,10 @@ class Sender:
         return opened
 
     def _open_session(self, scheme: str, *, reuses: bool) -> aiohttp.ClientSession:
+        uses_tls = scheme == "https" or (self._proxy is not None and self._proxy.url.scheme == "https")
         connector = BoundedConnector(
             limit=0,
+            ssl=shared_system_context() if uses_tls else True,
             **({"keepalive_timeout": KEEP_ALIVE_S} if reuses else {"force_close": True}),
             # With asyncio's shared pool of threads, a few slow DNS lookups would delay all others.
             resolver=Resolver(),

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal, NamedTuple, Protocol, Self, cast
 
+from trimaran.client.pem import context_trusting
+
 ANSWER_S = 30.0
 Via = Literal["http", "carried acks", "stream", "sqs"]
 """The protocol that Trimaran is measured with. Each other system has only one."""
@@ -27,7 +29,7 @@ def trusting(ca: Path) -> ssl.SSLContext:
 
     An `openssl.cnf` may prefer P-384, with which a handshake of OpenSSL 3.0 takes about five times as long.
     """
-    context = ssl.create_default_context(cafile=ca)
+    context = context_trusting(ca)
     context.set_ecdh_curve("prime256v1")
     return context
 

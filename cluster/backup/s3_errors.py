@@ -85,6 +85,8 @@ def _explain_response(cause: str, action: str, response: str) -> BackupError:
         return PermanentError(
             f"{cause}; backups need conditional writes (If-None-Match): use a service that has them, or a directory"
         )
+    if action == "delete" and re.match("40[045]|501", response):
+        return BackupError(f"{cause}; if the service lacks bulk deletes, set AWS_DISABLE_BULK_DELETE=true")
     if re.match("5|408|429", response):
         return DestinationUnreachableError(f"{cause}; check the service's health and load")
     return BackupError(f"{cause}; check the bucket's settings and the AWS_* variables")

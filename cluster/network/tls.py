@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, NoReturn
 import msgspec
 import structlog
 
-from trimaran.client.pem import as_ascii
+from trimaran.client.pem import accept_company_cas, as_ascii
 from trimaran.cluster.network.key_password import find_passwords
 
 EXPIRES_SOON_S = 30 * 86400.0
@@ -224,7 +224,7 @@ def _load(files: TlsFiles, node: str) -> _Loaded:
 
 
 def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
+    context = accept_company_cas(ssl.SSLContext(protocol))
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # nodes are identified by name, not by address: see `certified_name`
     context.verify_mode = ssl.CERT_REQUIRED

@@ -250,6 +250,17 @@ def test_s3_error_code_decides_the_remedy(server, no_retries, status, code, reme
         Bucket("s3://bucket/prod").get("c/points/1")
 
 
+@pytest.mark.parametrize("refusal", [("501 Not Implemented", "NotImplemented"), ("400 Bad Request", "InvalidRequest")])
+def test_s3_without_bulk_deletes_gets_a_remedy_that_works(server, url, no_retries, monkeypatch, refusal):
+    Bucket(url).put("c/points/1", b"content")
+    server.policy = lambda request: refusal if request["REQUEST_METHOD"] == "POST" else None
+    with pytest.raises(BackupError, match="set AWS_DISABLE_BULK_DELETE=true"):
+        Bucket(url).delete(["c/points/1"])
+    monkeypatch.setenv("AWS_DISABLE_BULK_DELETE", "true")
+    Bucket(url).delete(["c/points/1"])
+    assert Bucket(url).get("c/points/1") is None
+
+
 def test_s3_closed_port_is_named(server, no_retries, monkeypatch):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

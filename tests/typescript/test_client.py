@@ -14,6 +14,8 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from tests.api.company_ca import Issued
+from tests.api.test_company_cas import serving
 from tests.identity.issuer import AUDIENCE, SUBJECT, FakeIssuer, running_issuer
 from tests.processes.deployed import Deployed, deployed
 from tests.releases.surface.compare import differences
@@ -63,6 +65,28 @@ async def node(
 async def test_api(cluster: Deployed) -> None:
     output = await node(cluster, "--test-reporter=tap", "client.test.js", timeout_s=3 * WAIT_TIMEOUT_S)
     assert int(re.search(r"^# pass (\d+)", output, re.MULTILINE)[1]) > 10
+
+
+CALL = """
+import { Client } from "trimaran";
+const client = new Client({ retryTimeoutMs: 0 });
+console.log(await client.request("GET", "/healthz").then(() => "trusted", (error) => error.message));
+"""
+
+
+async def test_company_cas_are_accepted_and_errors_name_a_remedy(cluster: Deployed, tmp_path: Path) -> None:
+    root = Issued(tmp_path, "root")
+    ca = root.intermediate("issuing")
+    named = {"TRIMARAN_CA": str(ca.alone)}
+    for certificate, variables, expected in (
+        (ca.leaf(), named, "^trusted"),
+        (ca.leaf(), {"TRIMARAN_CA": "", "NODE_EXTRA_CA_CERTS": str(root.alone)}, "^trusted"),
+        (root.intermediate("other").leaf(), named, "check that the CA file has"),
+        (ca.leaf(days_left=-1), named, "renew the certificate"),
+    ):
+        async with serving(certificate) as (url, _):
+            output = await node(cluster, "--input-type=module", "--eval", CALL, TRIMARAN_URL=url, **variables)
+        assert re.search(expected, output), output
 
 
 async def tell_story(cluster: Deployed, project: Path, **environment: str) -> None:

@@ -1,11 +1,17 @@
-"""PEM files as editors and shells save them: in any Unicode encoding, and with any line ending."""
+"""CA files in any Unicode encoding and with any line ending, and the TLS contexts of all outgoing connections."""
 
 from __future__ import annotations
 
+import os
 import ssl
+from functools import lru_cache
 from pathlib import Path
 
 _NOT_TEXT = bytes([0, *range(128, 256)])
+# OpenSSL's verification codes, X509_V_ERR_*.
+_HOSTNAME_MISMATCH = (62, 64)
+_NOT_VALID_NOW = (9, 10)
+_UNKNOWN_ISSUER = (2, 7, 18, 19, 20, 21)
 
 
 def as_ascii(content: bytes) -> bytes:
@@ -16,11 +22,48 @@ def as_ascii(content: bytes) -> bytes:
     return content.translate(None, _NOT_TEXT).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
 
 
+def accept_company_cas(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Make a context verify certificates as curl does, on every version of Python, and return it.
+
+    A trusted intermediate CA then needs no root, and vouches only for what it has issued. Before 3.13, Python demands
+    the root. From 3.13 on, it demands extensions that many private CAs lack, such as the key usage.
+    """
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
 def context_trusting(ca_file: str | Path | None) -> ssl.SSLContext:
     """Return a client context that trusts the CAs in a file, or else the system's. Raises `OSError`."""
     if ca_file is not None:
         content = Path(ca_file).read_bytes()
         # `cadata` skips OpenSSL's TRUSTED CERTIFICATE blocks, and would mean the system's CAs if it were empty.
         if (text := as_ascii(content)) and b"BEGIN TRUSTED" not in content:
-            return ssl.create_default_context(cadata=text.decode())
-    return ssl.create_default_context(cafile=ca_file)
+            return accept_company_cas(ssl.create_default_context(cadata=text.decode()))
+    return accept_company_cas(ssl.create_default_context(cafile=ca_file))
+
+
+def shared_system_context() -> ssl.SSLContext:
+    """Return the replacement for aiohttp's default context. It is shared, because the system's CAs are slow to load."""
+    return _system_context(os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR"))
+
+
+@lru_cache(maxsize=1)
+def _system_context(*_locations: str | None) -> ssl.SSLContext:
+    context = context_trusting(None)
+    context.set_alpn_protocols(["http/1.1"])
+    return context
+
+
+def certificate_remedy(error: BaseException, ca_advice: str, *, has_ca_file: bool) -> str:
+    """Return the remedy for a certificate that failed verification. `ca_advice` says how to name a CA file."""
+    code = getattr(error, "verify_code", None)
+    if code in _HOSTNAME_MISMATCH:
+        return "use a host name or address that the certificate lists"
+    if code in _NOT_VALID_NOW:
+        return "renew the certificate or that of its CA, or correct this machine's clock"
+    if not has_ca_file:
+        return ca_advice
+    if code in _UNKNOWN_ISSUER:
+        return "the CA file lacks the CA that issued this certificate, or the server omits an intermediate certificate"
+    return "issue a new server certificate, and check those of its CAs"

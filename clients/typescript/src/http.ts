@@ -9,6 +9,14 @@ const CONNECT_TIMEOUT_MS = 2000;
 /** Idle connections close before a node or a firewall drops them. They never keep the process alive. */
 const IDLE_MS = 10_000;
 const PIECE_BYTES = 64 * 1024;
+const WRONG_CA = "check that the CA file has the CA that issued this certificate, or before Node.js 20.18 its root CA";
+const RENEW = "renew the certificate or that of its CA, or correct this machine's clock";
+/** The remedies for the errors of a certificate that no CA file corrects, by their codes. */
+const REMEDIES: Record<string, string> = {
+  CERT_HAS_EXPIRED: RENEW,
+  CERT_NOT_YET_VALID: RENEW,
+  ERR_TLS_CERT_ALTNAME_INVALID: "use a host name or address that the certificate lists",
+};
 
 export interface Exchange {
   method: string;
@@ -37,9 +45,13 @@ export class Untrusted extends Error {}
 export class Connections {
   readonly #plain = new http.Agent({ keepAlive: true, timeout: IDLE_MS });
   readonly #secure: https.Agent;
+  readonly #caRemedy: string;
 
   constructor(ca: Buffer | undefined) {
-    this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ca });
+    // As with curl, an intermediate CA needs no root. Without `ca`, Node.js 20 would drop NODE_EXTRA_CA_CERTS for that.
+    const trust = ca && { ca, allowPartialTrustChain: true };
+    this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ...trust });
+    this.#caRemedy = ca ? WRONG_CA : "set ca or TRIMARAN_CA to the cluster's ca.crt";
   }
 
   exchange(url: URL, { method, headers, body, signal, isBackground, onConnected, onProgress }: Exchange) {
@@ -61,7 +73,8 @@ export class Connections {
       });
       request.on("error", (error) => {
         const isUntrusted = request.socket instanceof TLSSocket && Boolean(request.socket.authorizationError);
-        reject(isUntrusted ? new Untrusted(`${error.message}: set ca or TRIMARAN_CA to the cluster's ca.crt`) : error);
+        const { code = "" } = error as NodeJS.ErrnoException;
+        reject(isUntrusted ? new Untrusted(`${error.message}: ${REMEDIES[code] ?? this.#caRemedy}`) : error);
       });
       const write = (rest: Buffer | undefined) => {
         onProgress();

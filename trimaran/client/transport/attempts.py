@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from trimaran.client.errors import APIError, api_error, without_password
+from trimaran.client.pem import certificate_remedy
 
 T_co = TypeVar("T_co", covariant=True)
 CONNECT_TIMEOUT_S = 2.0
@@ -26,8 +27,6 @@ JSON = "application/json"
 MSGPACK = "application/msgpack"
 _TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 """Windows lacks this option. Python builds for old Linux systems lack only the constant."""
-_HOSTNAME_MISMATCH = (62, 64)
-"""OpenSSL's verification codes for a host name mismatch and an IP address mismatch."""
 
 
 @dataclass(slots=True, repr=False)  # The headers may hold a temporary key.
@@ -106,22 +105,23 @@ def failure(status: int, problem: dict[str, Any], retry_after_s: float | None) -
     return rejection
 
 
-def connection_failure(error: BaseException, *, is_connecting: bool = False) -> RetryableError:
+def connection_failure(
+    error: BaseException, *, is_connecting: bool = False, has_ca_file: bool = False
+) -> RetryableError:
     """Return the exception for a failed connection. Once it is open, the request may have taken effect."""
-    detail = describe(error, is_connecting=is_connecting)
+    detail = describe(error, is_connecting=is_connecting, has_ca_file=has_ca_file)
     return RetryableError(detail, is_unknown=not is_connecting, is_untrusted=isinstance(error, ssl.CertificateError))
 
 
-def describe(error: BaseException, *, is_connecting: bool = False) -> str:
+def describe(error: BaseException, *, is_connecting: bool = False, has_ca_file: bool = False) -> str:
     """Describe a connection error for the user, with a remedy where possible.
 
     A blocking send calls this in the caller's thread, where a signal handler could interrupt an import of aiohttp.
     """
     match error:
         case ssl.SSLCertVerificationError():
-            remedy = "pass the CA certificate with --ca or TRIMARAN_CA (in Python: ca=)"
-            if error.verify_code in _HOSTNAME_MISMATCH:
-                remedy = "use a host name or address that the certificate lists"
+            advice = "pass the CA certificate with --ca or TRIMARAN_CA (in Python: ca=)"
+            remedy = certificate_remedy(error, advice, has_ca_file=has_ca_file)
             return f"certificate verification failed: {error.verify_message.rstrip('.')}: {remedy}"
         case ssl.SSLError() if is_connecting:
             return "TLS handshake failed: if the node serves plain HTTP, use http://"

@@ -115,7 +115,7 @@ class DirectConnection:
             if is_tls:
                 connection = self._settings.tls_context().wrap_socket(connection, server_hostname=host)
         except (OSError, UnicodeError) as error:
-            raise connection_failure(error, is_connecting=True) from error
+            raise connection_failure(error, is_connecting=True, has_ca_file=bool(self._settings.ca_file)) from error
         self._socket = connection
         self._url = url
         self._owner = _owner()

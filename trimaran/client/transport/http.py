@@ -1,12 +1,14 @@
 """The transport that can carry every request: HTTP, through aiohttp."""
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import aiohttp
 
+from trimaran.client.pem import shared_system_context
 from trimaran.client.transport import attempts
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, PIECE_BYTES, Request, connection_failure
 from trimaran.client.transport.resolver import Resolver
@@ -41,7 +43,12 @@ class HttpTransport:
     """A pool of connections, which is bound to the running event loop."""
 
     def __init__(self, settings: Settings) -> None:
-        tls = settings.tls_context() if settings.ca_file else True
+        self._has_ca_file = bool(settings.ca_file)
+        tls: ssl.SSLContext | bool = True  # plain HTTP needs no context
+        if self._has_ca_file:
+            tls = settings.tls_context()
+        elif any(url.lower().startswith("https:") for url in settings.urls):
+            tls = shared_system_context()
         connector = aiohttp.TCPConnector(limit=0, ssl=tls, resolver=Resolver())
         timeout = aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S)
         self.session = aiohttp.ClientSession(headers=settings.headers, connector=connector, timeout=timeout)
@@ -67,7 +74,7 @@ class HttpTransport:
                 pieces.append(await response.read())
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             cause = error.certificate_error if isinstance(error, aiohttp.ClientConnectorCertificateError) else error
-            raise connection_failure(cause, is_connecting=True) from error
+            raise connection_failure(cause, is_connecting=True, has_ca_file=self._has_ca_file) from error
         except aiohttp.ServerDisconnectedError as error:
             raise connection_failure(EOFError()) from error
         except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
