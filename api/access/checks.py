@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
+import os
 import re
 from functools import lru_cache
 
@@ -15,6 +16,7 @@ from trimaran.api.access.key_cache import KEYS, KeySet
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.access.sign_ins import SIGN_INS
 from trimaran.api.access.sigv4 import HttpRequest
+from trimaran.api.access.socket_owner import peer_uid
 from trimaran.api.access.temporary_keys import stored_id
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS
@@ -24,6 +26,8 @@ _PROXY_HEADER_NAMES = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host"
 _BROWSER_HEADERS = tuple(istr(name) for name in ("Origin", "Sec-Fetch-Site"))
 _PROXY_HEADERS = tuple(istr(name) for name in _PROXY_HEADER_NAMES)
 _INDIRECT_HEADERS = (*_PROXY_HEADERS, *_BROWSER_HEADERS)
+_SIDECAR_ADDRESS = ipaddress.IPv4Address("127.0.0.6")
+"""The sidecars of Istio and Kuma connect from here. Their IPv6 address, ::6, is not loopback."""
 
 
 async def delay_failed_sign_in(request: web.Request, key_set: KeySet, key_id: str, key: AccessKey | None) -> None:
@@ -53,14 +57,14 @@ def is_local(request: web.Request) -> bool:
     """Whether the caller is a program on this machine, and neither a client behind a proxy nor a page in a browser."""
     return (
         not _has(request, _INDIRECT_HEADERS)
-        and _is_loopback(request.remote or "")
         and _is_loopback_host(request.headers.get("Host", ""))
+        and _is_local_peer(request)
     )
 
 
 def is_on_this_machine(request: web.Request) -> bool:
     """Whether the caller is a browser or a program on this machine, using a host name that no other site can have."""
-    is_allowed_address = _is_loopback(request.remote or "") or request.app[SETTINGS].insecure_listen
+    is_allowed_address = request.app[SETTINGS].insecure_listen or _is_local_peer(request)
     return (
         is_allowed_address and not _has(request, _PROXY_HEADERS) and _is_loopback_host(request.headers.get("Host", ""))
     )
@@ -69,6 +73,17 @@ def is_on_this_machine(request: web.Request) -> bool:
 def is_from_browser(request: web.Request) -> bool:
     """Whether the request has a header that only browsers send."""
     return _has(request, _BROWSER_HEADERS)
+
+
+def _is_local_peer(request: web.Request) -> bool:
+    """Whether the connection is from a program on this machine, other than a service mesh's sidecar.
+
+    A sidecar that passes TCP on adds no header. Some, such as Consul's, connect from 127.0.0.1, and differ from a local
+    program only in their user. Root is allowed because `kubectl port-forward` connects through the container runtime.
+    """
+    if not _is_local_address(request.remote or ""):
+        return False
+    return not request.app[SETTINGS].local_same_user or peer_uid(request.transport) in (0, os.geteuid())
 
 
 def _has(request: web.Request, names: tuple[istr, ...]) -> bool:
@@ -97,10 +112,11 @@ def _is_loopback_host(host: str) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def _is_loopback(text: str) -> bool:
+def _is_local_address(text: str) -> bool:
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
         return False
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
-    return (mapped or address).is_loopback
+    address = mapped or address
+    return address.is_loopback and address != _SIDECAR_ADDRESS

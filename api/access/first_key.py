@@ -31,11 +31,12 @@ UNUSED = (
 _log = structlog.get_logger()
 
 
-def keyless_callers() -> str:
+def keyless_callers(same_user: bool = False) -> str:
     """Describe the callers that a cluster without access keys serves."""
+    programs = "programs of its own user or root" if same_user else "programs"
     if in_container():
-        return "programs inside its container, to which the host is another machine"
-    return "programs on the same machine that connect to a loopback address or to localhost"
+        return f"{programs} inside its container, to which the host is another machine"
+    return f"{programs} on the same machine that connect to a loopback address or to localhost"
 
 
 def keyless_remedy() -> str:

@@ -24,6 +24,7 @@ class HttpSettings:
     public_url: str = ""
     trust_forwarded: bool = False
     insecure_listen: bool = False
+    local_same_user: bool = False
     seal_key: Path | None = None
     connections_per_address_max: int = 5_000
     in_flight_bytes_max: int = BUDGET_BYTES_MIN

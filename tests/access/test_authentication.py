@@ -57,7 +57,8 @@ def routed(node, grant, method, route="/route", **parameters):
 @pytest.mark.parametrize("check", [is_local, is_on_this_machine])
 def test_local_caller_has_a_loopback_address_and_host_and_no_proxy(node, check):
     own = ["127.0.0.2", "::1", "::ffff:127.0.0.1"]
-    assert [each for each in (*own, REMOTE, f"::ffff:{REMOTE}", None) if check(Request(node, remote=each))] == own
+    others = [REMOTE, f"::ffff:{REMOTE}", None, "127.0.0.6", "::ffff:127.0.0.6", "::6"]
+    assert [each for each in own + others if check(Request(node, remote=each))] == own
     own = ["", "LOCALHOST:80", "a.localhost", "[::1]:80", "127.0.0.2:80"]
     others = ["0.0.0.0", "[::ffff:127.0.0.1]", "localhost.test", "notlocalhost", REMOTE]
     assert [each for each in own + others if check(Request(node, {"Host": each}))] == own

@@ -241,6 +241,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "reach --http then has full access."
         ),
     ] = False
+    local_same_user: Annotated[
+        bool,
+        _setting(
+            "While no access key exists, serve only the local programs of the node's own user and of root. This keeps "
+            "out a proxy that runs as another user, such as a service mesh's sidecar. Needs Linux."
+        ),
+    ] = False
     seal_key: Annotated[
         Path | None,
         # Kept outside the store, so that a copy of the store reveals no secrets.

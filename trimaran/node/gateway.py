@@ -100,6 +100,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
             public_url=config.public_url,
             trust_forwarded=config.trust_forwarded,
             insecure_listen=config.insecure_listen,
+            local_same_user=config.local_same_user,
             seal_key=None if gateway.unsealed else seal_key(config),
             connections_per_address_max=connections_per_address_max,
             in_flight_bytes_max=config.in_flight_bytes_max or default_bytes(config.gateways),

@@ -21,6 +21,8 @@ plainHttp: false
 
 adminKey:
   # A Secret with admin.key, which holds ID:SECRET. The nodes create that admin key if the cluster has no access keys.
+  # Without it, nodes serve only `kubectl exec` and `port-forward` until the first key exists. Set it if a service mesh's
+  # sidecar runs as root or as the nodes' user, because that sidecar would give the whole mesh the same access.
   existingSecret: ""
 
 sealKey:

@@ -67,6 +67,12 @@ spec:
       containers:
         - name: node
           {{- include "trimaran.container" . | nindent 10 }}
+            {{- if not (hasKey .Values.config "local_same_user") }}
+            # Keeps a mesh's sidecar out until the first access key exists. An older image ignores a variable, but would
+            # refuse this setting in the configuration file.
+            - name: TRIMARAN_LOCAL_SAME_USER
+              value: "true"
+            {{- end }}
             {{- if $adminKey }}
             # As a variable, this setting also gives the key to the commands that you run with `kubectl exec`.
             - name: TRIMARAN_ADMIN_KEY_FILE

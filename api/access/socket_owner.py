@@ -1,0 +1,45 @@
+"""Finds the user at the other end of a loopback connection, in Linux's tables of TCP sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import struct
+from contextlib import suppress
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv6Address, ip_address
+
+_TABLES = "/proc/self/net"
+_UID_COLUMN, _INODE_COLUMN = 7, 9
+
+
+def peer_uid(transport: asyncio.BaseTransport | None) -> int | None:
+    """Return the user id of the socket's peer, or None if no process in this network namespace holds that end."""
+    if transport is None or transport.is_closing():
+        return None
+    inode = os.fstat(transport.get_extra_info("socket").fileno()).st_ino
+    return _find_owner(transport.get_extra_info("peername")[:2], transport.get_extra_info("sockname")[:2], inode)
+
+
+@lru_cache(maxsize=1024)
+def _find_owner(source: tuple[str, int], destination: tuple[str, int], _inode: int) -> int | None:
+    """The tables are read once for each connection. The inode tells it from an earlier one with the same ports."""
+    for table in ("tcp", "tcp6"):
+        ends = f" {_format(*source, table)} {_format(*destination, table)} "
+        with suppress(OSError), open(f"{_TABLES}/{table}") as rows:
+            for columns in (row.split() for row in rows if ends in row):
+                # A socket that its process has closed has no inode, and can appear to belong to root.
+                if columns[_INODE_COLUMN] != "0":
+                    return int(columns[_UID_COLUMN])
+    return None
+
+
+def _format(host: str, port: int, table: str) -> str:
+    """Write an address as a table does. Either end of an IPv4 connection can be an IPv6 socket."""
+    address = ip_address(host)
+    if table == "tcp6" and isinstance(address, IPv4Address):
+        address = IPv6Address(f"::ffff:{address}")
+    elif table == "tcp" and isinstance(address, IPv6Address):
+        address = address.ipv4_mapped or address
+    words = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", address.packed))
+    return f"{words}:{port:04X}"
