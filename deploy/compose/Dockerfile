@@ -15,6 +15,8 @@ COPY trimaran trimaran
 RUN /opt/trimaran/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps --no-build-isolation .
 
 FROM python:3.11-slim
+# The base image has no bytecode, and the user cannot write any, so every process would compile the standard library.
+RUN python -m compileall -q -x '/(site-packages|tests?)/' "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
 # A new volume inherits the owner of the directory on which it is mounted.
 RUN useradd --system --uid 7700 --no-create-home trimaran && install --directory --owner trimaran --mode 700 /data /keys /backups
 COPY --from=build /opt/trimaran /opt/trimaran

@@ -72,6 +72,16 @@ def test_docker_run_gives_a_broker_that_the_host_can_use(terminal):
     assert terminal.type("docker stop trimaran >/dev/null; docker wait trimaran").strip() == "0"
 
 
+def test_docker_image_compiles_no_module_at_a_start(terminal):
+    terminal.type(BUILD)
+    imports = "import trimaran.cli.main, trimaran.node.gateway, trimaran.cluster.backup.s3, urllib.request"
+    (terminal.folder / "start.py").write_text(imports)
+    trace = terminal.type("docker run --rm -i --entrypoint python trimaran -v - < start.py")
+    loaded = re.findall(r"^# code object from '?([^'\s]+)", trace, re.MULTILINE)
+    assert len(loaded) > 300
+    assert [path for path in loaded if not path.endswith(".pyc")] == []
+
+
 def test_docker_run_without_a_key_is_closed_and_its_advice_works(terminal):
     terminal.type(BUILD + block(PAGE, "One node", "docker run"))
     refusal = terminal.refused("trimaran queues")

@@ -33,7 +33,9 @@ def private_engine(*shared: Path) -> Iterator[Engine]:
         box.wait_until((box.state / "docker.sock").exists, "the engine listens")
         with user_of(engine) as docker:
             box.wait_until(lambda: docker.run("docker version").code == 0, "the engine answers")
-            docker.ok(f"tar -c . | docker import --change 'ENV {BASE_VARIABLES}' - {BASE_IMAGE}", base)
+            # Like the official image, the stand-in has no bytecode.
+            files = "tar -c --exclude __pycache__ ."
+            docker.ok(f"{files} | docker import --change 'ENV {BASE_VARIABLES}' - {BASE_IMAGE}", base)
         yield engine
 
 
