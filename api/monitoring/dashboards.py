@@ -2,6 +2,7 @@
 
 The current leader exports the queue metrics. Around a leader change Prometheus has them from two nodes, so every query
 first reduces them with `max`. The metrics of replicas have the label `shard` only once shards are enabled.
+The step of a subquery is a multiple of the scrape interval, because a finer one repeats samples and so distorts rates.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from trimaran.api.monitoring.grafana import Dashboard, Panel
+from trimaran.api.monitoring.grafana import SCRAPE_INTERVAL_MAX, Dashboard, Panel
 
 JOB = 'job="$job",namespace="$namespace"'
 """Selects one cluster. Outside Kubernetes, the namespace is empty, which matches series without that label."""
@@ -47,13 +48,28 @@ def _events(events: str, labels: str) -> str:
     return f'max by (queue, event) (trimaran_queue_events_total{{{labels},event=~"{events}"}})'
 
 
-def _per_second(events: str, labels: str = JOB) -> str:
+def _per_second(events: str, labels: str, window: str) -> str:
     """The totals of all queues fall when one is deleted, so they count only if some queues have no counters."""
-    counted = f"sum by (event) (rate({_events(events, labels)}[$__rate_interval:$__interval]))"
+    counted = f"sum by (event) (rate({_events(events, labels)}[{window}]))"
     totals = f'max by (shard, event) (trimaran_message_events{{{JOB},event=~"{events}"}})'
-    of_all = f"sum by (event) (deriv({totals}[$__rate_interval:$__interval]))"
+    of_all = f"sum by (event) (deriv({totals}[{window}]))"
     is_needed = f"scalar({_total('queues')} > bool {_total('queues_told')})"
     return counted if QUEUE in labels else f"{of_all} * {is_needed} > {counted} or {counted}"
+
+
+def _per_second_now(events: str, labels: str) -> str:
+    """Build a stat's rate, which must not depend on the dashboard's range."""
+    return _per_second(events, labels, f"4m:{SCRAPE_INTERVAL_MAX}")
+
+
+def _per_second_charted(events: str, labels: str) -> str:
+    """Build a chart's rate. A finer step than the chart's would load too many samples at a range of weeks.
+
+    A window holds two steps only if it ends on one. Prometheus aligns steps to UTC, but Grafana to the time zone, so
+    the outer subquery picks the latest window that ends on a step.
+    """
+    rate = _per_second(events, labels, "$__rate_interval:$__interval")
+    return f"last_over_time(({rate})[$__interval:$__interval])"
 
 
 def _messages(labels: str) -> str:
@@ -75,8 +91,8 @@ def _stats(labels: str) -> list[Panel]:
     return [
         _stat("Ready", "Messages that wait for a consumer.", _messages(f'{labels},state="ready"')),
         _stat("Oldest", "How long the oldest ready message has waited.", oldest, "s", warn_from=OLD_S),
-        _stat("Sent / s", "Messages accepted per second.", _per_second("sent", labels)),
-        _stat("Acked / s", "Messages finished per second.", _per_second("acked", labels)),
+        _stat("Sent / s", "Messages accepted per second, in the last four minutes.", _per_second_now("sent", labels)),
+        _stat("Acked / s", "Messages finished per second, in the last four minutes.", _per_second_now("acked", labels)),
         _stat(
             "Dead-lettered, 1 h",
             "Messages that became dead letters in the last hour. `trimaran redrive reasons` shows why.",
@@ -93,7 +109,7 @@ def _flow(labels: str) -> list[Panel]:
             "Messages per second",
             "The backlog grows while more messages are sent than acked.",
             "short",
-            {"{{event}}": _per_second("sent|delivered|acked", labels)},
+            {"{{event}}": _per_second_charted("sent|delivered|acked", labels)},
         ),
         Panel(
             "Messages by state",
@@ -105,7 +121,7 @@ def _flow(labels: str) -> list[Panel]:
             "Failures per second",
             "Deliveries that failed, and messages that left without an ack.",
             "short",
-            {"{{event}}": _per_second("nacked|lease_ended|expired|given_up|dropped", labels)},
+            {"{{event}}": _per_second_charted("nacked|lease_ended|expired|given_up|dropped", labels)},
         ),
     ]
 
@@ -115,6 +131,8 @@ def _total(metric: str) -> str:
     return f"sum(max by (shard) ({_series(metric)}))"
 
 
+_PROBLEMS = f"max_over_time({_series('problems')}[$__interval]) or {_series('problems')}"
+"""Includes the problems that have begun and ended between two points of a chart."""
 _CLUSTER = {"job": "trimaran_info", "namespace": 'trimaran_info{job="$job"}'}
 _TARGETS = f"count(up{{{JOB}}})"
 _MEMBERS = f"max(count by (instance) ({_series('peer_connected', SHARD_0)})) + 1"
@@ -190,7 +208,7 @@ OVERVIEW = Dashboard(
                 "Problems by kind",
                 "As the console and `trimaran doctor` report them.",
                 "short",
-                {"{{severity}}: {{code}}": f"max by (severity, code) ({_series('problems')})"},
+                {"{{severity}}: {{code}}": f"max by (severity, code) ({_PROBLEMS})"},
                 empty="none",
             ),
             Panel(
@@ -217,7 +235,7 @@ ONE_QUEUE = Dashboard(
             _stat(
                 "Time to drain",
                 "The time until no message is ready or leased, at the rate of the last five minutes.",
-                f"{_BACKLOG} == 0 or {_BACKLOG} / (-deriv({_BACKLOG}[5m:15s]) > 0)",
+                f"{_BACKLOG} == 0 or {_BACKLOG} / (-deriv({_BACKLOG}[5m:{SCRAPE_INTERVAL_MAX}]) > 0)",
                 "s",
                 empty="not draining",
             ),

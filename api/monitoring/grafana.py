@@ -12,6 +12,8 @@ DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
 """The data source is a variable, because Grafana's `__inputs` stay empty when a dashboard is provisioned from a
 file.
 """
+SCRAPE_INTERVAL_MAX = "60s"
+"""Prometheus's default. As a query's minimum step, it keeps Grafana from assuming 15 s for the window of a rate."""
 
 
 class Panel(NamedTuple):
@@ -93,6 +95,7 @@ def _panel(panel: Panel) -> dict[str, Any]:
     # A stat uses an instant query. The last value of a range would keep showing a leader long after it is gone.
     targets = [
         {"refId": chr(ord("A") + at), "expr": query, "legendFormat": legend, "instant": is_stat, "range": not is_stat}
+        | ({"interval": SCRAPE_INTERVAL_MAX} if "$__rate_interval" in query else {})
         for at, (legend, query) in enumerate(panel.queries.items())
     ]
     return {

@@ -11,8 +11,10 @@ groups:
   # --- outages ---
   - alert: TrimaranNoLeader
     # `absent` cannot notice one namespace among several. One that has lost all its targets is remembered for an hour.
+    # After a handover, the new leader's next scrape can be a minute away. Meanwhile, all nodes know a leader.
     expr: >
       max by (job, namespace) (trimaran_leader{shard=~"|0"}) == 0
+      unless min by (job, namespace) (trimaran_has_leader{shard=~"|0"}) == 1
       or (group by (job, namespace) (max_over_time(up{job="trimaran",namespace!=""}[1h]))
       unless on (job, namespace) trimaran_leader)
       or on (job) absent(trimaran_leader{job="trimaran"})

@@ -61,7 +61,23 @@ PENDING = "1x10 stale"
 
 _NAMED = 'trimaran_problem_seconds{{job="trimaran",instance="a",code="{}",queue="{}"}}'
 
+_EACH_MINUTE = " _ _ _ ".join
+
 SCENARIOS = (
+    Scenario(
+        "with a scrape each minute, the old leader is seen to step down long before the new one is seen to lead",
+        "15s",
+        _nodes("trimaran_leader", _EACH_MINUTE("1100"), "_ _ _ " + _EACH_MINUTE("0011"))
+        | _nodes("trimaran_has_leader", _EACH_MINUTE("1111"), "_ _ _ " + _EACH_MINUTE("1111")),
+        {("2m30s", "TrimaranNoLeader"): []},
+    ),
+    Scenario(
+        "with a scrape each minute, the leader is lost, and one node has not noticed it",
+        "15s",
+        _nodes("trimaran_leader", _EACH_MINUTE("1100"), _EACH_MINUTE("0000"))
+        | _nodes("trimaran_has_leader", _EACH_MINUTE("1100"), _EACH_MINUTE("1111")),
+        {("2m30s", "TrimaranNoLeader"): [{}]},
+    ),
     Scenario(
         "a lease is old before its queue has a backlog; dead letters outlast the alert about their arrival",
         "1m",
