@@ -32,9 +32,13 @@ class Production:
     """The contents of the traffic's queues before and after the backup."""
 
 
+async def scrub(life: Production) -> None:
+    """The optional first step of an upgrade. It takes longer than all other procedures together."""
+    await life.site.run(upgrades.BEFORE)
+
+
 async def upgrade(life: Production) -> None:
     site = life.site
-    await site.run(upgrades.BEFORE)
     leaders = await members.leaders(site, site.members)
     for machine in sorted(site.members, key=lambda each: each is leaders[0]):
         await site.run(upgrades.MAY_STOP, {"n2": machine.name})
@@ -141,8 +145,9 @@ PROCEDURES: dict[str, Callable[[Production], Awaitable[None]]] = {
     "enable_shards": enable_shards,
     "split": split,
     "move": move,
+    "scrub": scrub,
     "measure_capacity": measure_capacity,
 }
-ON_REQUEST = ("measure_capacity",)
+ON_REQUEST = ("scrub", "measure_capacity")
 PAUSING_TRAFFIC = ("restore", "measure_capacity")
 PREREQUISITES = {"restore": ("take_backup",), "split": ("enable_shards",), "move": ("add_node", "enable_shards")}
