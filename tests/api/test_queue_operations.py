@@ -251,6 +251,19 @@ async def test_cluster_status_is_returned(node: Gateway) -> None:
     assert shown["shards"][0]["leader"] == "n1"
 
 
+async def test_digest_can_wait_longer_than_other_requests(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    digest = node.client.digest
+
+    async def digest_of_a_large_state(*, timeout_ms: int):
+        if timeout_ms < 60_000:
+            raise ClusterError("not_done", "this node's shard did not answer in time")
+        return await digest(timeout_ms=timeout_ms)
+
+    monkeypatch.setattr(node.client, "digest", digest_of_a_large_state)
+    queries = ("", "?timeout_ms=60000", "?timeout_ms=0")
+    assert [(await ask(node, "GET", f"/v1/cluster/digest{query}")).status for query in queries] == [503, 200, 400]
+
+
 async def test_digest_covers_the_local_state(node: Gateway) -> None:
     before = (await ask(node, "GET", "/v1/cluster/digest"))["shards"][0]
     assert len(before["digest"]) == 32

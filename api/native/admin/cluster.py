@@ -13,13 +13,14 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.fields import Count, describe
-from trimaran.api.http.request import SETTINGS, respond
-from trimaran.api.openapi.route import Route
+from trimaran.api.http.request import SETTINGS, integer, respond
+from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.storage.rights import Right
 
+DIGEST_TIMEOUT_MS_MAX = 3_600_000
 _T = TypeVar("_T")
 
 
@@ -61,7 +62,8 @@ async def get_cluster(request: web.Request) -> web.Response:
 async def get_digest(request: web.Request) -> web.Response:
     """Get the digests of this node's replicas. Replicas of a shard at the same applied index have the same digest."""
     router = router_of(request)
-    timeout_ms = request.config_dict[SETTINGS].request_timeout_ms
+    default_ms = request.config_dict[SETTINGS].request_timeout_ms
+    timeout_ms = integer(request, "timeout_ms", default_ms, 1, DIGEST_TIMEOUT_MS_MAX)
     first = await router.shard_0.digest(timeout_ms=timeout_ms)
     status = router.status()
     own = [shard for shard in router.data_shards if any(each.name == status.node for each in status.replicas_of(shard))]
@@ -95,8 +97,14 @@ async def _by_shard(requests: Mapping[int, Awaitable[_T]]) -> tuple[dict[int, _T
     return done, [each for each in results.values() if isinstance(each, ShardFailure)]
 
 
+_DIGEST_TIMEOUT = in_query(
+    "timeout_ms",
+    {"type": "integer", "minimum": 1, "maximum": DIGEST_TIMEOUT_MS_MAX},
+    "How long each replica may take to read its whole state. A large state needs more than the default, which is the "
+    "node's `request_timeout_ms`.",
+)
 ROUTES = (
     Route("GET", "/v1/cluster", get_cluster, Right.OBSERVE, None, {200: Status}),
     Route("POST", "/v1/cluster/scrub", start_scrub, Right.ADMINISTER, None, {202: ScrubStartedOut}),
-    Route("GET", "/v1/cluster/digest", get_digest, Right.INSPECT, None, {200: DigestOut}),
+    Route("GET", "/v1/cluster/digest", get_digest, Right.INSPECT, None, {200: DigestOut}, [_DIGEST_TIMEOUT]),
 )

@@ -26,6 +26,9 @@ from tests.lifetime.violation import POLL_S, Violation
 from tests.releases.checkout import WORKING_TREE, checkout
 from tests.waiting import eventually
 
+DIGEST_TIMEOUT_S = 300
+"""All replicas read their whole state at once, on two cores."""
+
 
 class Plan(msgspec.Struct, frozen=True):
     release: str
@@ -138,7 +141,7 @@ class Run:
             await asyncio.gather(*(flow.consume() for flow in self._traffic.flows))
             await old_data.check_backlogs(self._site, dict.fromkeys(TRAFFIC_QUEUES, 0))
             await old_data.receive_backlog(self._client, self._history)
-            await replicas_agree(self._site)
+            await replicas_agree(self._site, digest_timeout_s=DIGEST_TIMEOUT_S)
 
 
 async def main(plan: Plan, directory: Path) -> int:
