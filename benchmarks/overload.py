@@ -9,7 +9,8 @@ crowd   Clients connect to the leader's node, send one message and stay connecte
 sends   Requests start at a fixed rate, each on an idle connection or else on a new one. A request that times out
         closes its connection, and is retried with the same idempotency key. Retries count towards the rate. A cgroup
         limits each node's CPU, so that one process can generate this load. That usually needs root. The rate then
-        falls to half of the peak. Liveness probes check one node, on new connections.
+        falls to half of the peak. Liveness probes check one node on new connections, on the clients' port and on its
+        --liveness-port, which release 0.5.0 lacks.
 pause   Each disk sync takes 100 ms. A follower's node has 64 connected clients, and 25 more connect each second for one
         send. That node is suspended for 4 s, as in a live migration.
 
@@ -31,6 +32,7 @@ import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, asynccontextmanager, closing
+from functools import partial
 from itertools import count
 from pathlib import Path
 from statistics import mean
@@ -61,6 +63,7 @@ OVERLOAD = 3
 ATTEMPTS = 3
 RECOVERY_S = 20
 LIVENESS_TIMEOUT_S = 5.0
+LIVENESS_PORT = 7699
 """As in the Helm chart."""
 SYNC_MS = 100
 PAUSE_S = 4.0
@@ -109,7 +112,7 @@ def _new_key() -> bytes:
 
 @asynccontextmanager
 async def _new_clients(
-    system: Trimaran, node: int, request: Callable[[Any], Awaitable[object]], per_s: float, timeout_s: float
+    connect: Callable[[], Awaitable[Any]], request: Callable[[Any], Awaitable[object]], per_s: float, timeout_s: float
 ) -> AsyncIterator[Counter[bool]]:
     """Let clients connect at random times, for one request each. Counts whether they were served, until they end."""
     served = Counter[bool]()
@@ -117,7 +120,7 @@ async def _new_clients(
     async def visit() -> None:
         try:
             async with asyncio.timeout(timeout_s):
-                with closing(await system.connect(node)) as connection:
+                with closing(await connect()) as connection:
                     await request(connection)
         except OSError:
             served[False] += 1
@@ -300,7 +303,10 @@ async def sends(system: Trimaran, share: float, seconds: int, timeout_s: float) 
         senders.set_rate(OVERLOAD * peak)
         load = asyncio.create_task(senders.offer())
         memory_mib = [_memory_mib(system)]
-        async with _new_clients(system, 0, Http.greet, 1, LIVENESS_TIMEOUT_S) as probes:
+        async with (
+            _new_clients(partial(system.connect, 0), Http.greet, 1, LIVENESS_TIMEOUT_S) as probes,
+            _new_clients(partial(Http.open, LIVENESS_PORT), Http.greet, 1, LIVENESS_TIMEOUT_S) as own_port_probes,
+        ):
             for _ in range(seconds):
                 await asyncio.sleep(1)
                 memory_mib.append(_memory_mib(system))
@@ -317,7 +323,8 @@ async def sends(system: Trimaran, share: float, seconds: int, timeout_s: float) 
         Row("Completed in time, relative to the peak", per_s["completed"] / peak, lowest=0.8),
         Row("Sent but failed, relative to the peak", per_s["abandoned"] / peak),
         Row("Handshakes per second", round(per_s["connected"])),
-        Row(f"Failed liveness probes, of {probes.total()}", probes[False]),
+        Row(f"Failed liveness probes on the clients' port, of {probes.total()}", probes[False]),
+        Row(f"The same on the liveness port, of {own_port_probes.total()}", own_port_probes[False], highest=0),
         Row("Seconds until sends succeed again at half of the peak", recovery_s, highest=10),
         Row("Cores used by the load generator", cores),
         Row("MiB of all nodes before the overload", memory_mib[0]),
@@ -340,7 +347,7 @@ async def pause(system: Trimaran) -> list[Row]:
                 await asyncio.sleep(random.random() / 10)
 
     async def new_clients(seconds: float) -> Counter[bool]:
-        async with _new_clients(system, node, send, NEW_PER_S, NEW_TIMEOUT_S) as served:
+        async with _new_clients(partial(system.connect, node), send, NEW_PER_S, NEW_TIMEOUT_S) as served:
             await asyncio.sleep(seconds)
         return served
 
@@ -372,6 +379,7 @@ async def measure(options: argparse.Namespace) -> bool:
     is_met = True
     asyncio.get_running_loop().set_exception_handler(_report)
     os.environ["TRIMARAN_CONNECTIONS_PER_ADDRESS_MAX"] = "10000"  # all clients have one address
+    os.environ["TRIMARAN_LIVENESS_PORT"] = str(LIVENESS_PORT)
     for part in [options.only] if options.only else PARTS:
         command = (str(options.program.absolute()),) if options.program else COMMAND
         if part == "pause":

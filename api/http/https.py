@@ -29,7 +29,7 @@ STALL_S = 3.0
 """How long a client may take for one step of its handshake while other connections wait. Idle connections delay a
 liveness probe by this much, and the Helm chart's probe waits 5 s.
 """
-SKIPPED_MAX = 16
+SKIPPED_MAX = 4
 """Most abandoned connections that are closed in one event-loop iteration. In an overload, closing them all would take a
 third of the gateway's CPU time. The accept queue fills up instead, and the kernel ignores further attempts.
 """

@@ -85,6 +85,8 @@ THREE = "n1=127.0.0.1:7800,n2=127.0.0.1:7801,n3=127.0.0.1:7802"
             {"http": "127.0.0.1:7800", "raft": "127.0.0.1:7800"},
             "and --raft 127.0.0.1:7800 use the same port",
         ),
+        ({"liveness_port": "7700"}, "--liveness-port 7700 is the port of --http or --raft"),
+        ({"liveness_port": "7800", "raft": "127.0.0.1:7800"}, "--liveness-port 7800 is the port of"),
         (
             {"tls_ca": "ca.crt", "tls_key": "node.key"},
             "--tls-ca, --tls-cert, --tls-key must be set together: --tls-cert is",

@@ -202,6 +202,16 @@ def test_chart_declares_the_shard_ports_and_opens_them_only_to_the_nodes(tmp_pat
     assert node["readinessProbe"]["httpGet"]["path"] == "/readyz?for=startup"
 
 
+def test_chart_probes_the_liveness_port_if_the_node_has_one(objects, tmp_path):
+    assert pod_of(objects)["spec"]["containers"][0]["livenessProbe"]["httpGet"]["port"] == "api"
+    objects = render({"config": {"liveness_port": 7801}, "shardPorts": 2, "networkPolicy": {"enabled": True}})
+    config = prepare(objects, tmp_path)
+    probe = pod_of(objects)["spec"]["containers"][0]["livenessProbe"]["httpGet"]
+    assert probe == {"path": "/healthz", "port": config.liveness_port, "scheme": "HTTP"}
+    assert {"port": 7801} in objects["NetworkPolicy/trimaran"]["spec"]["ingress"][0]["ports"]
+    assert shard_ports(config) == [7802]
+
+
 def test_chart_commands_parse(objects):
     node, backup = pod_of(objects)["spec"]["containers"]
     for program, *arguments in (command_line(node), backup["args"]):

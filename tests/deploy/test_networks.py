@@ -127,7 +127,8 @@ async def chart_scenario(machines: Machines) -> None:
     container = pods[0].spec["containers"][0]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     for probe in (container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")):
-        url = f"{probe['scheme'].lower()}://{machines.ipv4('n1')}:{ports[probe['port']]}{probe['path']}"
+        port = ports.get(probe["port"], probe["port"])
+        url = f"{probe['scheme'].lower()}://{machines.ipv4('n1')}:{port}{probe['path']}"
         assert (await machines.call("GET", url, **SERVICE))[0] == 200
 
     # A rolling update, in which each pod gets the address that the previous one had.

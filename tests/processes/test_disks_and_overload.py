@@ -7,11 +7,12 @@ import os
 import pickle
 import re
 import shutil
+import signal
 import socket
 import struct
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, closing
-from http.client import HTTPSConnection
+from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ import msgspec
 import pytest
 
 from tests.api.test_https import Place
-from tests.processes.nodes import Cluster
+from tests.processes.nodes import Cluster, free_ports
 from tests.waiting import eventually
 from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
@@ -268,6 +269,28 @@ async def test_connection_limit_rejects_excess_clients_and_serves_the_others(tmp
         finally:
             for _, writer in [first, *crowd]:
                 writer.close()
+
+
+async def test_liveness_port_answers_only_probes_while_the_gateway_runs(tmp_path: Path) -> None:
+    place, (port,) = Place(tmp_path / "ca"), free_ports(1)
+    extra = ("--https-cert", str(place.cert), "--https-key", str(place.key), "--liveness-port", str(port))
+    node = Cluster(tmp_path, 1, extra).nodes["n1"]
+
+    def status(path: str, timeout_s: float = 30) -> int:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=timeout_s)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().status
+
+    with ExitStack() as stack:
+        node.start()
+        stack.callback(node.kill)
+        await eventually(lambda: b"gateway started" in node.log.read_bytes())
+        for _ in range(50):
+            stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+        assert [status(path) for path in ("/healthz", "/readyz", "/v1/queues")] == [200, 404, 404]
+        os.killpg(node.process.pid, signal.SIGSTOP)
+        with pytest.raises(TimeoutError):
+            status("/healthz", 0.2)
 
 
 async def test_full_gateway_does_not_run_out_of_descriptors(tmp_path: Path) -> None:

@@ -63,6 +63,15 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             "image, the default is *:7700, with --plain-http unless there is a certificate."
         ),
     ] = "127.0.0.1:7700"
+    liveness_port: Annotated[
+        int,
+        _setting(
+            "A second port on the host of --http, which answers only /healthz, over plain HTTP. An overload of the "
+            "clients' port does not delay it. Default: none.",
+            ge=0,
+            le=PORT_MAX,
+        ),
+    ] = 0
     raft: Annotated[
         str,
         # A single node opens no Raft port unless this is set, so that it exposes nothing that it does not need.
@@ -337,6 +346,8 @@ def check(config: Config) -> None:
     raft = _address(config.raft) if config.raft else None
     if raft is not None and http.port == raft.port:
         raise ConfigError(f"--http {http} and --raft {raft} use the same port: give each its own")
+    if config.liveness_port and config.liveness_port in (http.port, raft and raft.port):
+        raise ConfigError(f"--liveness-port {config.liveness_port} is the port of --http or --raft: choose another")
     _check_peers(config, raft)
     shard_ports(config)
     for name, url in (("--public-url", config.public_url), ("--otlp-url", config.otlp_url)):
@@ -360,6 +371,11 @@ def check(config: Config) -> None:
     _check_order(config)
 
 
+def liveness_address(config: Config) -> Address | None:
+    """Return the address for liveness probes, if the node has one."""
+    return Address(_address(config.http).host, config.liveness_port) if config.liveness_port else None
+
+
 def shard_ports(config: Config) -> list[int]:
     """Return the ports that the node offers for replicas of data shards. Raises `ConfigError`."""
     ports: list[int] = []
@@ -373,7 +389,7 @@ def shard_ports(config: Config) -> list[int]:
         ports += range(first, last + 1)
     if not config.raft:
         return []
-    own = _address(config.raft).port, _address(config.http).port
+    own = _address(config.raft).port, _address(config.http).port, config.liveness_port
     offered = ports or range(own[0] + 1, min(own[0] + SHARD_PORTS, PORT_MAX) + 1)
     return [port for port in dict.fromkeys(offered) if port not in own]
 

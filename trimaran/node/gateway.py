@@ -12,6 +12,7 @@ import uvloop
 from aiohttp.typedefs import Middleware
 
 from trimaran.api.app import HttpServer
+from trimaran.api.http.liveness import listen_for_probes
 from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import prepare
 from trimaran.api.http.server import SPARE_MAX
@@ -125,6 +126,8 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     address = Address.parse(config.http)
     client.shard_0.links.report_consumers = server.consumers.report
     await server.start(address.host, address.port)
+    if config.liveness_port:  # It stays open until the process exits.
+        await listen_for_probes(address.host, config.liveness_port)
     tasks = [forever(collect_all_when_idle(lambda: client.submitted)), forever(track_start_times(client))]
     tasks += [forever(collect_periodically()), forever(_send_heartbeats(client, gateway.number))]
     if gateway.number == 0:

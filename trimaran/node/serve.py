@@ -26,7 +26,7 @@ from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.runtime.process import configure_logging, worker
 from trimaran.cluster.runtime.supervisor import Child, supervise
 from trimaran.node import derived_tls, start_failures, storage_keys, without_seal_key
-from trimaran.node.config import TLS_FILES, Config, ConfigError, shard_ports
+from trimaran.node.config import TLS_FILES, Config, ConfigError, liveness_address, shard_ports
 from trimaran.node.notify import Notifier
 from trimaran.node.replicas import DataReplicas, replica_child
 from trimaran.storage.base.key_file import StorageKeyError, record_location
@@ -184,6 +184,8 @@ def _check_ports(config: Config) -> None:
     for flag, address in (("--http", config.http), ("--raft", config.raft)):
         if address:
             _check_free(flag, Address.parse(address))
+    if (liveness := liveness_address(config)) is not None:
+        _check_free("--liveness-port", liveness)
 
 
 def check_replica_ports(config: Config) -> None:
@@ -193,7 +195,10 @@ def check_replica_ports(config: Config) -> None:
     if not (owners and config.raft):
         return
     raft = Address.parse(config.raft)
-    for flag, address in (("--raft", raft), ("--http", Address.parse(config.http))):
+    addresses = {"--raft": raft, "--http": Address.parse(config.http)}
+    if (liveness := liveness_address(config)) is not None:
+        addresses["--liveness-port"] = liveness
+    for flag, address in addresses.items():
         is_same_host = address.host == raft.host or not _WILDCARDS.isdisjoint((address.host, raft.host))
         if is_same_host and address.port in owners:
             shard = shard_of(owners[address.port])

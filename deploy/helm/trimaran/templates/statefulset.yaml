@@ -104,12 +104,18 @@ spec:
             # A node opens its port only after it has converted its data to a new storage key. Allow a day for that.
             failureThreshold: {{ if $storageKey }}43200{{ else }}150{{ end }}
           # A node restarts its own frozen processes, unless the supervisor, process 1, is frozen too. This probe is for
-          # that case. It allows five minutes, because an overloaded node may not get to new connections.
+          # that case.
           livenessProbe:
-            httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
             periodSeconds: 10
             timeoutSeconds: 5
+            {{- with .Values.config.liveness_port }}
+            httpGet: {path: /healthz, port: {{ int . }}, scheme: HTTP}
+            failureThreshold: 6
+            {{- else }}
+            httpGet: {path: /healthz, port: api, scheme: {{ $scheme }}}
+            # Allow five minutes, because an overloaded node may not get to new connections on the clients' port.
             failureThreshold: 30
+            {{- end }}
           # A pod is not ready while it lacks a replica's data, but the outage of one shard does not empty the Service.
           readinessProbe:
             httpGet: {path: "/readyz?for=startup", port: api, scheme: {{ $scheme }}}
