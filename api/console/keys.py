@@ -14,7 +14,7 @@ from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import invalid
 from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
 from trimaran.api.input.key_descriptions import ROLES, WITHOUT_KEYS, describe_key, trust_warnings
-from trimaran.api.responses import CreatedKeyOut, KeyOut, KeysOut
+from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, KeyOut, KeysOut
 from trimaran.storage.records import KeyGrant
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches, split_kind
 
@@ -79,7 +79,7 @@ async def show_key(visit: Visit) -> web.Response:
     shown = await visit.get_from_leader(_path(visit), returns=KeyOut)
     if shown is None:
         return await visit.render("keys.html", keys=None)
-    return await visit.render("key.html", shown=shown, trust_text=trust_text, words=_in_words(shown))
+    return await visit.render("key.html", shown=shown, trust_text=trust_text, words=_in_words(shown), is_saved=False)
 
 
 async def edit(visit: Visit) -> web.Response:
@@ -95,7 +95,11 @@ async def edit(visit: Visit) -> web.Response:
         "note": form.get("note", ""),
         "revision": int(revision) if revision.isdecimal() else revision,
     }
-    await visit.call("PATCH", _path(visit), params)
+    edited = await visit.call("PATCH", _path(visit), params, returns=EditedKeyOut)
+    if edited["warnings"]:
+        words = _in_words(edited)
+        words["warnings"] += edited["warnings"]
+        return await visit.render("key.html", shown=edited, trust_text=trust_text, words=words, is_saved=True)
     return visit.redirect(f"/console/access/{old['id']}", "key-saved")
 
 

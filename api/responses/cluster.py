@@ -242,5 +242,18 @@ class CreatedKeyOut(TypedDict):
     secret: str
 
 
+class EditedKeyOut(TypedDict):
+    id: str
+    roles: list[str]
+    queues: list[str]
+    grants: list[GrantOut]
+    trusts: list[TrustOut]
+    note: str
+    created: str
+    last_used: str | None
+    revision: int
+    warnings: list[str]
+
+
 class RotationOut(TypedDict):
     certificate_path: str

@@ -102,6 +102,32 @@ def test_start_imports_aiohttp_early_if_root_could_lose_access_to_it(user, is_im
     assert ("aiohttp" in run("", program)[2]) == is_imported
 
 
+PRODUCER = """
+import sys
+from trimaran import Client
+from trimaran.client.transport import direct
+direct.LONG_LIVED_S = {long_lived_s}
+client = Client()
+queue = client.queue("q")
+for _ in range({sends}):
+    queue.send("x")
+sys.meta_path.clear()  # as after a deployment, nothing can be imported any more
+client.core.nodes.urls.insert(0, "http://127.0.0.1:1")
+print(queue.send("x"), "aiohttp" in sys.modules)
+"""
+
+
+@pytest.mark.parametrize(
+    ("sends", "long_lived_s", "has_preloaded"),
+    [(1, 0, False), (3, 600, False), (2, 0, True)],
+    ids=["one send", "short script", "service"],
+)
+def test_send_fails_over_after_the_programs_files_are_gone(sends, long_lived_s, has_preloaded):
+    with server("plain") as (url, _):
+        code, printed, _ = run(url, PRODUCER.format(sends=sends, long_lived_s=long_lived_s))
+    assert (code, printed) == (0, f"7 {has_preloaded}\n")
+
+
 def test_ready_asks_a_node_that_is_not_ready_only_once():
     with server("unavailable") as (url, seen):
         assert run("", COMMAND, "ready", "--url", url)[:2] == (1, f"{url} is not ready: no leader\n")

@@ -429,7 +429,7 @@ async def test_message_that_always_fails_is_delayed_on_a_default_queue(
     await queue.send("bad")
     states = []
     for _ in range(6):
-        async with (await queue.receive_batch(wait=0))[0]:
+        async with (await queue.receive_batch())[0]:
             raise ConnectionError
         states += await state(queue)
     assert states == [("bad", "ready")] * 5 + [("bad", "delayed")]

@@ -13,6 +13,7 @@ import pytest
 from tests.api.declared_types import declared_types
 from tests.api.push_endpoint import pushing
 from trimaran.cli import main
+from trimaran.cli.terminal import prompt
 from trimaran.cli.main import _app, run
 
 __all__ = ["declared_types"]
@@ -33,6 +34,13 @@ def launch(tokens, **options):
     return command(*map(Path, files), **bound.kwargs | {"url": os.environ["TRIMARAN_URL"]})
 
 
+def _exit_code(tokens):
+    try:
+        return run(tokens)
+    except SystemExit as interrupted:  # the parser handles Ctrl-C
+        return interrupted.code
+
+
 class Operator:
     """Runs commands against a gateway in the same process."""
 
@@ -41,7 +49,7 @@ class Operator:
 
     async def run(self, *tokens, code=0):
         self._capsys.readouterr()
-        found = self.code = await asyncio.to_thread(run, tokens)
+        found = self.code = await asyncio.to_thread(_exit_code, tokens)
         out, self.err = self._capsys.readouterr()
         self.out = GATEWAY_LOG.sub("", out)
         assert code in (found, None), self.out + self.err
@@ -68,6 +76,19 @@ class Operator:
         monkeypatch.setattr(sys, "stdin", io.StringIO(f"{answer}\n"))
         for stream in (sys.stdin, sys.stdout, sys.stderr):
             monkeypatch.setattr(stream, "isatty", lambda: True)
+
+    def watch_in_terminal(self, monkeypatch, *, presses_ctrl_c):
+        """Give the command a terminal without input. Return the list of its waits for Ctrl-C."""
+        waits = []
+
+        def sleep(seconds):
+            waits.append(seconds)
+            if presses_ctrl_c:
+                raise KeyboardInterrupt
+
+        self.answer_in_terminal(monkeypatch, "")
+        monkeypatch.setattr(prompt, "time", SimpleNamespace(sleep=sleep))
+        return waits
 
     async def send(self, queue, count, **options):
         await self.http("POST", f"queues/{queue}/messages", {"messages": [{"body": "x", **options}] * count})

@@ -98,13 +98,30 @@ async def test_prune_in_a_script_keeps_a_subscription_in_use_that_the_file_has_n
     ("tokens", "warning"),
     [(["apply", "--prune"], "has not applied them: queues.a"), (["topics", "delete", "t"], "subscriptions (1)")],
 )
-async def test_deletion_for_others_asks_in_a_terminal_and_warns_in_a_script(operator, monkeypatch, tokens, warning):
+async def test_deletion_for_others_can_be_cancelled_in_a_terminal_and_warns_in_a_script(
+    operator, monkeypatch, tokens, warning
+):
     for path, body in (("queues/a", {}), ("topics/t", {}), ("topics/t/subscriptions/s", {"queue": "a"})):
         await operator.http("PUT", path, body)
     operator.file.write_text("[queues.b]")
     tokens = [*tokens, str(operator.file)][:3]
     with monkeypatch.context() as terminal:
-        operator.answer_in_terminal(terminal, "n")
-        assert "Continue?" in await operator.run(*tokens, code=1)
+        operator.watch_in_terminal(terminal, presses_ctrl_c=True)
+        assert "Ctrl-C cancels" in await operator.run(*tokens, code=130)
     assert warning in await operator.run(*tokens)
     assert (await operator.http("GET", "topics"))["topics"] == []
+
+
+async def test_prune_in_a_terminal_asks_before_it_cuts_off_a_consumer(operator, monkeypatch):
+    await operator.apply('[queues.a]\n[topics.t.subscriptions.s]\nqueue = "a"')
+    operator.answer_in_terminal(monkeypatch, "n")
+    assert "Continue?" in await operator.apply("[queues.a]\n[topics.t]", "--prune", code=1)
+
+
+async def test_revoking_the_last_key_can_be_cancelled_in_a_terminal(operator, monkeypatch):
+    key = await operator.http("POST", "keys", {"roles": ["admin"]})
+    monkeypatch.setenv("TRIMARAN_KEY", f"{key['id']}:{key['secret']}")
+    for cancels, code in ((True, 130), (False, 0)):
+        waits = operator.watch_in_terminal(monkeypatch, presses_ctrl_c=cancels)
+        assert "This is the last key" in await operator.run("keys", "revoke", key["id"], code=code)
+        assert waits == [5]

@@ -54,13 +54,16 @@ async def test_script_gets_a_warning_and_keeps_its_exit_code(operator, command):
 
 @pytest.mark.parametrize("command", COMMANDS)
 @pytest.mark.parametrize(
-    ("answer", "flags", "code", "left"),
-    [("n", [], 1, 42), ("y", [], 0, 5), ("n", ["--yes"], 0, 5), ("n", ["--json"], 0, 5)],
+    ("cancels", "flags", "expected_waits", "code", "left"),
+    [(True, [], [5], 130, 42), (False, [], [5], 0, 5), (False, ["--json"], [5], 0, 5), (True, ["--yes"], [], 0, 5)],
 )
-async def test_terminal_asks_only_before_a_loss(operator, monkeypatch, command, answer, flags, code, left):
-    operator.answer_in_terminal(monkeypatch, answer)
-    assert "Continue?" not in await operator.run("queues", "set", "a", "retention=3h")
+async def test_terminal_leaves_time_to_cancel_only_before_a_loss(
+    operator, monkeypatch, command, cancels, flags, expected_waits, code, left
+):
+    waits = operator.watch_in_terminal(monkeypatch, presses_ctrl_c=cancels)
+    await operator.run("queues", "set", "a", "retention=3h")
     await operator.run("queues", *command, *flags, code=code)
+    assert waits == expected_waits
     assert LOSS in operator.err
     assert await remaining(operator) == left
 

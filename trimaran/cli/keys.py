@@ -16,7 +16,7 @@ from cyclopts import App, Parameter
 from trimaran.api.input.container import in_container
 from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
 from trimaran.api.input.key_descriptions import WITHOUT_KEYS, describe_key, trust_warnings
-from trimaran.api.responses import CreatedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
+from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
@@ -31,7 +31,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.prompt import SkipWait, wait_for_cancel
 from trimaran.cli.terminal.saved_key import VARIABLE, check_can_save, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
@@ -173,6 +173,8 @@ def edit(
 ) -> None:
     """Change a key's grants, trusts or note in one step, on all nodes. Its id and its secret stay.
 
+    It names the subscriptions, schedules and push targets that still use a removed right.
+
     ```
     trimaran keys set TRIABCDEFGHIJKLMNOPQ --add-grant consumer:refunds --remove-grant consumer:orders
     ```
@@ -197,16 +199,19 @@ def edit(
         params["grants"] = join_grants([each for each in pairs if each not in removed] + added)
         if not params["grants"]:
             raise CommandError("a key needs a grant: add another, or revoke the key")
-    edited = client.request("PATCH", path_of("key", key), params, returns=KeyOut)
+    edited = client.request("PATCH", path_of("key", key), params, returns=EditedKeyOut)
     print_json(edited) if json else _print_keys([edited])
     _explain(edited, json)
+    for warning in edited.get("warnings", ()):
+        print_stderr(f"warning: {printable(warning)}")
 
 
 @keys.command
-def revoke(key: Key, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+def revoke(key: Key, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
     """Revoke a key on all nodes. Requests that were already accepted still complete.
 
-    Revoking the last key turns authentication off. At a terminal, the command asks first.
+    Revoking the last key turns authentication off. In a terminal, the command then waits five seconds, so that you
+    can cancel it.
 
     ```
     trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
@@ -217,8 +222,8 @@ def revoke(key: Key, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json 
     is_last = False
     with suppress(Refused):  # the revocation gets the same refusal, and the audit log records that one
         is_last = [each["id"] for each in client.request("GET", "/v1/keys", returns=KeysOut)["keys"]] == [key]
-    if is_last and not json and sys.stdout.isatty() and sys.stdin.isatty():
-        confirm(f"This is the last key. Without it, authentication is off: {WITHOUT_KEYS}", yes=yes)
+    if is_last:
+        wait_for_cancel(f"This is the last key. Without it, authentication is off: {WITHOUT_KEYS}", yes=yes)
     client.request("DELETE", path)
     print_json({"id": key, "revoked": True}) if json else print_line(f"key {printable(key)} is revoked")
     if is_last:

@@ -22,7 +22,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import Yes, confirm, is_typed
+from trimaran.cli.terminal.prompt import SkipWait, can_cancel, wait_for_cancel
 from trimaran.storage.settings import QueueSettings
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -76,7 +76,7 @@ def create(
     set_: Annotated[
         tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
     ] = (),
-    yes: Yes = False,
+    yes: SkipWait = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> None:
@@ -100,7 +100,7 @@ def create(
         if refused.slug != "queue-exists":
             raise
         may_change = all(value is None for value in given.values())
-        response = _update_existing(client, queue, settings, may_change=may_change, yes=yes or json)
+        response = _update_existing(client, queue, settings, may_change=may_change, yes=yes)
     print_json(response) if json else print_line(f"queue {printable(queue)} is ready")
     _warn(response)
 
@@ -131,18 +131,20 @@ def set_settings(
     settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE, such as 30s, 10MiB, true, or JSON.")],
     /,
     *,
-    yes: Yes = False,
+    yes: SkipWait = False,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> None:
-    """Change some settings of a queue, and keep the others. In a terminal, asks if that drops messages.
+    """Change some settings of a queue, and keep the others.
+
+    If that drops messages, the command waits five seconds in a terminal, so that you can cancel it.
 
     ```
     trimaran queues set orders attempts_max=5
     trimaran queues set orders lease=1m dead_letter_queue=dead
     ```
     """
-    response = _change(Client(url), queue, dict(_setting(text) for text in settings), yes=yes or json)
+    response = _change(Client(url), queue, dict(_setting(text) for text in settings), yes=yes)
     if json:
         print_json(response)
     else:
@@ -247,15 +249,16 @@ def _confirm(yes: bool, what: str) -> None:
 
 
 def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:
-    """Change settings. A person confirms a loss of messages first; a script gets the response's warning."""
-    if is_typed() and not yes:
+    """Change settings. In a terminal, first show how many messages that drops. The response warns of them too."""
+    if can_cancel(yes=yes):
         try:
             loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
         except Refused as refused:
             if refused.status not in (403, 404):  # A node before 0.5.0 lacks the route.
                 raise
         else:
-            confirm(f"This {printable(loss['description'])}.", yes=not loss["messages_dropped"])
+            if loss["messages_dropped"]:
+                wait_for_cancel(f"This {printable(loss['description'])}.", yes=yes)
     return client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
 
 

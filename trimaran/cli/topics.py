@@ -30,7 +30,7 @@ from trimaran.cli.terminal.output import (
     print_table,
     printable,
 )
-from trimaran.cli.terminal.prompt import Yes, confirm, is_typed
+from trimaran.cli.terminal.prompt import SkipWait, wait_for_cancel
 
 Topic = Annotated[str, Parameter(help="The topic.")]
 Subscription = Annotated[str, Parameter(help="The subscription.")]
@@ -119,8 +119,10 @@ def _row(subscription: SubscriptionOut) -> list[object]:
 
 
 @topics.command
-def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
-    """Delete a topic and its subscriptions. Messages in queues stay. In a terminal, asks if it has subscribers.
+def delete(topic: Topic, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+    """Delete a topic and its subscriptions. Messages in queues stay.
+
+    If it has subscriptions, the command waits five seconds in a terminal, so that you can cancel it.
 
     ```
     trimaran topics delete orders
@@ -131,8 +133,9 @@ def delete(topic: Topic, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: J
         count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
     except Refused as refused:  # with the remedy for a deletion
         raise Refused(refused.status, refused.problem, path_of("topic", topic), "DELETE") from None
-    if count and is_typed():
-        confirm(f"This also deletes the topic's subscriptions ({count:,}), including those of other teams.", yes=yes)
+    if count:
+        consequence = f"This also deletes the topic's subscriptions ({count:,}), including those of other teams."
+        wait_for_cancel(consequence, yes=yes)
     client.request("DELETE", path_of("topic", topic))
     if count:
         print_stderr(f"warning: its subscriptions ({count:,}) are deleted too, so their queues get no more from it")

@@ -13,7 +13,10 @@ IMMEDIATE_RETRIES = 5
 """By default this many failures are retried at once. Programs and their tests rely on that."""
 FIRST_DELAY_S = 0.1
 DELAY_S_MAX = 15.0
-"""This is shorter than a default long poll, so a loop that ends at an empty poll still gets the message again."""
+POLL_MARGIN_S = 0.5
+"""A default delay is this much shorter than the wait of the receive that delivered the message. A loop that ends at the
+first empty receive then still gets the message again.
+"""
 SETTINGS_AGE_S_MAX = 10.0
 
 
@@ -30,12 +33,13 @@ class FailureDelays:
         self._settings: dict[str, Any] = {}
         self._read_s = -math.inf
 
-    async def after(self, attempt: int) -> float | None:
+    async def after(self, attempt: int, receive_wait_s: float) -> float | None:
         """Return the delay after a failed attempt, or None to leave it to the queue. Raises `Unavailable`."""
         is_default = self._first_s is None
         first_s = FIRST_DELAY_S if is_default else self._first_s
         doublings = attempt - 1 - (IMMEDIATE_RETRIES if is_default else 0)
-        if not first_s or doublings < 0:
+        limit_s = receive_wait_s - POLL_MARGIN_S if is_default else math.inf
+        if not first_s or doublings < 0 or limit_s <= 0:
             return None
         if time.monotonic() - self._read_s > SETTINGS_AGE_S_MAX:
             try:
@@ -45,4 +49,5 @@ class FailureDelays:
             self._read_s = time.monotonic()
         if self._settings.get("backoff") is not None or (is_default and self._settings.get("attempts_max")):
             return None
-        return max(first_s, min(math.ldexp(first_s, min(doublings, 20)), DELAY_S_MAX))
+        doubled_s = math.ldexp(first_s, min(doublings, 20))
+        return min(doubled_s, max(first_s, DELAY_S_MAX), limit_s)

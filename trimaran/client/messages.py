@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from datetime import datetime
@@ -121,6 +122,8 @@ class AsyncMessage(BaseMessage[T]):
     """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
     starts_span = True
     """Internal: whether the block runs in a span. The task worker starts its own."""
+    receive_wait_s = math.inf
+    """Internal: how long the receive that delivered the message would have waited. An iterator waits for ever."""
     _may_be_acked = False
     """Whether an ack's outcome is still unknown. A failed extension then does not show a lost lease."""
 
@@ -320,7 +323,8 @@ class AsyncMessage(BaseMessage[T]):
             case _ if is_stopping:
                 await self.release("the consumer was stopped")
             case _:
-                await self.nack(describe_error(error), delay=await self.queue.failure_delays.after(self.attempt))
+                delay_s = await self.queue.failure_delays.after(self.attempt, self.receive_wait_s)
+                await self.nack(describe_error(error), delay=delay_s)
 
     def _enter(self) -> None:
         if self.starts_span:

@@ -177,13 +177,25 @@ class Nodes:
                     return Response(document, attempts.unknown_s < math.inf)
 
     def perform_blocking(self, request: Request, direct: DirectConnection) -> Any:
-        """Like `perform`, but make the first attempt in the caller's thread if possible. Returns only the document."""
+        """Like `perform`, but in the caller's thread where possible. Returns only the document.
+
+        The retries use `direct` too. The other transports are imported when they are first used, and a deployment may
+        have removed their files by the time that a node fails.
+        """
         attempts = _Attempts(self, request)
-        with attempts as url:
-            if (keys := self.temporary_keys) is not None and (key := keys.fresh) is not None:
-                attempts.authorize(key)
-            if url not in direct.unsupported and (keys is None or attempts.key is not None):
-                return direct.send(url, request)
+        while True:
+            with attempts as url:
+                if (keys := self.temporary_keys) is not None and (key := keys.fresh) is not None:
+                    attempts.authorize(key)
+                if url in direct.unsupported or (keys is not None and attempts.key is None):
+                    break
+                document = direct.send(url, request)
+                self._has_logged_outage = False
+                return document
+            if not direct.makes_retries:
+                break
+            if attempts.pause_s:
+                LOOP.run(asyncio.sleep(attempts.pause_s))
         return LOOP.run(self.perform(request, attempts)).document
 
     async def _connect(self) -> Connections:

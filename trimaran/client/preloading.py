@@ -19,6 +19,12 @@ def preload() -> None:
     from trimaran.client.transport import connections  # noqa: F401
 
 
+def preload_if_present() -> None:
+    """Preload, unless a deployment has removed the files. Blocking sends keep working without them."""
+    with suppress(ImportError):
+        preload()
+
+
 def preload_if_private() -> None:
     """Preload if this program runs as root, and could no longer read its libraries after dropping its privileges."""
     if sys.platform != "win32" and os.geteuid() == 0:
@@ -32,7 +38,7 @@ def preload_if_private() -> None:
 def _finish_imports() -> None:
     """A forked child would wait forever for an import that another thread of its parent had begun."""
     if LOOP.has_thread or "aiohttp" in sys.modules:
-        preload()
+        preload_if_present()
 
 
 if sys.platform != "win32":

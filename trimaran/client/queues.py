@@ -141,7 +141,10 @@ class AsyncQueue(BaseQueue[T], Aliased):
             The messages, or an empty list if none arrived within `wait`.
         """
         params = {"max": max_messages, "wait_ms": milliseconds(wait)} | receive_params(lease, consumer, where)
-        return messages_of(self, await self._receive(params), params["lease_ms"])
+        messages = messages_of(self, await self._receive(params), params["lease_ms"])
+        for message in messages:
+            message.receive_wait_s = params["wait_ms"] / 1000
+        return messages
 
     async def receive(
         self,

@@ -20,6 +20,7 @@ from trimaran.api.http.fields import Time, describe, text
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.admin.removed_rights import warnings_after_edit
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.storage.limits import (
     ACCESS_GRANTS_MAX,
@@ -152,6 +153,14 @@ class CreatedKeyOut(KeyOut):
     secret: Annotated[str, describe("Empty if the key has a trust.")]
 
 
+class EditedKeyOut(KeyOut):
+    """An access key after an edit."""
+
+    warnings: Annotated[
+        list[str], describe("The resources that still use a removed right, each with the command that ends it.")
+    ]
+
+
 class KeysOut(msgspec.Struct):
     """All access keys, without their secrets."""
 
@@ -270,9 +279,12 @@ async def edit_key(request: web.Request) -> web.Response:
     trusts = None if params.trusts is UNSET else _trusts(params.trusts)
     note = None if params.note is UNSET else params.note
     check_text(note or "", ACCESS_NOTE_BYTES_MAX, "$.note", empty=True)
-    edited = (await submit(request, EditAccessKey(_key_id(request), grants, trusts, note, params.revision))).outcome
+    key_id = _key_id(request)
+    old = next((key for key in await _keys(request) if key.id == key_id), None)
+    edited = (await submit(request, EditAccessKey(key_id, grants, trusts, note, params.revision))).outcome.key
+    warnings = [] if old is None else await warnings_after_edit(request, old, edited)
     used_ms, _ = await request.config_dict[KEYS].uses.last_used()
-    return respond(request, _key(edited.key, used_ms))
+    return respond(request, EditedKeyOut(**msgspec.structs.asdict(_key(edited, used_ms)), warnings=warnings))
 
 
 async def list_keys(request: web.Request) -> web.Response:
@@ -342,7 +354,7 @@ ROUTES = (
     Route("GET", "/v1/keys", list_keys, Right.ADMINISTER, None, {200: KeysOut}),
     Route("POST", "/v1/keys", create_key, Right.ADMINISTER, KeyIn, {201: CreatedKeyOut}, [KEY]),
     Route("GET", "/v1/keys/{key}", get_key, Right.ADMINISTER, None, {200: KeyOut}),
-    Route("PATCH", "/v1/keys/{key}", edit_key, Right.ADMINISTER, KeyEditIn, {200: KeyOut}, [KEY]),
+    Route("PATCH", "/v1/keys/{key}", edit_key, Right.ADMINISTER, KeyEditIn, {200: EditedKeyOut}, [KEY]),
     Route("DELETE", "/v1/keys/{key}", revoke_key, Right.ADMINISTER, None, {204: None}, [KEY]),
     Route("POST", "/v1/cluster/signing-key", rotate_signing_key, Right.ADMINISTER, RotationIn, {200: RotationOut}),
 )

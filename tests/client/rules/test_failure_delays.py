@@ -12,12 +12,12 @@ ATTEMPTS = [1, 2, 5, 6, 7, 14, 2**32]
 NONE = [None] * len(ATTEMPTS)
 
 
-def fail(cluster: Cluster, client: Client, attempts: list[int]) -> list[int | None]:
+def fail(cluster: Cluster, client: Client, attempts: list[int], **receive: float) -> list[int | None]:
     """Fail one message at each attempt, and return the delays of all nacks."""
     queue = client.queue("q")
     for attempt in attempts:
         cluster.put(attempt=attempt)
-        with queue.receive_batch()[0]:
+        with queue.receive_batch(**receive)[0]:
             raise ConnectionError
     return cluster.values("nack", "delay_ms")
 
@@ -38,6 +38,22 @@ def test_delay_depends_on_the_option_and_the_queue(cluster: Cluster, option, set
     cluster.always["q"] = Reply(body={"settings": DEFAULTS | settings})
     assert fail(cluster, cluster.blocking_client(failure_delay=option), ATTEMPTS) == delays_ms
     assert len(cluster.calls("q")) == (option != 0)
+
+
+@pytest.mark.parametrize(
+    ("option", "wait", "delays_ms"),
+    [
+        (None, 0, [None, None]),
+        (None, 0.5, [None, None]),
+        (None, 0.55, [50, 50]),
+        (None, 2, [100, 1500]),
+        (None, 60, [100, 15_000]),
+        (1, 0, [15_000, 15_000]),
+    ],
+)
+def test_default_delay_is_shorter_than_the_wait_of_the_receive(cluster: Cluster, option, wait, delays_ms) -> None:
+    cluster.always["q"] = Reply(body={"settings": DEFAULTS})
+    assert fail(cluster, cluster.blocking_client(failure_delay=option), [6, 20], wait=wait) == delays_ms
 
 
 def test_new_backoff_takes_over_within_ten_seconds(cluster: Cluster) -> None:

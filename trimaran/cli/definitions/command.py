@@ -25,7 +25,7 @@ from trimaran.cli.definitions.writer import dotted, file_lines
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, printable
-from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive
+from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive, wait_for_cancel
 from trimaran.storage.roles import is_pattern
 
 File = Annotated[UserPath, Parameter(allow_leading_hyphen=True, help="The TOML file; - for standard input.")]
@@ -111,10 +111,13 @@ def apply(
         print_plan(plan, json=json)
         sys.stdout.flush()
         reasons = plan.consequences
-        if is_interactive() and (count := len(plan.unowned_deletions)):
+        if count := len(plan.unowned_deletions):
             reasons.append(f"deletes {counted(count, 'resource')} that the file has not applied")
-        if asks and reasons:
-            confirm(f"This {', and '.join(reasons)}.", yes=yes)
+        consequence = f"This {', and '.join(reasons)}."
+        if asks and plan.consequences:
+            confirm(consequence, yes=yes)
+        elif reasons:
+            wait_for_cancel(consequence, yes=yes)
         _execute(client, plan)
     if plan.changes and not json:
         print_line("Applied.")

@@ -1,29 +1,40 @@
-"""Asking for confirmation before a step that cannot be undone."""
+"""Gives the user a chance to stop before a step that cannot be undone."""
 
 from __future__ import annotations
 
-import os
 import sys
+import time
 from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.cli.terminal.output import CommandError, UsageError
+from trimaran.cli.terminal.output import CommandError, UsageError, print_stderr
+
+CANCEL_WAIT_S = 5
 
 Yes = Annotated[bool, Parameter(name="--yes", help="Do not ask for confirmation.")]
+SkipWait = Annotated[bool, Parameter(name="--yes", help="Do not wait five seconds for Ctrl-C in a terminal.")]
 
 
 def is_interactive() -> bool:
-    """Whether a person can see a question, and answer it."""
+    """Whether the input and both outputs are a terminal."""
     return all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
 
 
-def is_typed() -> bool:
-    """Whether a person has typed this command. One that a script runs does not lead the terminal's foreground job."""
-    try:
-        return is_interactive() and (sys.platform == "win32" or os.tcgetpgrp(sys.stdin.fileno()) == os.getpid())
-    except OSError:  # The terminal does not control this process, so it has no job to compare.
-        return True
+def can_cancel(*, yes: bool) -> bool:
+    """Whether `wait_for_cancel` would wait."""
+    return not yes and bool(sys.stderr) and sys.stderr.isatty()
+
+
+def wait_for_cancel(consequence: str, *, yes: bool) -> None:
+    """In a terminal, print the consequence and leave time for Ctrl-C, unless `yes` is set.
+
+    This is for commands that existing scripts run without an answer. A script can have a terminal too, so `confirm`
+    would stop it.
+    """
+    if can_cancel(yes=yes):
+        print_stderr(f"{consequence} Continuing in {CANCEL_WAIT_S} seconds. Ctrl-C cancels, and --yes skips the wait.")
+        time.sleep(CANCEL_WAIT_S)
 
 
 def confirm(consequence: str, *, yes: bool) -> None:

@@ -19,6 +19,8 @@ OPEN_S = 0.25
 class QuickConnection(DirectConnection):
     """A direct connection that leaves all failures to connect to aiohttp, and also reads HTTP/1.0 and chunks."""
 
+    makes_retries = False
+
     def open(self, url: str) -> bool:
         """Connect to a node. If this returns False, the caller must use `Nodes.perform` instead."""
 

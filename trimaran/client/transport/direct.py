@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import socket
 import ssl
@@ -13,6 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from trimaran.client.background import LOOP
+from trimaran.client.preloading import preload_if_present
 from trimaran.client.threads import is_gevent_active, native_lock, thread_id
 from trimaran.client.transport import attempts
 from trimaran.client.transport.attempts import PIECE_BYTES, Request, TransportUnusableError, connection_failure
@@ -20,6 +22,8 @@ from trimaran.client.transport.settings import Settings
 
 IDLE_S = 15.0
 """An idle connection is replaced after this time, because a firewall may have dropped it silently."""
+LONG_LIVED_S = 1.0
+"""A program that still sends this long after its first send counts as a service."""
 HEAD_BYTES_MAX = 64 * 1024
 _PLAIN_URL = re.compile(r"[\w.:/\[\]-]+", re.ASCII)
 """A URL without credentials, and without characters that need encoding."""
@@ -27,6 +31,8 @@ _PLAIN_URL = re.compile(r"[\w.:/\[\]-]+", re.ASCII)
 
 class DirectConnection:
     """One keep-alive HTTP connection to the preferred node, used by one caller at a time."""
+
+    makes_retries = True
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -38,6 +44,7 @@ class DirectConnection:
         self._owner: int | None = None
         """Under gevent, the thread that opened the socket, which no other thread can use."""
         self._used_s = 0.0
+        self._preload_at_s: float | None = None
         self.unsupported = {url for url in settings.urls if not _PLAIN_URL.fullmatch(url)}
         """URLs that need aiohttp, because of their form or because of the responses that they gave."""
 
@@ -57,6 +64,7 @@ class DirectConnection:
 
     def send(self, url: str, request: Request) -> Any:
         """Make one attempt, and block until it ends."""
+        self._preload_if_long_lived()
         connection = self._socket if self._socket is not None and self._is_usable(self._socket, url) else None
         connection = connection or self._connect(url)
         data = request.data or b""
@@ -85,6 +93,14 @@ class DirectConnection:
             if not is_reusable:
                 self._disconnect()
         return attempts.interpret(url, request, status, fields, body)
+
+    def _preload_if_long_lived(self) -> None:
+        """A script with a few sends never needs the other transports. A service may, after its files are gone."""
+        if self._preload_at_s is None:
+            self._preload_at_s = time.monotonic() + LONG_LIVED_S
+        elif self._preload_at_s <= time.monotonic():
+            self._preload_at_s = math.inf
+            preload_if_present()
 
     def _read(self, connection: socket.socket) -> tuple[int, dict[str, str], bytes]:
         return read_response(connection.recv)
