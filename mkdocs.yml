@@ -59,6 +59,7 @@ nav:
           - use/python.md
           - use/tasks.md
           - use/workers.md
+          - use/tasks-in-production.md
           - use/workflows.md
           - use/outbox.md
           - use/testing.md

@@ -5,7 +5,8 @@ Every pytest run imports this module, so the client and the server are imported 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from os import PathLike
 from typing import TYPE_CHECKING
 
 import pytest
@@ -28,14 +29,37 @@ def trimaran_worker() -> bool:
 
 
 @pytest.fixture
+def trimaran_grants() -> Sequence[str] | None:
+    """Override this fixture to return the grants of your production key, such as `["consumer:orders"]`."""
+    return None
+
+
+@pytest.fixture
+def trimaran_definitions() -> str | PathLike[str] | None:
+    """Override this fixture to return the path of your definitions file. It is applied before each test."""
+    return None
+
+
+@pytest.fixture
 def trimaran_client(
-    trimaran_app: App | None, trimaran_worker: bool, monkeypatch: pytest.MonkeyPatch
+    trimaran_app: App | None,
+    trimaran_worker: bool,
+    trimaran_grants: Sequence[str] | None,
+    trimaran_definitions: str | PathLike[str] | None,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[TestClient]:
-    """Provide a client for an empty in-process cluster. Sets `TRIMARAN_URL`, so that new clients use it too."""
+    """Provide a client for an empty in-process cluster.
+
+    It sets `TRIMARAN_URL`, and with `trimaran_grants` also `TRIMARAN_KEY`, so that new clients use them too.
+    """
     from trimaran.testing import InMemoryCluster
 
     for name in ("TRIMARAN_KEY", "TRIMARAN_KEY_ID", "TRIMARAN_TOKEN_FILE"):
         monkeypatch.delenv(name, raising=False)
-    with InMemoryCluster(trimaran_app, worker=trimaran_worker) as client:
+    with InMemoryCluster(
+        trimaran_app, worker=trimaran_worker, grants=trimaran_grants, definitions=trimaran_definitions
+    ) as client:
         monkeypatch.setenv("TRIMARAN_URL", client.url)
+        if client.application_key is not None:
+            monkeypatch.setenv("TRIMARAN_KEY", client.application_key)
         yield client

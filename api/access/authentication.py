@@ -29,6 +29,9 @@ from trimaran.api.access.rights import (
     AccessErrors,
     AccessKey,
     Grant,
+    describe,
+    least_grant,
+    least_role,
     needs_in_path,
 )
 from trimaran.api.access.sigv4 import SignatureError
@@ -38,6 +41,7 @@ from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS, read_bytes
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.rights import Need, Right
+from trimaran.storage.roles import ADMIN
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 SERVICE = "trimaran"
@@ -174,18 +178,13 @@ def too_many(excess: Excess) -> Problem:
 def forbidden(grant: Grant, need: Need) -> Problem:
     """Return the problem for a request that its key does not allow."""
     assert grant.key is not None
-    has_kinds = need.kind and any("/" in pattern for each in grant.key.grants for pattern in each.queues)
-    where = "" if need.name is None else f" on {need.kind + '/' if has_kinds else ''}{need.name[:100]}"
-    if need.name and is_subscription_queue(need.name):
-        where = f" on {need.name}, which belongs to a topic. That topic's managers have it"
-    right = need.right.name.lower().replace("_", " ")
-    return Problem(
-        403,
-        "forbidden",
-        "The access key does not allow this",
-        f"{grant.key.id}, {grant.key.summary}, lacks the right to {right}{where}.",
-        remedy="Use a key with this right. An admin can give it with `trimaran keys set` or `trimaran keys create`.",
-    )
+    detail = f"{grant.key.id}, {grant.key.summary}, lacks {describe(need)}."
+    remedy = f"An admin can add that role with `trimaran keys set {grant.key.id} --add-grant {least_grant(need)}`."
+    if least_role(need.right) == ADMIN:
+        remedy = "Use an admin key."
+    elif need.name and is_subscription_queue(need.name):
+        remedy = "That queue belongs to a topic. Use a key that has the manager role on that topic."
+    return Problem(403, "forbidden", "The access key does not allow this", detail, remedy=remedy)
 
 
 ACCESS_PROBLEMS = AccessErrors(forbidden, too_many, revoked, expired)

@@ -20,7 +20,7 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.records import KeyGrant
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.roles import ADMIN, ALL_QUEUES, KIND_OF, QUEUES, SUBSCRIBER, TOPICS, admits, of_kind
+from trimaran.storage.roles import ADMIN, ALL_QUEUES, KIND_OF, QUEUES, SUBSCRIBER, TOPICS, admits, is_pattern, of_kind
 from trimaran.storage.subscription_queues import MARK
 
 _ALL = frozenset(Right)
@@ -56,6 +56,28 @@ _O = TypeVar("_O", bound=Operation)
 @lru_cache(maxsize=256)
 def _rights(roles: tuple[str, ...]) -> frozenset[Right]:
     return frozenset().union(*(ROLES[role] for role in roles))
+
+
+def least_role(right: Right) -> str:
+    """Return the least privileged role that has a right."""
+    return next((role for role, rights in ROLES.items() if right in rights), ADMIN)
+
+
+def describe(need: Need) -> str:
+    """Return a need in words, as in "the role producer on the queue orders"."""
+    role = f"the role {least_role(need.right)}"
+    if need.name is None:
+        return role
+    kind = need.kind.removesuffix("s") or "name"
+    return f"{role} on the {kind} {need.name[:100]}"
+
+
+def least_grant(need: Need) -> str:
+    """Return the grant that satisfies a need, as ROLE:PATTERN. It has the word PATTERN if the need names nothing."""
+    name = need.name or ""
+    pattern = name if is_pattern(name) and "*" not in name else "PATTERN"
+    prefix = "" if need.kind in ("", QUEUES) else f"{need.kind}/"
+    return f"{least_role(need.right)}:{prefix}{pattern}"
 
 
 def _patterns_of(grant: KeyGrant, right: Right) -> tuple[str, ...]:

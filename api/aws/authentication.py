@@ -18,7 +18,7 @@ from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_lo
 from trimaran.api.access.first_key import keyless_callers, keyless_remedy
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import AccessErrors, AccessKey, Grant
+from trimaran.api.access.rights import AccessErrors, AccessKey, Grant, describe
 from trimaran.api.access.sigv4 import SignatureClaim, SignatureError
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
 from trimaran.api.aws.names import DEFAULT_LOCATION
@@ -120,5 +120,5 @@ def denied(grant: Grant, need: Need, service: str, action: str) -> AwsError:
         "AccessDeniedException",
         f"User: arn:aws:iam::{DEFAULT_LOCATION.account}:user/{grant.key.id} is not authorized to perform: "
         f"{permission} on resource: {DEFAULT_LOCATION.arn(service, need.name or '*')} because no identity-based policy "
-        f"allows the {permission} action{grants}",
+        f"allows the {permission} action. The key lacks {describe(need)}{grants}",
     )

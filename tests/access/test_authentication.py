@@ -252,9 +252,9 @@ async def test_route_is_not_audited_for_reads_checks_and_messages(node):
 
 
 def test_access_problems_name_the_missing_right_or_the_quota():
-    for name, where in ((None, ""), ("q" * 101, " on " + "q" * 100)):
+    for name, where in ((None, ""), ("q" * 101, " on the queue " + "q" * 100)):
         problem = authentication.forbidden(Grant(key_with("monitor:a")), Need(Right.READ_SCHEDULES, name))
-        assert str(problem) == f"ID, monitor of a, lacks the right to read schedules{where}."
+        assert str(problem) == f"ID, monitor of a, lacks the role viewer{where}."
     problem = authentication.too_many(Excess(Quota("q", requests_per_s=5), 3))
     assert (problem.status, problem.headers, problem.document["limit"]) == (429, {"Retry-After": "3"}, 5)
 

@@ -236,7 +236,7 @@ async def test_forbidden_response_names_the_key_and_the_missing_right(node: Gate
     make_key(node, PRODUCER, SECRET, "producer", "orders-*")
     refused = await asked(node, PRODUCER, "POST", "/v1/queues/jobs/messages", {"body": "a"})
     assert (refused.status, refused["type"]) == (403, "urn:trimaran:forbidden")
-    assert refused["detail"] == f"{PRODUCER}, producer of orders-*, lacks the right to send on jobs."
+    assert refused["detail"] == f"{PRODUCER}, producer of orders-*, lacks the role producer on the queue jobs."
     assert "trimaran keys create" in refused["remedy"]
     assert Send not in map(type, node.client.asked)
 

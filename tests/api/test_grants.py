@@ -146,7 +146,7 @@ async def test_service_consumes_one_queue_and_sends_to_another_in_every_protocol
         step = {"acks": acks, "sends": [{"queue": queue, "messages": [{"body": "b"}]}]}
         assert (await asked(node, JOINT, "POST", "/v1/transactions", step)).status == status
     detail = (await asked(node, JOINT, "POST", "/v1/queues/mails/receive", {}))["detail"]
-    assert detail == f"{JOINT}, consumer of orders; producer of mails*, lacks the right to receive on mails."
+    assert detail == f"{JOINT}, consumer of orders; producer of mails*, lacks the role consumer on the queue mails."
     sqs = Caller(node, in_json=True, sign=True)
     await sqs("SendMessage", QueueUrl="mails", MessageBody="c")
     assert (await refused(sqs, "SendMessage", QueueUrl="orders", MessageBody="c"))[0] == 403

@@ -256,7 +256,7 @@ def test_access_keys_are_created_used_and_revoked(
         with monkeypatch.context() as other:
             other.setenv("TRIMARAN_KEY", f"{made['id']}:{made['secret']}")
             code, _, err = trimaran("queues", "create", "a-1")
-            assert (code, "lacks the right to manage on a-1" in err) == (1, True)
+            assert (code, "lacks the role manager on the queue a-1" in err) == (1, True)
             other.setenv("TRIMARAN_KEY", "nonsense")
             assert trimaran("queues")[0] == 2
             other.setenv("TRIMARAN_KEY", f"{made['id']}:wrong")

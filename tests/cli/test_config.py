@@ -7,6 +7,7 @@ import pytest
 
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.values import format_size, parse_size
+from trimaran.cli.serve import _default
 from trimaran.node.config import FIELDS, Config, ConfigError
 from trimaran.node.config_loading import load
 
@@ -161,3 +162,10 @@ def test_loopback_detection(text: str, loopback: bool) -> None:
 def test_size_formatting_matches_parsing() -> None:
     assert [format_size(size) for size in (0, 1000, 2**10, 3 * 2**20, 2**38)] == ["0", "1000", "1KiB", "3MiB", "256GiB"]
     assert all(parse_size(format_size(size)) == size for size in (0, 1, 1025, 2**20, 2**40, 2**41 + 1))
+
+
+def test_every_default_in_the_help_of_serve_means_the_same_when_it_is_typed() -> None:
+    shown = {name: text for name, field in FIELDS.items() if (text := _default(name, field.default))}
+    assert {"request_bytes_max", "heartbeat_ms"} <= shown.keys()
+    for name, text in shown.items():
+        assert getattr(load({name: text}, {}), name) == FIELDS[name].default, name

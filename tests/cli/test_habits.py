@@ -6,6 +6,7 @@ import sys
 from inspect import Parameter, signature
 
 import pytest
+from cyclopts import Token
 
 from tests.api.validated_requests import ask
 from tests.cli.test_message import node, trimaran
@@ -133,3 +134,26 @@ async def test_mistyped_setting_gets_a_suggestion(trimaran):
 async def test_unknown_route_suggests_an_upgrade(trimaran, monkeypatch):
     monkeypatch.setattr("trimaran.cli.message._path", lambda *_: "/v1/from-a-later-release")
     assert "newer release" in (await trimaran("message", "release", "jobs", "1"))[2]
+
+
+def commands(app, path=()):
+    if app.default_command is not None:
+        yield path, app
+    for name in app:
+        if not name.startswith("-") and app[name].show:
+            yield from commands(app[name], (*path, name))
+
+
+def test_every_default_in_help_means_the_same_when_it_is_typed():
+    checked = []
+    for path, command in commands(_app(False)):
+        arguments = command.assemble_argument_collection(default_parameter=_app(False).default_parameter)
+        for argument in arguments:
+            default, show = argument.field_info.default, argument.show_default
+            if not argument.show or not callable(show) or argument.required or (shown := show(default)) is None:
+                continue
+            argument.append(Token(keyword=argument.name, value=shown, source="cli"))
+            typed = argument.convert_and_validate()
+            assert typed == default, f"{' '.join(path)} {argument.name} shows {shown}"
+            checked.append((*path, argument.name))
+    assert {("work", "--lease"), ("work", "--grace"), ("receive", "--url")} <= set(checked)

@@ -45,6 +45,10 @@ async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None
             assert status == 202
             assert await ask(shop.web, "GET", f"/jobs/{result['job']}") == (200, {"file": "7.mp4"})
             assert (await ask(shop.web, "GET", "/jobs/999"))[0] == 404
+            cancelled = await shop.render.using(delay=60).aenqueue(8)
+            await cancelled.cancel()
+            status, result = await ask(shop.web, "GET", f"/jobs/{cancelled.id}")
+            assert (status, "cancelled" in result["error"]) == (200, True)
         variables: dict[str, Any] = {}
         exec(other, variables)
         assert await ask(variables["web"], "POST", "/orders", {"item": "sloop"}) == (200, {"message": 1})

@@ -400,6 +400,19 @@ def test_kombu_queue_arguments_are_translated_or_warned_about(scenario, caplog, 
     assert warning in caplog.text if warning else not caplog.text
 
 
+def test_kombu_warns_once_if_an_existing_queue_lacks_its_arguments(scenario, caplog):
+    warn_once.cache_clear()
+    scenario.client.queue("q").create(lease=60, backoff={"base_ms": 5})
+    matching = {"lease": 60, "backoff": {"kind": "exponential", "base_ms": 5}}
+    Queue("q", queue_arguments=matching)(scenario.connection.default_channel).declare()
+    assert not caplog.messages
+    for _ in range(2):
+        Queue("q", queue_arguments=matching | {"x-delivery-limit": 2})(scenario.connection.default_channel).declare()
+    (warning,) = caplog.messages
+    assert warning.endswith("run: trimaran queues set q attempts_max=3")
+    assert scenario.client.queue("q").info()["settings"]["attempts_max"] == 0
+
+
 def test_kombu_consumer_uses_the_lease_of_each_queue(scenario, cluster):
     cluster.queue("long").create(lease=600)
     scenario.send("long", 1, 2)

@@ -13,8 +13,8 @@ import pytest
 from tests.api.declared_types import declared_types
 from tests.api.push_endpoint import pushing
 from trimaran.cli import main
-from trimaran.cli.terminal import prompt
 from trimaran.cli.main import _app, run
+from trimaran.cli.terminal import prompt
 
 __all__ = ["declared_types"]
 GATEWAY_LOG = re.compile(r"^\S*\d{4}-\d\d-\d\d .*\n", re.MULTILINE)

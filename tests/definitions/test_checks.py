@@ -180,7 +180,7 @@ async def test_diff_and_export_work_with_a_read_only_key_and_reveal_no_credentia
         await operator.node.http.post("/v1/queues/a/push/check?read_only=true", json={}, headers=narrow)
     ).status == 403
     assert "in milliseconds" in await operator.diff(text + '[queues.b]\nlease = "13h"', code=2)
-    assert "lacks the right to manage" in await operator.apply(text + "[queues.b]", code=2)
+    assert "lacks the role manager" in await operator.apply(text + "[queues.b]", code=2)
     exported = await operator.export()
     assert 'url = { env = "PUSH_A_URL" }' in exported
     assert "127.0.0.1" not in exported + await operator.run("push", "list")

@@ -101,6 +101,16 @@ def test_first_program_keeps_existing_resources(trimaran_client, page):
     assert_keeps_existing(trimaran_client, lambda: exec(program, {}))
 
 
+def test_quick_start_with_boto3_needs_no_aws_settings(trimaran_client, monkeypatch, capsys):
+    for name in ("AWS_DEFAULT_REGION", "AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.delenv(name, raising=False)
+    blocks = code_blocks((ROOT / "docs/start/quickstart.md").read_text())
+    (program,) = (block.text for block in blocks if "boto3" in block.text)
+    exec(program.replace("http://127.0.0.1:7700", trimaran_client.url), {})
+    assert "ahoy" in capsys.readouterr().out.splitlines()
+    assert trimaran_client.queue("mails").info()["counts"]["acked"] == 1
+
+
 def test_examples_keep_existing_resources_and_can_be_repeated(trimaran_client):
     def run_examples():
         topic_with_filters.main()

@@ -23,8 +23,10 @@ from trimaran.adapters.kombu_options import name_prefix
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
+from trimaran.client.declarations import differences, set_command
 from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError, Unavailable
 from trimaran.client.names import sanitize_name
+from trimaran.client.options import encode_settings
 from trimaran.client.threads import call_in_thread
 
 NO_KEY = "-"
@@ -90,7 +92,7 @@ class Topology(virtual.Channel):
         arguments: dict[str, Any] | None = None,
         **_: Any,
     ) -> Any:
-        """Create the queue if it does not exist. An existing queue keeps its settings."""
+        """Create the queue if it does not exist. An existing queue keeps its settings, with a warning."""
         queue = queue or f"amq.gen-{uuid4()}"
         if passive:
             return queue_declare_ok_t(queue, self._size(queue), 0)
@@ -102,6 +104,7 @@ class Topology(virtual.Channel):
             ready = 0
         else:
             ready = info["ready"]
+            _warn_of_differences(info, settings)
             if expiry_ms := info["settings"].get(f"{EXPIRY}_ms"):
                 self._renew(queue, expiry_ms / 1000)
         if ready and exclusive and queue not in self.connection.exclusive_queues:
@@ -309,6 +312,17 @@ class Topology(virtual.Channel):
 
     def _subscription(self, queue: str, exchange: str, routing_key: str) -> str:
         return f"{self._topic(exchange)}/subscriptions/{sanitize_name(f'{queue} {routing_key}')}"
+
+
+def _warn_of_differences(info: dict[str, Any], settings: dict[str, Any]) -> None:
+    """Warn if an existing queue lacks declared settings. Those that an older node does not know are not compared."""
+    stored = info["settings"]
+    declared = {name: value for name, value in encode_settings(settings).items() if name in stored}
+    if missing := differences(stored, declared):
+        warn_once(
+            f"queue {info['queue']} keeps its stored settings, which differ from its queue_arguments. "
+            f"To apply the declared ones, run: {set_command(info['queue'], missing)}"
+        )
 
 
 def _celery_apps() -> list[Any]:

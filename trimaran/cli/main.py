@@ -84,6 +84,7 @@ COMMANDS = {
         "export": ("definitions.command:export", "Print the queues and all other definitions as a TOML file."),
         "diff": ("definitions.command:diff", "Show how the cluster differs from such a file."),
         "apply": ("definitions.command:apply", "Change the cluster to match such a file."),
+        "needs": ("needs:needs", "Print a task application's queues and schedules as such a file, or its grants."),
     },
     "Users": {
         "audit": ("audit:audit", "Show the audit log."),

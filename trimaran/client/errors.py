@@ -18,6 +18,7 @@ from typing import Any, Literal
 
 from trimaran.client.aliases import Aliased, add_legacy_names
 from trimaran.client.options import Duration
+from trimaran.client.subtypes import subtype_of
 
 
 class TrimaranError(Exception):
@@ -155,6 +156,8 @@ _BY_STATUS: dict[int, type[APIError]] = {
 
 def api_error(status: int, problem: dict[str, Any]) -> APIError:
     """Return the exception for an error response."""
+    if status == 401 and subtype_of(problem) == "key-required":  # The node's remedy is for users of plain HTTP.
+        problem = problem | {"subtype": "key-required", "remedy": "Set TRIMARAN_KEY to ID:SECRET, or pass key="}
     return _BY_STATUS.get(status, APIError)(status, problem)
 
 

@@ -14,6 +14,7 @@ from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
+from trimaran.client.declarations import differences
 from trimaran.client.errors import Conflict, Full, NotFound, Unavailable
 from trimaran.client.leases import now_s
 from trimaran.client.messages import AsyncMessage, messages_of
@@ -78,7 +79,7 @@ class AsyncQueue(BaseQueue[T], Aliased):
                 await self.client.nodes.request("PATCH", self.path, params, by_program=True)
         except Full:  # A consumer that declares its queue must still start, because only consumers free space.
             with suppress(NotFound):
-                if _includes((await self.info())["settings"], params):
+                if not differences((await self.info())["settings"], params):
                     return self
             raise
         return self
@@ -457,10 +458,3 @@ def _send_params(
         trace = {name: str(attributes.pop(name)) for name in TRACE_ATTRIBUTES if name in attributes}
         messages = [message | {"attributes": attributes} for message in messages]
     return {"messages": messages}, trace
-
-
-def _includes(stored: object, given: object) -> bool:
-    """Whether stored settings have the given values. They may have further fields, at any depth."""
-    if isinstance(stored, dict) and isinstance(given, dict):
-        return all(_includes(stored.get(name), value) for name, value in given.items())
-    return stored == given

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
@@ -16,16 +15,17 @@ from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
-from trimaran.client.errors import AccessDenied, APIError, Conflict, Full, NotFound
-from trimaran.client.options import Duration, Settings, encode_settings, milliseconds
+from trimaran.client.options import Duration, Settings, milliseconds
 from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
 from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.jobs import AsyncJob, Job
 from trimaran.tasks.middleware import Call, Middleware
+from trimaran.tasks.queue_setup import DEFAULT_QUEUE_SETTINGS as DEFAULT_QUEUE_SETTINGS
+from trimaran.tasks.queue_setup import set_up_queue
 from trimaran.tasks.redefinition import Origin, current_origin, has_same_global_name
-from trimaran.tasks.retries import DEFAULT_ATTEMPTS, AttemptLimits, Backoff, RetryOn, RetryPolicy, allow_attempts
+from trimaran.tasks.retries import AttemptLimits, Backoff, RetryOn, RetryPolicy
 from trimaran.tasks.sending import send_batch, send_call
 from trimaran.tasks.signature import CallBody
 from trimaran.tasks.task import BoundTask, Task, TaskOptions
@@ -46,11 +46,6 @@ R = TypeVar("R")
 T = TypeVar("T")
 W = TypeVar("W", bound=WorkerHook)
 F = TypeVar("F", bound=FailureHook)
-DEFAULT_QUEUE_SETTINGS: Settings = {
-    "attempts_max": DEFAULT_ATTEMPTS,
-    "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 600_000, "jitter_percent": 20},
-}
-"""Default settings for new task queues. They stop a task that always fails from being retried forever."""
 log = logging.getLogger("trimaran")
 
 
@@ -62,6 +57,13 @@ class TaskSchedule:
     times: dict[str, Any]
     priority: int = 0
 
+    def request(self) -> dict[str, Any]:
+        """Internal: return the schedule in the format of the HTTP API."""
+        message: dict[str, Any] = {"body": self.task.signature.body({})}
+        if self.priority:
+            message["priority"] = self.priority
+        return {"queue": self.task.queue, "overlap": "skip", **self.times, "message": message}
+
 
 class App(Aliased):
     """A registry of tasks. Define tasks with `@app.task`, and run them with `trimaran work MODULE:app`.
@@ -72,7 +74,8 @@ class App(Aliased):
             with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         queue: The queue for tasks that do not name one.
-        queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`.
+        queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`. A
+            `dead_letter_queue` is created too, and workers consume it only if a task uses it.
         middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
         enqueue_timeout: How long enqueuing may block while the cluster is down, before it raises `Unavailable`. By
             default, it retries for a minute.
@@ -129,6 +132,8 @@ class App(Aliased):
     def connect(self, urls: str | None) -> None:
         """Point the application at another cluster. Existing jobs use that cluster too."""
         self.urls = urls
+        self.logged_warnings: set[str] = set()
+        """Internal: the warnings about declarations that this process has logged for this cluster."""
         self.collisions = Collisions()
         """Internal: detects unique keys that several tasks use."""
         self.client = Client(urls, key=self.key, ca=self._ca, retry_timeout=self._retry_timeout_s)
@@ -376,50 +381,7 @@ class App(Aliased):
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
         """Create a task queue, or apply the settings given in `queues` to it. Make it allow its tasks' `attempts`."""
-        try:
-            await self._set_up_queue(queue)
-        except NotFound:
-            # The queue was deleted between two requests, or this access key cannot create it.
-            await self._set_up_queue(queue)
-
-    async def _set_up_queue(self, queue: AsyncQueue[Any]) -> None:
-        given = self.queues.get(queue.name, {})
-        params = encode_settings({**DEFAULT_QUEUE_SETTINGS, **given})
-        try:
-            await queue.client.nodes.request("PUT", queue.path, params, only_new=True, by_program=True)
-        except AccessDenied:  # This access key cannot create queues. The request below checks that the queue exists.
-            pass
-        except Full as rejection:  # A worker must still start, because only workers free space.
-            try:
-                await queue.info()
-            except NotFound:
-                raise rejection from None
-            if given:
-                log.warning("queue %s keeps its stored settings: %s", queue.name, rejection)
-        except Conflict as rejection:
-            if rejection.error_type != "queue-exists":
-                raise
-            if given:
-                await queue.declare(**given)
-        tasks = [task for task in self.tasks.values() if task.queue == queue.name]
-        if "lease_warning" not in given:
-            await _allow_duration(queue, max((task.timeout_s or 0 for task in tasks), default=0))
-        needed = [task.retry.attempts or 0 for task in tasks]
-        self.attempt_limits[queue.name] = await allow_attempts(queue, max(needed, default=0), given)
-
-
-async def _allow_duration(queue: AsyncQueue[Any], timeout_s: float) -> None:
-    """Keep the cluster from reporting an attempt as hung before its timeout. By default, it does after 15 minutes."""
-    if timeout_s < 15 * 60:
-        return
-    stored_ms = (await queue.info())["settings"].get("lease_warning_ms")  # None before level 11
-    if stored_ms == 0:
-        with suppress(APIError):  # The access key may not allow the change.
-            await queue.declare(lease_warning=timeout_s + 60)
-            return
-    if stored_ms is not None and stored_ms < 1000 * timeout_s:
-        remedy = f"trimaran queues set {queue.name} lease_warning={timeout_s + 60:.0f}s"
-        log.warning("long tasks may be reported as hung before their timeout. To prevent that, run: %s", remedy)
+        await set_up_queue(self, queue)
 
 
 async def _close_with_loop(client: AsyncClient) -> AsyncGenerator[None, None]:

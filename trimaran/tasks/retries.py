@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from trimaran.client.base_queue import BaseQueue
+from trimaran.client.declarations import set_command
 from trimaran.client.errors import AccessDenied, Conflict, DeadLetter
 from trimaran.client.options import Duration, milliseconds
 
@@ -59,6 +60,13 @@ class AttemptLimits(NamedTuple):
         """Like `of`, but with the default backoff if neither the queue nor the application has a retry policy."""
         has_policy = settings["attempts_max"] or settings.get("backoff") is not None
         return cls.of(settings) if has_policy or given.keys() & {"attempts_max", "backoff"} else _NoPolicy()
+
+    def change_to_allow(self, attempts: int, settings: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the settings that allow a task this many attempts, and keep the limit of the others; or none."""
+        if not 0 < self.highest < attempts:
+            return {}
+        tags = {**settings.get("tags", {}), DEFAULT_ATTEMPTS_TAG: f"{self.default} of {attempts}"}
+        return {"attempts_max": attempts, "tags": tags}
 
 
 class _NoPolicy(AttemptLimits):
@@ -114,6 +122,11 @@ class RetryPolicy:
         return min(first_s * 2.0 ** min(attempt - 1, 40), max(first_s, BACKOFF_MAX_S)) * random.uniform(1 - JITTER, 1)
 
 
+def has_attempts_tag(settings: Mapping[str, Any]) -> bool:
+    """Whether a queue's settings include the tag with the limit for tasks that have none of their own."""
+    return DEFAULT_ATTEMPTS_TAG in settings.get("tags", {})
+
+
 async def read_limits(queue: BaseQueue[Any], given: Mapping[str, Any]) -> AttemptLimits:
     """Fetch a queue's attempt limits. `given` has the application's settings for it."""
     return AttemptLimits.for_worker(await _settings(queue), given)
@@ -124,22 +137,17 @@ async def allow_attempts(queue: BaseQueue[Any], attempts: int, given: Mapping[st
     while True:
         settings = await _settings(queue)
         limits = AttemptLimits.for_worker(settings, given)
-        tags = settings.get("tags", {})
-        if not 0 < limits.highest < attempts:
+        if not (change := limits.change_to_allow(attempts, settings)):
             return limits
-        change = {
-            "attempts_max": attempts,
-            "tags": tags | {DEFAULT_ATTEMPTS_TAG: f"{limits.default} of {attempts}"},
-            "instead_of": {"attempts_max": limits.highest, "tags": tags},
-        }
+        request = change | {"instead_of": {"attempts_max": limits.highest, "tags": settings.get("tags", {})}}
         try:
-            await queue.client.nodes.request("PATCH", queue.path, change, by_program=True)
+            await queue.client.nodes.request("PATCH", queue.path, request, by_program=True)
         except Conflict as rejection:
             if rejection.error_type != "settings-changed":
                 raise
         except AccessDenied as denied:
             detail = f"a task has attempts={attempts}, but queue {queue.name} has attempts_max={limits.highest}"
-            remedy = "Raise the queue's attempts_max, or start one worker with a key that has the manager role"
+            remedy = f"This access key may not change the queue. Run `{set_command(queue.name, change)}`"
             raise AccessDenied(denied.status, denied.problem | {"detail": detail, "remedy": remedy}) from None
 
 

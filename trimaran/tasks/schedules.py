@@ -8,15 +8,19 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import AsyncIterator, Sequence
+import shlex
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any
 
 import msgspec
 
 from trimaran.client.client import AsyncClient
+from trimaran.client.declarations import differences
 from trimaran.client.errors import AccessDenied, Full, NotFound
 from trimaran.tasks.app import App, TaskSchedule
+from trimaran.tasks.queue_setup import warn_once
 from trimaran.tasks.signature import read_body
 
 NAME_CHARACTERS_MAX = 80
@@ -25,43 +29,60 @@ log = logging.getLogger("trimaran")
 
 async def sync_schedules(app: App, client: AsyncClient) -> None:
     """Create or update the schedules of periodic tasks, and log those whose tasks are no longer periodic."""
-    schedules = _by_name(app)
+    schedules = named_schedules(app)
+    for name, schedule in schedules.items():
+        if (cause := await _try_storing(client, name, schedule)) is not None:
+            warn_once(app, f"schedule {name} {cause}. To store it, {_remedy(name, schedule)}")
+    with suppress(AccessDenied):
+        await _warn_of_removed_tasks(app, client, schedules)
+
+
+async def _try_storing(client: AsyncClient, name: str, schedule: TaskSchedule) -> str | None:
+    """Make the stored schedule match the code. If that is not possible, return the reason."""
     try:
-        for name, schedule in schedules.items():
-            await _put(client, name, schedule)
-        async for stored in _list(client):
-            is_unknown = stored["schedule"] not in schedules and stored.get("queue") in app.queue_names
-            if is_unknown and (task := periodic_task(stored)):
-                log.warning(
-                    "schedule %s enqueues task %s, which is not periodic in this application. If the task was removed, "
-                    "run: trimaran schedules delete %s",
-                    stored["schedule"],
-                    task,
-                    stored["schedule"],
-                )
-    except Full as rejection:
-        log.warning("could not store the schedules of periodic tasks, so restart a worker later: %s", rejection)
-    except AccessDenied:
-        if schedules:
-            log.warning(
-                "this access key cannot create or update the schedules %s: after you add or change a periodic task, "
-                "start one worker with a key that has the manager role",
-                ", ".join(schedules),
+        stored = await _read(client, name)
+    except AccessDenied as refusal:
+        return f"may be missing or outdated, because this access key cannot read it. {refusal.remedy}"
+    try:
+        await _store(client, name, schedule, stored)
+    except (AccessDenied, Full) as refusal:
+        cause = "this access key may not change it" if isinstance(refusal, AccessDenied) else refusal.title
+        return f"is {'outdated' if stored else 'missing'}: {cause}"
+    return None
+
+
+def _remedy(name: str, schedule: TaskSchedule) -> str:
+    if schedule.priority:  # `schedules set` has no flag for it.
+        return "run: trimaran needs MODULE:APP | trimaran apply -"
+    request = schedule.request()
+    words = ["trimaran", "schedules", "set", name, request["queue"], request["message"]["body"], "--overlap", "skip"]
+    if "cron" in request:
+        words += ["--cron", request["cron"], "--time-zone", request.get("time_zone", "UTC")]
+    else:
+        words += ["--every", f"{request['every_ms']}ms"]
+    return f"run: {shlex.join(words)}"
+
+
+async def _warn_of_removed_tasks(app: App, client: AsyncClient, known: Collection[str]) -> None:
+    async for stored in _list(client):
+        name = stored["schedule"]
+        if name not in known and stored.get("queue") in app.queue_names and (task := periodic_task(stored)):
+            warn_once(
+                app,
+                f"schedule {name} enqueues task {task}, which is not periodic in this application. If the task was "
+                f"removed, run: trimaran schedules delete {name}",
             )
 
 
 async def restore_schedules(app: App, client: AsyncClient, queues: Sequence[str]) -> None:
     """Create the missing schedules of these queues. Existing ones stay, as a newer release may have changed them."""
-    for name, schedule in _by_name(app).items():
-        if schedule.task.queue in queues:
-            try:
-                await client.schedule(name).info()
-            except NotFound:
-                await _put(client, name, schedule)
-                log.warning("schedule %s was missing, and has been created again", name)
+    for name, schedule in named_schedules(app).items():
+        if schedule.task.queue in queues and not await _read(client, name):
+            await _store(client, name, schedule, {})
+            log.warning("schedule %s was missing, and has been created again", name)
 
 
-def _by_name(app: App) -> dict[str, TaskSchedule]:
+def named_schedules(app: App) -> dict[str, TaskSchedule]:
     """Name the schedules. Of several tasks whose names would be equal, the last keeps the name and the others get a
     suffix.
     """
@@ -78,21 +99,20 @@ def _names(queue: str, task: str) -> tuple[str, str]:
     return name, name[: NAME_CHARACTERS_MAX - len(suffix)] + suffix
 
 
-async def _put(client: AsyncClient, name: str, schedule: TaskSchedule) -> None:
-    """Write the schedule if the code differs from it, keeping the settings that only an operator can make."""
-    task = schedule.task
-    wanted = {"queue": task.queue, "overlap": "skip", **schedule.times}
-    message: dict[str, Any] = {"body": task.signature.body({})} | (
-        {"priority": schedule.priority} if schedule.priority else {}
-    )
+async def _read(client: AsyncClient, name: str) -> dict[str, Any]:
+    """Return a stored schedule, or an empty dictionary if there is none."""
     try:
-        stored = await client.schedule(name).info()
+        return await client.schedule(name).info()
     except NotFound:
-        stored = {}
-    if message.items() <= stored.get("message", {}).items() and wanted.items() <= stored.items():
-        return
-    kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}
-    await client.request("PUT", f"/v1/schedules/{name}", wanted | kept | {"message": message})
+        return {}
+
+
+async def _store(client: AsyncClient, name: str, schedule: TaskSchedule, stored: dict[str, Any]) -> None:
+    """Write the schedule if the code differs from it, keeping the settings that only an operator can make."""
+    request = schedule.request()
+    if differences(stored, request):
+        kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}
+        await client.request("PUT", f"/v1/schedules/{name}", request | kept)
 
 
 async def _list(client: AsyncClient) -> AsyncIterator[dict[str, Any]]:

@@ -23,6 +23,7 @@ from trimaran.client.queues import LEASE_S
 from trimaran.tasks.app import App
 from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution
+from trimaran.tasks.queue_setup import set_up_worker_queues, worker_queues
 from trimaran.tasks.running import RunningTask as RunningTask
 from trimaran.tasks.running import current_task as current_task
 from trimaran.tasks.runtime import suspects
@@ -59,7 +60,7 @@ class Worker(Aliased):
     Args:
         app: The application whose tasks to run.
         concurrency: The maximum number of tasks that run at the same time.
-        queues: The queues to consume. Defaults to all queues of the application and its tasks.
+        queues: The queues to consume. Defaults to those of the application and its tasks, without dead-letter queues.
         grace: How long running tasks may take to finish after `stop`.
         lease: How soon other workers get this worker's tasks if it hangs or its machine is lost.
     """
@@ -84,7 +85,8 @@ class Worker(Aliased):
         self._tasks_max = math.inf
         self._finished_s: deque[float] = deque()
         """The completion times of recently finished tasks."""
-        self._queues = queues or sorted({app.queue, *app.queues, *(task.queue for task in app.tasks.values())})
+        self._chosen_queues = queues
+        self._queues = queues or worker_queues(app)
         self._runner = LocalRunner(app)
         self._turn: suspects.Turn = SimpleNamespace(value=0.0)
         self._running: set[asyncio.Task[None]] = set()
@@ -159,8 +161,7 @@ class Worker(Aliased):
         self._has_called_start_hooks = True
         while True:
             try:
-                for name in self._queues:
-                    await self.app.create_queue(client.queue(name, str))
+                self._queues = await set_up_worker_queues(self.app, client, self._chosen_queues)
                 await sync_schedules(self.app, client)
                 break
             except Unavailable as error:

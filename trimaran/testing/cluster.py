@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from os import PathLike
 from types import TracebackType
 from typing import Any
 
@@ -12,8 +14,9 @@ from trimaran.client.options import Duration
 from trimaran.tasks.app import App
 from trimaran.tasks.task import Task
 from trimaran.testing.enqueued import EnqueuedJob
-from trimaran.testing.harness import Harness, without_token
+from trimaran.testing.harness import Harness
 from trimaran.testing.node import Node
+from trimaran.testing.production import Production
 
 IDLE_TIMEOUT_S = 60.0
 
@@ -25,6 +28,8 @@ class AsyncTestClient(AsyncClient):
     _harness: Harness
     url: str
     """The cluster's URL, for other clients and libraries."""
+    application_key: str | None
+    """The access key that has the cluster's `grants`, as ID:SECRET. It is None without `grants`."""
 
     async def advance_time(self, duration: Duration) -> None:
         """Advance the cluster's clock. See `TestClient.advance_time`."""
@@ -47,6 +52,8 @@ class TestClient(BlockingClient):
     _harness: Harness
     url: str
     """The cluster's URL, for other clients and libraries."""
+    application_key: str | None
+    """The access key that has the cluster's `grants`, as ID:SECRET. It is None without `grants`."""
 
     def advance_time(self, duration: Duration) -> None:
         """Advance the cluster's clock. Delays elapse, leases expire, and schedules send the messages that are due.
@@ -92,18 +99,30 @@ class InMemoryCluster:
         app: An application to connect to the cluster for the duration of the block.
         worker: Whether a worker runs the application's tasks all the time. If false, they run only during
             `run_until_idle`.
+        grants: The grants of the application's access key in production, such as `["consumer:orders"]`. The
+            application then runs with such a key. The returned client keeps all rights.
+        definitions: The path of a definitions file, which is applied before the application starts.
     """
 
-    def __init__(self, app: App | None = None, *, worker: bool = True) -> None:
+    def __init__(
+        self,
+        app: App | None = None,
+        *,
+        worker: bool = True,
+        grants: Sequence[str] | None = None,
+        definitions: str | PathLike[str] | None = None,
+    ) -> None:
         self._app = app
+        self._production = Production(grants, definitions)
         self._keeps_worker = worker
 
     async def __aenter__(self) -> AsyncTestClient:
         url = await self._start(in_thread=False)
-        client = self._async = AsyncTestClient(url, key=without_token())
+        client = self._async = AsyncTestClient(url, key=self._harness.keys.admin)
         client.node = self._harness.node
         client._harness = self._harness
         client.url = url
+        client.application_key = self._harness.keys.application
         return client
 
     async def __aexit__(
@@ -120,10 +139,11 @@ class InMemoryCluster:
 
     def __enter__(self) -> TestClient:
         url = in_background(self._start(in_thread=True))
-        client = self._blocking = TestClient(url, key=without_token())
+        client = self._blocking = TestClient(url, key=self._harness.keys.admin)
         client.node = self._harness.node
         client._harness = self._harness
         client.url = url
+        client.application_key = self._harness.keys.application
         return client
 
     def __exit__(
@@ -139,5 +159,5 @@ class InMemoryCluster:
             in_background(self._harness.node.stop())
 
     async def _start(self, *, in_thread: bool) -> str:
-        self._harness = Harness(self._app, keeps_worker=self._keeps_worker, in_thread=in_thread)
+        self._harness = Harness(self._app, self._production, keeps_worker=self._keeps_worker, in_thread=in_thread)
         return await self._harness.start()

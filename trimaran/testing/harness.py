@@ -10,11 +10,13 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.credentials import TemporaryKey, find_key
 from trimaran.client.options import Duration, milliseconds
 from trimaran.tasks.app import App
+from trimaran.tasks.queue_setup import set_up_worker_queues, worker_queues
 from trimaran.tasks.schedules import sync_schedules
 from trimaran.tasks.worker import Worker
 from trimaran.testing.clocks import keep_loop_running
 from trimaran.testing.enqueued import JobLog
 from trimaran.testing.node import Node
+from trimaran.testing.production import Keys, Production
 
 POLL_S = 0.005
 
@@ -63,37 +65,43 @@ def without_token(key: str | TemporaryKey | None = None) -> str:
 class Harness:
     """A test node, with an optional application and its worker."""
 
-    def __init__(self, app: App | None, *, keeps_worker: bool, in_thread: bool) -> None:
+    def __init__(self, app: App | None, production: Production, *, keeps_worker: bool, in_thread: bool) -> None:
         self._app = app
+        self._production = production
         self._keeps_worker = keeps_worker
         self._in_thread = in_thread
         self._running: _RunningWorker | None = None
-        self.node = Node()
+        self.node = Node(has_keys=production.grants is not None)
+        self.keys = Keys(admin=without_token(), application=None)
         self.log = JobLog(app)
 
     async def start(self) -> str:
         """Start the node, create the application's queues and schedules, and start its worker. Returns the URL."""
         url = await self.node.start()
-        app = self._app
-        if app is None:
-            return url
+        try:
+            self.keys = await self._production.set_up(url, self.keys.admin)
+            if self._app is not None:
+                await self._start_app(self._app, url)
+        except BaseException:
+            await self.node.stop()
+            raise
+        return url
+
+    async def _start_app(self, app: App, url: str) -> None:
         self._previous_urls = app.urls
         self._previous_key = app.key
-        app.key = without_token(app.key)
+        app.key = self.keys.application or without_token(app.key)
         app.connect(url)
         app.middleware.insert(0, self.log.middleware)
         try:
-            async with AsyncClient(url, key=without_token()) as client:
-                for name in app.queue_names:
-                    await app.create_queue(client.queue(name, str))
+            async with AsyncClient(url, key=self.keys.application or self.keys.admin) as client:
+                await set_up_worker_queues(app, client)
                 await sync_schedules(app, client)
         except BaseException:
             self.restore_app()
-            await self.node.stop()
             raise
         if self._keeps_worker:
             self._running = _RunningWorker(app, in_thread=self._in_thread)
-        return url
 
     async def stop_worker(self) -> None:
         """Stop the worker if it is running."""
@@ -110,7 +118,7 @@ class Harness:
 
     async def advance_time(self, duration: Duration) -> None:
         """Advance the clock. A running worker keeps its leases, as it would in real time."""
-        renewed = self._app.queue_names if self._app is not None and self._running is not None else ()
+        renewed = worker_queues(self._app) if self._app is not None and self._running is not None else ()
         await self.node.shard.advance_time(milliseconds(duration) / 1000, renewed)
 
     async def run_until_idle(self, *, delayed: bool, timeout: Duration) -> None:
@@ -121,7 +129,7 @@ class Harness:
             )
         running = self._running = self._running or _RunningWorker(self._app, in_thread=self._in_thread)
         shard = self.node.shard
-        queues = self._app.queue_names
+        queues = worker_queues(self._app)
         timeout_s = milliseconds(timeout) / 1000
         try:
             async with asyncio.timeout(timeout_s):

@@ -6,10 +6,14 @@ import asyncio
 import random
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import cast
 
 import msgspec
 
+from trimaran.api.access import sealing
 from trimaran.api.app import HttpServer
 from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.audit import AuditLog
@@ -224,9 +228,15 @@ class _Router(ShardRouter):
 class Node:
     """The shard, and an HTTP server for it on a free loopback port."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_keys: bool = False) -> None:
+        """`has_keys` gives the node the seal key that it needs to store access keys."""
         self.shard = _Shard()
-        self._server = HttpServer(_Router(self.shard), HttpSettings())
+        self._files = ExitStack()
+        seal_key = None
+        if has_keys:
+            seal_key = Path(self._files.enter_context(TemporaryDirectory(prefix="trimaran-test-"))) / "seal.key"
+            sealing.make(seal_key)
+        self._server = HttpServer(_Router(self.shard), HttpSettings(seal_key=seal_key))
 
     async def start(self) -> str:
         """Start serving, and return the URL."""
@@ -238,3 +248,4 @@ class Node:
         """Stop without waiting for open requests."""
         await self._server.close()
         await self.shard.close()
+        self._files.close()

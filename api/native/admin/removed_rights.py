@@ -44,7 +44,7 @@ async def warnings_after_edit(request: web.Request, old: records.AccessKey, new:
 
 
 class _Search:
-    """Only a schedule records the key that created it. For the others, these are resources that it could have set up."""
+    """Only a schedule records the key that created it. Other resources match if the key could have set them up."""
 
     def __init__(self, request: web.Request, old: records.AccessKey, new: records.AccessKey) -> None:
         self._request = request

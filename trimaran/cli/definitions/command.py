@@ -123,9 +123,9 @@ def apply(
         print_line("Applied.")
 
 
-def apply_without_loss(definitions: DefinitionsFile, url: str) -> int:
+def apply_without_loss(definitions: DefinitionsFile, url: str, key: str | None = None) -> int:
     """Apply a file unless that would drop messages, and return the number of changes. Raises `CommandError`."""
-    with closing(RetryingClient(url)) as client:
+    with closing(RetryingClient(url, key)) as client:
         plan = Plan(client, definitions, NO_FLAGS)
         if plan.messages_dropped:
             remedy = "Add --fresh, or start without --apply and run trimaran apply"

@@ -31,9 +31,9 @@ class OldNodeError(CommandError):
 class RetryingClient(Client):
     """A client that outlasts failovers and rate limits, but fails at once if its first request does."""
 
-    def __init__(self, urls: str) -> None:
+    def __init__(self, urls: str, key: str | None = None) -> None:
         """Raises `CommandError`."""
-        super().__init__(urls)
+        super().__init__(urls, key=key)
         self.request("GET", "/healthz")
         self._nodes.retry_timeout_s = RETRY_TIMEOUT_S
 

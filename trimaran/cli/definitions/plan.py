@@ -37,7 +37,7 @@ from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import UsageError
 from trimaran.storage.roles import matcher
-from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits, has_attempts_tag
 
 
 @Parameter(name="*")
@@ -84,6 +84,9 @@ class Plan:
         self._check_path = f"/check?read_only={str(read_only).lower()}"
         self.file = file
         state = self.state = ClusterState(client)
+        for resource, fields in file.resources.items():
+            if resource.kind == "queue" and has_attempts_tag(fields):
+                state.show_raised_attempts(resource)
         if flags.all:
             state.disregard_programs()
         scope = self.scope = Scope(state, file.scope, file.resources)
@@ -246,7 +249,7 @@ class Plan:
         new = DEFAULTS["queue"] | self.final[resource]
         settings = queue["settings"]
         changed = {name: new[name] for name in names}
-        if changed.keys() & {"attempts_max", "tags"}:
+        if changed.keys() & {"attempts_max", "tags"} and not has_attempts_tag(new):
             changed |= _attempts_and_tags(AttemptLimits.of(settings), new)
         # The predicted loss also depends on the settings that do not change, so the request requires all settings to be
         # as they were read.

@@ -28,6 +28,7 @@ from trimaran.storage.operations.topics import SCOPE_LABEL
 from trimaran.storage.options import SCHEDULE_NAME
 from trimaran.storage.roles import is_pattern, matcher
 from trimaran.storage.settings import NAME_REMEDY, QUEUE_NAME, TOPIC_NAME
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits, has_attempts_tag
 
 ERRORS_SHOWN_MAX = 50
 _NAMES: dict[str, tuple[Callable[[str], object], str]] = {
@@ -133,6 +134,9 @@ class DefinitionsFile:
             self.parents.add(resource)
             return
         fields = self.resources[resource] = self._fields(path, table, DEFAULTS[resource.kind] | dict.fromkeys(nested))
+        if resource.kind == "queue" and has_attempts_tag(fields) and not _has_raised_attempts(fields):
+            cause = f'task workers ignore {DEFAULT_ATTEMPTS_TAG} unless it is "N of M", where M is attempts_max'
+            self._errors.append(InvalidError((*path, "tags"), f"{cause}: correct it, or remove it"))
         if resource.kind == "topic" and fields.get("dedup_scope") == "group" and SCOPE_LABEL in fields.get("sns", {}):
             self._errors.append(InvalidError((*path, "sns"), f"{SCOPE_LABEL} contradicts dedup_scope: remove one"))
 
@@ -182,3 +186,8 @@ class DefinitionsFile:
                 except ValueError as error:
                     self._errors.append(InvalidError(place, str(error)))
         return fields
+
+
+def _has_raised_attempts(fields: Fields) -> bool:
+    limits = AttemptLimits.of(DEFAULTS["queue"] | fields)
+    return limits.default != limits.highest

@@ -79,6 +79,11 @@ class ClusterState:
                 return refused.status == 403
         return False
 
+    def show_raised_attempts(self, queue: Resource) -> None:
+        """Give a queue's definition its stored `attempts_max` and tags, for a file that has the tag itself."""
+        if queue.name in self.queues:
+            self.definitions[queue] = definition("queue", self.queues[queue.name]["settings"])
+
     def _add(self, resource: Resource, fields: Fields, unmanaged: str = "") -> None:
         self.definitions[resource] = definition(resource.kind, fields)
         if unmanaged:

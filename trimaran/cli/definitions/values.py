@@ -14,7 +14,6 @@ from typing import Any
 from trimaran.api.input.values import parse_bool, parse_count, parse_duration_ms, parse_size, require_unit
 from trimaran.cli.definitions.resources import Fields, Variable
 from trimaran.storage.operations.topics import GROUP_SCOPE, SCOPE_LABEL
-from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG
 
 NESTING_MAX = 100
 _CHOICES = ("on_expiry", "overflow", "dedup_by", "dedup_scope", "kind", "format", "filter_on", "overlap", "catch_up")
@@ -54,8 +53,6 @@ def convert(key: str, name: str, value: Any, default: object) -> Any:
 def _labels(field: str, value: object) -> Fields:
     if not isinstance(value, dict) or not all(isinstance(text, str) for text in value.values()):
         raise ValueError('expected a table of strings, such as { name = "1" }')
-    if field == "tags" and DEFAULT_ATTEMPTS_TAG in value:
-        raise ValueError(f"task workers maintain the tag {DEFAULT_ATTEMPTS_TAG}: remove it")
     if field == "sns" and (value.get(SCOPE_LABEL) == GROUP_SCOPE or any(":" in name for name in value)):
         raise ValueError(f'use dedup_scope = "group" for {GROUP_SCOPE}, and tags for tags')
     return {name: text for name, text in value.items() if text or field != "sns"}

@@ -83,8 +83,8 @@ def explain(status: int, problem: dict[str, Any]) -> str:
 class Client:
     """A client for one or more nodes. It tries the node that responded last first."""
 
-    def __init__(self, urls: str, *, retry_timeout_s: float = 0) -> None:
-        """`urls`: one or more, comma-separated. Raises `UsageError`."""
+    def __init__(self, urls: str, *, retry_timeout_s: float = 0, key: str | None = None) -> None:
+        """`urls`: one or more, comma-separated. `key` replaces the user's credentials. Raises `UsageError`."""
         # Imported here, because --help does not need them.
         from trimaran.client.nodes import Nodes
         from trimaran.client.transport.attempts import JSON
@@ -93,10 +93,9 @@ class Client:
             raise UsageError("--url is empty: give at least one, such as http://127.0.0.1:7700")
         if authority := ca_file():
             tls_context()  # fail early, with a clear error, if the file is unusable
+        used = credentials() if key is None else key
         try:
-            self._nodes = Nodes(
-                urls, credentials(), str(authority or ""), retry_timeout_s=retry_timeout_s, media_type=JSON
-            )
+            self._nodes = Nodes(urls, used, str(authority or ""), retry_timeout_s=retry_timeout_s, media_type=JSON)
         except ValueError as error:
             raise UsageError(f"--url {error}") from error
         self.urls = self._nodes.urls

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from cyclopts import Parameter, Token
 
-from trimaran.api.input.values import parse_duration_ms
+from trimaran.api.input.values import format_duration, parse_duration_ms
 from trimaran.cli.terminal import DEFAULT_URL as DEFAULT_URL
 
 Url = Annotated[
@@ -19,5 +19,9 @@ def _read_duration(_: type, tokens: Sequence[Token]) -> int:
     return parse_duration_ms(tokens[0].value)
 
 
-Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION")]
+def _show_duration(default_ms: int | None) -> str | None:
+    return None if default_ms is None else format_duration(default_ms) if default_ms else "0"
+
+
+Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION", show_default=_show_duration)]
 """Milliseconds, given as 250ms, 30s, 5m, 1h30m or 7d. A number alone means seconds."""

@@ -39,7 +39,7 @@ def top(
     /,
     *,
     sort: Annotated[Order, Parameter(help="The column to sort the queues by.")] = "ready",
-    every: Annotated[Duration, Parameter(help="Refresh interval.", show_default="2s")] = 2000,
+    every: Annotated[Duration, Parameter(help="Refresh interval.")] = 2000,
     once: Annotated[bool, Parameter(help="Measure one interval, print all queues, and exit.")] = False,
     url: Url = DEFAULT_URL,
 ) -> None:

@@ -24,6 +24,7 @@ from trimaran.tasks.app import App
 from trimaran.tasks.deadlocks import watch_queues
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
+from trimaran.tasks.queue_setup import worker_queues
 from trimaran.tasks.runtime import logs
 from trimaran.tasks.runtime.connection import share_keys
 from trimaran.tasks.runtime.hook_calls import StartHookFailed, call_start_hooks, call_stop_hooks, conclude
@@ -254,7 +255,7 @@ async def _serve(parent: Parent, options: WorkerOptions, app: App) -> None:
     except StartHookFailed as error:
         log.error("%s", error)
         exit_now(1)
-    watch_queues(options.queues or app.queue_names)
+    watch_queues(options.queues or worker_queues(app))
     async with app.create_client() as client:
         client.leases.is_shared = True
         parent.send("ready")

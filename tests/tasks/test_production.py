@@ -1,0 +1,365 @@
+"""What an application declares takes effect, or causes one warning with a command that works."""
+
+import logging
+import re
+import shlex
+import sys
+from types import ModuleType
+
+import pytest
+
+from tests.client.pages import read_page
+from trimaran import AccessDenied, Client, NotFound
+from trimaran.cli.definitions import resources
+from trimaran.cli.main import run
+from trimaran.client.background import in_background
+from trimaran.client.declarations import NESTED_DEFAULTS, create_command, differences, set_command
+from trimaran.client.options import encode_settings
+from trimaran.tasks import App, TaskFailed, Worker
+from trimaran.tasks.schedules import sync_schedules
+from trimaran.testing import InMemoryCluster
+
+APP_KEY = ["producer:orders*", "consumer:orders*"]
+DEAD_LETTERS = {"orders": {"dead_letter_queue": "orders-dead"}}
+
+
+def shop(**options):
+    app = App(**options)
+    app.runs = []
+
+    @app.task(queue="orders", attempts=1)
+    def ship(order: int) -> int:
+        app.runs.append(order)
+        return 1 // order
+
+    return app, ship
+
+
+@pytest.fixture
+def file(tmp_path):
+    def write(text):
+        (tmp_path / "queues.toml").write_text(text)
+        return tmp_path / "queues.toml"
+
+    return write
+
+
+@pytest.fixture
+def warnings(caplog):
+    return lambda: [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
+
+
+@pytest.fixture
+def operator(monkeypatch, capsys):
+    """Run a command with the cluster's admin key, and return its output."""
+
+    def command(client, line, code=0):
+        program, *words = shlex.split(line)
+        assert program == "trimaran"
+        capsys.readouterr()
+        with monkeypatch.context() as patch:
+            if client is not None:
+                patch.setenv("TRIMARAN_URL", client.url)
+                patch.setenv("TRIMARAN_KEY", client._harness.keys.admin or "TEST:unused")
+            found = run(words)
+        output = capsys.readouterr()
+        assert found == code, output
+        return output.err if code else output.out
+
+    return command
+
+
+@pytest.fixture
+def needs(operator, monkeypatch):
+    def command(app, flags="", code=0):
+        monkeypatch.setattr(sys, "path", list(sys.path))
+        monkeypatch.setitem(sys.modules, "shop", module := ModuleType("shop"))
+        module.__spec__, module.app = sys.__spec__, app
+        return operator(None, f"trimaran needs shop:app {flags}", code)
+
+    return command
+
+
+def grants_of(printed):
+    return printed.split()[1::2]
+
+
+@pytest.mark.parametrize("declared", [{}, {"orders-dead": {"retention": 30 * 86400}}])
+def test_dead_letter_queue_is_created_and_not_consumed(declared):
+    app, ship = shop(queues=DEAD_LETTERS | declared)
+    with InMemoryCluster(app) as client:
+        job = ship.enqueue(0)
+        client.run_until_idle()
+        dead = client.queue("orders-dead").info()
+        assert (app.runs, dead["ready"], job.status()) == ([0], 1, "failed")
+        assert not differences(dead["settings"], encode_settings(declared.get("orders-dead", {})))
+
+
+def test_dead_letter_queue_of_a_fifo_queue_is_fifo(warnings):
+    app, _ = shop(queues={"orders": {"fifo": True, "dead_letter_queue": "orders-dead"}})
+    with InMemoryCluster(app) as client:
+        assert (client.queue("orders-dead").info()["settings"]["fifo"], warnings()) == (True, [])
+
+
+@pytest.mark.parametrize("named_by", ["task", "default", "flag"])
+def test_dead_letter_queue_is_consumed_if_it_is_named(named_by):
+    app, _ = shop(queues=DEAD_LETTERS, queue="orders-dead" if named_by == "default" else "tasks")
+    if named_by == "task":
+        app.task(queue="orders-dead", name="report")(lambda: None)
+    assert "orders-dead" in Worker(app, queues=["orders-dead"] if named_by == "flag" else [])._queues
+
+
+def test_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(file, warnings, operator):
+    declared = {"concurrency_max": 1, "lease": 1.5, "retention": 3600, "tags": {"team": "it's ours"}}
+    app, _ = shop(queues={"orders": declared})
+    with InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]\nretention = '1h'")) as client:
+        client.run_until_idle()
+        (warning,) = warnings()
+        command = warning.partition("run: ")[2]
+        assert "retention" not in command
+        operator(client, command)
+        assert not differences(client.queue("orders").info()["settings"], encode_settings(declared))
+
+
+def test_missing_queue_stops_the_start_with_a_command_that_creates_it(operator):
+    app, _ = shop(queues={"orders": {"concurrency_max": 1}})
+    with pytest.raises(NotFound) as missing, InMemoryCluster(app, grants=APP_KEY):
+        pass
+    with InMemoryCluster() as client:
+        operator(client, re.search(r"`(trimaran queues create.*?)`", str(missing.value))[1])
+        created = client.queue("orders").info()["settings"]
+    with InMemoryCluster(app) as client:
+        assert created == client.queue("orders").info()["settings"]
+
+
+def test_missing_dead_letter_queue_causes_one_warning(file, warnings):
+    app, ship = shop(queues=DEAD_LETTERS)
+    with InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]")):
+        assert ship.enqueue(1).result(timeout=60) == 1
+    assert sum("trimaran queues create orders-dead" in each for each in warnings()) == 1
+
+
+def test_too_few_attempts_stop_the_start_with_a_command_that_allows_them(file, operator):
+    app, _ = shop()
+    app.task(queue="orders", name="patient", attempts=12)(lambda: None)
+    definitions = file("[queues.orders]\nattempts_max = 3")
+    with pytest.raises(AccessDenied) as denied, InMemoryCluster(app, grants=APP_KEY, definitions=definitions):
+        pass
+    with InMemoryCluster(definitions=definitions) as client:
+        operator(client, re.search(r"`(.*)`", str(denied.value))[1])
+        settings = client.queue("orders").info()["settings"]
+    assert (settings["attempts_max"], settings["tags"]) == (12, {"default-task-attempts": "3 of 12"})
+
+
+@pytest.mark.parametrize("grants", [APP_KEY, ["manager:orders*"], ["producer:*", "consumer:*"]])
+def test_worker_skips_a_default_queue_that_no_task_uses(grants, file, warnings):
+    app, ship = shop()
+    with InMemoryCluster(app, grants=grants, definitions=file("[queues.orders]")):
+        assert (ship.enqueue(1).result(timeout=60), warnings()) == (1, [])
+
+
+def test_worker_needs_a_default_queue_that_a_task_uses(file):
+    app, _ = shop()
+    app.task(name="other")(lambda: None)
+    with (
+        pytest.raises(AccessDenied, match=r"lacks the role \w+ on the queue tasks"),
+        InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]")),
+    ):
+        pass
+
+
+@pytest.mark.parametrize("times", [{"every": 90.5}, {"cron": "0 9 * * MON-FRI", "time_zone": "Europe/Berlin"}])
+def test_schedule_that_the_key_cannot_store_causes_one_warning_with_a_command(times, file, warnings, operator):
+    app, _ = shop()
+    app.task(queue="orders", name="sweep", **times)(lambda: None)
+    grants = [*APP_KEY, "viewer:schedules/orders-*"]
+    with InMemoryCluster(app, grants=grants, definitions=file("[queues.orders]")) as client:
+        client.run_until_idle()
+        (warning,) = warnings()
+        assert "schedule orders-sweep is missing" in warning
+        operator(client, warning.partition("run: ")[2])
+        app.logged_warnings.clear()
+        in_background(sync_schedules(app, app.client.core))
+    assert warnings() == [warning], "a current schedule causes no warning"
+
+
+def test_schedule_that_the_key_cannot_read_causes_one_warning_with_the_grant(file, warnings):
+    app, _ = shop()
+    app.task(queue="orders", name="sweep", every=60)(lambda: None)
+    with InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]")) as client:
+        client.run_until_idle()
+        key_id = client.application_key.partition(":")[0]
+    (warning,) = warnings()
+    assert f"trimaran keys set {key_id} --add-grant viewer:schedules/orders-sweep" in warning
+
+
+def large_shop():
+    app, ship = shop(
+        queues={
+            "orders": {
+                "dead_letter_queue": "orders-dead",
+                "rate": {"messages": 50, "per_ms": 1000},
+                "tags": {"a": "b"},
+            },
+            "orders-dead": {"retention": 30 * 86400},
+            "videos": {"concurrency_max": 2, "dead_letter_queue": "videos-dead"},
+        }
+    )
+    app.task(queue="orders", name="patient", attempts=12)(lambda: None)
+    app.task(queue="videos", name="render", timeout=3600)(lambda: None)
+    app.task(queue="videos", name="sweep", cron="@daily", time_zone="Europe/Berlin")(lambda: None)
+    app.task(queue="mails", name="digest.ü", every=3600)(lambda: None)
+    return app, ship
+
+
+def described(client):
+    queues = client.request("GET", "/v1/queues")["queues"]
+    schedules = client.request("GET", "/v1/schedules")["schedules"]
+    fields = ("queue", "cron", "time_zone", "every_ms", "overlap", "catch_up", "message")
+    settings = {(each["queue"], name): value for each in queues for name, value in each["settings"].items()}
+    for (queue, name), value in settings.items():
+        if name in NESTED_DEFAULTS and value is not None:
+            settings[queue, name] = NESTED_DEFAULTS[name] | value
+    used = {key: value for key, value in settings.items() if key[0] != "tasks"}
+    return used | {(each["schedule"], name): each.get(name) for each in schedules for name in fields}
+
+
+def test_printed_file_gives_the_settings_of_development(needs, file, operator):
+    app, _ = large_shop()
+    definitions = file(needs(app))
+    with InMemoryCluster(app) as client:
+        client.run_until_idle()  # The worker has then declared the queues a second time.
+        development = described(client)
+        operator(client, f"trimaran diff {definitions}")
+    with InMemoryCluster(definitions=definitions) as client:
+        assert described(client) == development
+        assert len({name for name, _ in development}) == 7
+        client.queue("of-another-team").create()
+        operator(client, f"trimaran diff {definitions} --prune --strict")
+
+
+def test_printed_file_raises_the_attempts_of_an_existing_queue(needs, file, operator):
+    app, _ = shop()
+    with InMemoryCluster(definitions=file(needs(app))) as client:
+        for attempts in (8, 20):
+            app.task(queue="orders", name=f"patient{attempts}", attempts=attempts)(lambda: None)
+            operator(client, f"trimaran apply {file(needs(app))}")
+            settings = client.queue("orders").info()["settings"]
+            assert (settings["attempts_max"], settings["tags"]) == (
+                attempts,
+                {"default-task-attempts": f"5 of {attempts}"},
+            )
+
+
+def test_printed_grants_are_enough_and_cause_no_warning(needs, file, warnings):
+    app, ship = large_shop()
+    grants = grants_of(needs(app, "--grants worker --grants producer"))
+    with InMemoryCluster(app, grants=grants, definitions=file(needs(app))):
+        assert ship.enqueue(1).result(timeout=60) == 1
+        assert app.chain(ship.bind(1), ship).enqueue().result(timeout=60) == 1
+        assert warnings() == []
+        with pytest.raises(TaskFailed, match="ZeroDivisionError"):
+            ship.enqueue(0).result(timeout=60)
+
+
+def test_every_printed_grant_of_a_worker_is_needed(needs, file, warnings, caplog):
+    app, _ = large_shop()
+    definitions = file(needs(app))
+    grants = grants_of(needs(app, "--grants worker"))
+    pairs = [
+        f"{role}:{each}" for role, patterns in (each.split(":") for each in grants) for each in patterns.split(",")
+    ]
+    assert len(pairs) == 6
+    for omitted in (None, *pairs):
+        caplog.clear()
+        try:
+            with InMemoryCluster(app, grants=[each for each in pairs if each != omitted], definitions=definitions):
+                complains = bool(warnings())
+        except AccessDenied:
+            complains = True
+        assert complains == (omitted is not None), omitted
+
+
+def test_printed_grants_of_a_producer_can_enqueue_and_read_results_but_not_receive(needs, file):
+    app, ship = shop()
+    grants = grants_of(needs(app, "--grants producer"))
+    with InMemoryCluster(app, worker=False, grants=grants, definitions=file(needs(app))) as client:
+        job = ship.enqueue(1)
+        with Client(client.url, key=client.application_key) as producer, pytest.raises(AccessDenied):
+            producer.queue("orders").receive_batch(wait=0)
+        (message,) = client.queue("orders").receive_batch()
+        message.ack()
+        assert job.status() == "succeeded"
+
+
+@pytest.mark.parametrize("count", [16, 17, 63, 64])
+def test_printed_grants_fit_into_a_key(count, needs, operator):
+    app, _ = shop()
+    for number in range(count):
+        app.task(queue="orders", name=f"sweep{number}", every=60)(lambda: None)
+    printed = needs(app, "--grants worker")
+    assert ("*" in printed) == (count == 64)
+    with InMemoryCluster(grants=["monitor:*"]) as client:
+        operator(client, f"trimaran keys create {printed}")
+
+
+@pytest.mark.parametrize(
+    ("queues", "cause"), [({"orders": {"leas": 5}}, "unknown settings: leas"), ({"a b": {}}, "not a valid queue name")]
+)
+def test_needs_names_an_invalid_declaration(queues, cause, needs):
+    assert cause in needs(shop(queues=queues)[0], code=2)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"dead_letter_queue": "null", "lease_ms": 1001, "retention_ms": 86_400_000, "delay_ms": 0},
+        {"dead_letter_queue": "12", "backoff": {"kind": "exponential", "base_ms": 10, "max_ms": 20}, "fair": True},
+        {
+            "dead_letter_queue": None,
+            "dead_letters_from": ["changed", "b"],
+            "tags": {"$(x) 'y'": '"é"'},
+            "bytes_max": 4097,
+        },
+    ],
+)
+def test_printed_commands_store_the_values(settings, operator):
+    with InMemoryCluster() as client:
+        operator(client, create_command("created", settings))
+        client.queue("changed").create(dead_letter_queue="created", delay=5)
+        operator(client, set_command("changed", settings))
+        for name in ("created", "changed"):
+            assert not differences(client.queue(name).info()["settings"], settings)
+
+
+def test_client_knows_the_defaults_that_responses_omit():
+    for name, defaults in NESTED_DEFAULTS.items():
+        assert defaults == {
+            field: value for field, value in resources.NESTED_DEFAULTS[name].items() if field != "messages"
+        }
+
+
+def test_client_without_a_key_is_told_the_variable():
+    with InMemoryCluster(grants=["monitor:*"]) as cluster, Client(cluster.url, key="") as client:  # noqa: SIM117
+        with pytest.raises(AccessDenied, match="Set TRIMARAN_KEY"):
+            client.queue("orders").info()
+
+
+@pytest.mark.parametrize(("grants", "error"), [("consumer:a", TypeError), ([], ValueError), (["boss:a"], ValueError)])
+def test_invalid_grants_are_refused(grants, error):
+    with pytest.raises(error, match="such as"):
+        InMemoryCluster(grants=grants)
+
+
+def test_invalid_definitions_are_reported_with_their_line(file):
+    with pytest.raises(ValueError, match=r"queues.toml:2"), InMemoryCluster(definitions=file("[queues.a]\nleas = 1")):
+        pass
+
+
+def test_manual_shows_what_the_command_prints(needs):
+    page = read_page("tasks-in-production.md")
+    exec(re.search(r"```python\n(.*?)```", page, re.DOTALL)[1], names := {})
+    shown = re.findall(r"^\$ trimaran needs shop:app(.*)\n((?:(?!\$|```).*\n)+)", page, re.MULTILINE)
+    assert len(shown) == 3
+    for flags, output in shown:
+        assert needs(names["app"], flags) == output

@@ -1,0 +1,57 @@
+"""Compares the settings that a program declares for a queue with the stored ones, and words the commands to apply them.
+
+All settings here have the names and units of the HTTP API.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping
+from typing import Any
+
+_RATE_DEFAULTS = {"per_ms": 1000, "burst": 0}
+NESTED_DEFAULTS: dict[str, dict[str, Any]] = {
+    "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 900_000, "jitter_percent": 20},
+    "rate": _RATE_DEFAULTS,
+    "group_rate": _RATE_DEFAULTS,
+}
+"""The defaults within the settings that are objects. Responses omit the fields that have them."""
+
+
+def differences(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the declared settings that the stored ones lack."""
+    return {name: value for name, value in declared.items() if not _has(name, stored.get(name), value)}
+
+
+def set_command(queue: str, settings: Mapping[str, Any]) -> str:
+    """Return the shell command that gives an existing queue these settings."""
+    return shlex.join(["trimaran", "queues", "set", queue, *_assignments(settings)])
+
+
+def create_command(queue: str, settings: Mapping[str, Any]) -> str:
+    """Return the shell command that creates a queue with these settings."""
+    flags = [word for assignment in _assignments(settings) for word in ("--set", assignment)]
+    return shlex.join(["trimaran", "queues", "create", queue, *flags])
+
+
+def _has(name: str, stored: object, declared: object) -> bool:
+    """Whether a stored value is the declared one. Stored tags, and a schedule's message, may have further fields."""
+    if not (isinstance(stored, Mapping) and isinstance(declared, Mapping)):
+        return stored == declared
+    if defaults := NESTED_DEFAULTS.get(name):
+        return {**defaults, **stored} == {**defaults, **declared}
+    return declared.items() <= stored.items()
+
+
+def _assignments(settings: Mapping[str, Any]) -> list[str]:
+    return [_assignment(name, value) for name, value in settings.items()]
+
+
+def _assignment(name: str, value: Any) -> str:
+    if name.endswith("_ms") and isinstance(value, int):
+        duration = f"{value}ms" if value % 1000 else f"{value // 1000}s"
+        return f"{name.removesuffix('_ms')}={duration}"
+    if isinstance(value, str) and value != "null":
+        return f"{name}={value}"
+    return f"{name}={json.dumps(value, separators=(',', ':'), default=dict)}"

@@ -1,0 +1,45 @@
+"""What an application needs from a cluster: its queues and schedules, and the rights of its access keys."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Literal
+
+from trimaran.client.options import encode_settings
+from trimaran.tasks import queue_setup
+from trimaran.tasks.app import App
+from trimaran.tasks.retries import AttemptLimits
+from trimaran.tasks.schedules import named_schedules
+
+Program = Literal["worker", "producer"]
+
+
+def task_queues(app: App) -> list[str]:
+    """Return the queues that a worker cannot start without."""
+    return [name for name in queue_setup.worker_queues(app) if not queue_setup.is_unused_default(app, name)]
+
+
+def queues(app: App) -> dict[str, dict[str, Any]]:
+    """Return the queues that a worker creates on an empty cluster, with their settings as in the HTTP API."""
+    return {name: _settings(app, name) for name in sorted({*task_queues(app), *queue_setup.dead_letter_queues(app)})}
+
+
+def grants(app: App, programs: Collection[Program]) -> dict[str, list[str]]:
+    """Return the name patterns for each role that a key needs for these programs."""
+    patterns: dict[str, list[str]] = {}
+    if "producer" in programs or app.outbox is not None:  # A worker relays the outbox.
+        patterns["producer"] = task_queues(app)
+    if "worker" in programs:
+        patterns["consumer"] = task_queues(app)
+        patterns["viewer"] = [f"schedules/{name}" for name in sorted(named_schedules(app))]
+        # A worker reads the settings of a dead-letter queue only to compare them with the declared ones.
+        patterns["monitor"] = sorted(name for name in app.queues.keys() - set(task_queues(app)) if app.queues[name])
+    return {role: names for role, names in patterns.items() if names}
+
+
+def _settings(app: App, name: str) -> dict[str, Any]:
+    settings: dict[str, Any] = {**queue_setup.DEFAULT_QUEUE_SETTINGS, **queue_setup.declared_settings(app, name)}
+    if (lease_warning_s := queue_setup.lease_warning_needed_s(app, name)) is not None:
+        settings["lease_warning"] = lease_warning_s
+    settings |= AttemptLimits.of(settings).change_to_allow(queue_setup.attempts_needed(app, name), settings)
+    return encode_settings(settings)

@@ -1,0 +1,196 @@
+"""Creates an application's queues, and gives them the settings that it declares.
+
+In production, the access key often may not do that. The application then runs with the stored settings, and logs one
+warning for each queue that differs, with the command that corrects it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Protocol
+
+from trimaran.client.client import AsyncClient
+from trimaran.client.declarations import create_command, differences, set_command
+from trimaran.client.errors import AccessDenied, APIError, Conflict, Full, NotFound
+from trimaran.client.options import Settings, encode_settings
+from trimaran.client.queues import AsyncQueue
+from trimaran.tasks.retries import DEFAULT_ATTEMPTS, DEFAULT_ATTEMPTS_TAG, AttemptLimits, allow_attempts
+from trimaran.tasks.task import Task
+
+DEFAULT_QUEUE_SETTINGS: Settings = {
+    "attempts_max": DEFAULT_ATTEMPTS,
+    "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 600_000, "jitter_percent": 20},
+}
+"""Default settings for new task queues. They stop a task that always fails from being retried forever."""
+DEFAULT_LEASE_WARNING_S = 15 * 60
+"""After this time, the cluster reports an attempt as hung, unless the queue has a `lease_warning`."""
+LEASE_WARNING_MARGIN_S = 60
+log = logging.getLogger("trimaran")
+
+
+class Application(Protocol):
+    """The part of `App` that declares queues."""
+
+    queue: str
+    queues: dict[str, Settings]
+    tasks: dict[str, Task[Any, Any, Any]]
+    attempt_limits: dict[str, AttemptLimits]
+    logged_warnings: set[str]
+
+
+def dead_letter_queues(app: Application) -> dict[str, str]:
+    """Return the queues that receive dead letters, each with one of the queues whose dead letters it receives."""
+    return {target: name for name, settings in app.queues.items() if (target := settings.get("dead_letter_queue"))}
+
+
+def worker_queues(app: Application) -> list[str]:
+    """Return the queues that a worker consumes by default.
+
+    A dead-letter queue is among them only if a task uses it. Otherwise the worker would run its failed jobs again.
+    """
+    declared = app.queues.keys() - dead_letter_queues(app).keys()
+    return sorted({app.queue, *declared, *(task.queue for task in app.tasks.values())})
+
+
+def is_unused_default(app: Application, name: str) -> bool:
+    """Whether `name` is the default queue, and the application names only other queues."""
+    named = {*app.queues, *(task.queue for task in app.tasks.values())}
+    return name == app.queue and name not in named and len(worker_queues(app)) > 1
+
+
+def declared_settings(app: Application, name: str) -> Settings:
+    """Return the settings that `App(queues=)` gives a queue. A FIFO queue needs a FIFO dead-letter queue."""
+    declared = app.queues.get(name, {})
+    source = dead_letter_queues(app).get(name)
+    if source is not None and app.queues[source].get("fifo"):
+        return {"fifo": True, **declared}
+    return declared
+
+
+def attempts_needed(app: Application, name: str) -> int:
+    """Return the highest `attempts` of a queue's tasks, or 0 if none has that option."""
+    return max((task.retry.attempts or 0 for task in app.tasks.values() if task.queue == name), default=0)
+
+
+def lease_warning_needed_s(app: Application, name: str) -> float | None:
+    """Return a `lease_warning` after the timeouts of a queue's tasks; None if the default or a declared one applies."""
+    timeout_s = max((task.timeout_s or 0 for task in app.tasks.values() if task.queue == name), default=0)
+    if timeout_s < DEFAULT_LEASE_WARNING_S or "lease_warning" in app.queues.get(name, {}):
+        return None
+    return timeout_s + LEASE_WARNING_MARGIN_S
+
+
+async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Sequence[str] = ()) -> list[str]:
+    """Set up the queues of a worker, which are `chosen` or else all, and return those that it must consume."""
+    names = []
+    for name in chosen or worker_queues(app):
+        try:
+            await set_up_queue(app, client.queue(name, str))
+        except (AccessDenied, NotFound) as refusal:
+            if chosen or refusal.status == 401 or not is_unused_default(app, name):
+                raise
+            log.debug("the default queue %s is not available, and no task uses it", name)
+        else:
+            names.append(name)
+    return names
+
+
+async def set_up_queue(app: Application, queue: AsyncQueue[Any]) -> None:
+    """Create or update a queue and its dead-letter queue, and make the queue allow its tasks' attempts and timeouts."""
+    try:
+        await _set_up_task_queue(app, queue)
+    except NotFound:  # The queue may have been deleted between two requests.
+        await _set_up_task_queue(app, queue)
+    if target := app.queues.get(queue.name, {}).get("dead_letter_queue"):
+        await _set_up_dead_letter_queue(app, AsyncQueue(queue.client, target, str))
+
+
+async def _set_up_task_queue(app: Application, queue: AsyncQueue[Any]) -> None:
+    await _declare(app, queue)
+    if (lease_warning_s := lease_warning_needed_s(app, queue.name)) is not None:
+        await _allow_duration(app, queue, lease_warning_s)
+    declared = declared_settings(app, queue.name)
+    app.attempt_limits[queue.name] = await allow_attempts(queue, attempts_needed(app, queue.name), declared)
+
+
+async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) -> None:
+    """A failure is not fatal, because dead letters stay in their own queue while this one is missing."""
+    try:
+        await _declare(app, queue)
+    except APIError as refusal:
+        is_hidden = isinstance(refusal, AccessDenied)
+        if not is_hidden or app.queues.get(queue.name):
+            warn_once(app, f"cannot set up the dead-letter queue {queue.name}: {refusal}")
+
+
+async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
+    """Create a queue, or give it the declared settings. If the cluster refuses, the queue must at least exist."""
+    declared = declared_settings(app, queue.name)
+    try:
+        await _create_or_update(queue, declared)
+    except (AccessDenied, Full) as refusal:  # A worker must start on a full cluster too, as only workers free space.
+        stored = await _stored_settings(queue, declared, refusal)
+        if missing := differences(stored, encode_settings(declared)):
+            cause = "this access key may not change them" if isinstance(refusal, AccessDenied) else refusal.title
+            warn_once(
+                app,
+                f"queue {queue.name} keeps its stored settings, which differ from App(queues=): {cause}. "
+                f"To apply the declared ones, run: {set_command(queue.name, missing)}",
+            )
+
+
+async def _create_or_update(queue: AsyncQueue[Any], declared: Settings) -> None:
+    try:
+        await queue.client.nodes.request("PUT", queue.path, _for_new_queue(declared), only_new=True, by_program=True)
+    except Conflict as refusal:
+        if refusal.error_type != "queue-exists":
+            raise
+        if declared:
+            await queue.declare(**await _with_attempts_tag(queue, declared))
+
+
+async def _with_attempts_tag(queue: AsyncQueue[Any], declared: Settings) -> Settings:
+    """Declared tags replace all stored ones, so add the one in which workers keep the queue's own `attempts_max`."""
+    if "tags" not in declared:
+        return declared
+    stored = (await queue.info())["settings"].get("tags", {})
+    kept = {name: text for name, text in stored.items() if name == DEFAULT_ATTEMPTS_TAG}
+    return {**declared, "tags": kept | declared["tags"]}
+
+
+async def _stored_settings(queue: AsyncQueue[Any], declared: Settings, refusal: APIError) -> Mapping[str, Any]:
+    """Return the settings of a queue whose declaration was refused. If it is missing, raise an error that says why."""
+    try:
+        stored: dict[str, Any] = (await queue.info())["settings"]
+    except NotFound as missing:
+        if isinstance(refusal, Full):
+            raise refusal from None
+        command = create_command(queue.name, _for_new_queue(declared))
+        remedy = f"This access key may not create it. Run `{command}`, or apply the output of `trimaran needs`"
+        raise NotFound(missing.status, missing.problem | {"remedy": remedy}) from None
+    return stored
+
+
+def _for_new_queue(declared: Settings) -> dict[str, Any]:
+    return encode_settings({**DEFAULT_QUEUE_SETTINGS, **declared})
+
+
+async def _allow_duration(app: Application, queue: AsyncQueue[Any], lease_warning_s: float) -> None:
+    """Keep the cluster from reporting an attempt as hung before its timeout."""
+    stored_ms = (await queue.info())["settings"].get("lease_warning_ms")  # None before level 11
+    if stored_ms == 0:
+        with suppress(APIError):  # The access key may not allow the change.
+            await queue.declare(lease_warning=lease_warning_s)
+            return
+    if stored_ms is not None and stored_ms < 1000 * (lease_warning_s - LEASE_WARNING_MARGIN_S):
+        command = set_command(queue.name, encode_settings({"lease_warning": round(lease_warning_s)}))
+        warn_once(app, f"long tasks may be reported as hung before their timeout. To prevent that, run: {command}")
+
+
+def warn_once(app: Application, text: str) -> None:
+    """Log a warning, unless the application has already logged it."""
+    if text not in app.logged_warnings:
+        app.logged_warnings.add(text)
+        log.warning("%s", text)

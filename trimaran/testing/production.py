@@ -1,0 +1,59 @@
+"""Gives a test cluster the definitions and the access key that an application has in production."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from os import PathLike
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from trimaran.api.input.grants import join_grants, read_grant, split_grants
+from trimaran.client.client import AsyncClient
+
+
+class Keys(NamedTuple):
+    """The access keys of a test cluster, as ID:SECRET."""
+
+    admin: str
+    application: str | None
+    """None if the cluster has no keys."""
+
+
+class Production:
+    """See `InMemoryCluster` for the arguments. Raises `TypeError` or `ValueError` if a grant is invalid."""
+
+    def __init__(self, grants: Sequence[str] | None, definitions: str | PathLike[str] | None) -> None:
+        if isinstance(grants, str):
+            raise TypeError(f"grants must be a list, such as [{grants!r}]")
+        if grants is not None and not grants:
+            raise ValueError('grants is empty: give at least one, such as "consumer:orders", or None for all rights')
+        self.grants = None if grants is None else join_grants(split_grants(map(read_grant, grants)))
+        self._definitions = definitions
+
+    async def set_up(self, url: str, unused_key: str) -> Keys:
+        """Prepare an empty cluster. `unused_key` is the key for clients while the cluster has none."""
+        if self._definitions is not None:
+            await asyncio.to_thread(_apply, Path(self._definitions), url, unused_key)
+        if self.grants is None:
+            return Keys(unused_key, None)
+        admin = await _create_key(url, unused_key, {"roles": ["admin"]})
+        return Keys(admin, await _create_key(url, admin, {"grants": self.grants}))
+
+
+def _apply(path: Path, url: str, key: str) -> None:
+    # These are imported here, because most tests have no file, and the command's modules take time to load.
+    from trimaran.cli.definitions.command import apply_without_loss
+    from trimaran.cli.definitions.reader import DefinitionsFile
+    from trimaran.cli.terminal.output import CommandError
+
+    try:
+        apply_without_loss(DefinitionsFile(path), url, key)
+    except CommandError as error:
+        raise ValueError(str(error)) from None
+
+
+async def _create_key(url: str, creator: str, request: dict[str, Any]) -> str:
+    async with AsyncClient(url, key=creator) as client:
+        created = await client.request("POST", "/v1/keys", request)
+    return f"{created['id']}:{created['secret']}"
