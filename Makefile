@@ -66,7 +66,7 @@ MAKEFLAGS += --no-print-directory
 ##@ Everyday work
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^##@ / {print gap substr($$0, 5); gap = "\n"} /^[a-z-]+:.*## / {printf "  %-18s%s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^##@ / {print gap substr($$0, 5); gap = "\n"} /^[a-z-]+:.*## / {printf "  %-21s%s\n", $$1, $$2}' Makefile
 
 run: $(VENV)/node ## Start three nodes on this machine
 	@echo "==> starting three nodes"

@@ -30,6 +30,7 @@ _CHANGE = {
     "details": [],
     "holder": "",
 }
+_EDITED_KEY = {**_KEY, "revision": 1, "warnings": []}
 _TEMPORARY_KEY = {
     "id": "TRSEXAMPLE",
     "secret": "example-secret",
@@ -97,7 +98,7 @@ OPERATOR_EXAMPLES = (
     Example("POST /v1/keys", _NEW_KEY, 201, {**_KEY, "secret": "example-secret"}),
     Example("GET /v1/keys", response={"keys": [_KEY], "silent": []}),
     Example(f"GET /v1/keys/{_KEY_ID}", response=_KEY),
-    Example(f"PATCH /v1/keys/{_KEY_ID}", {"grants": [_GRANT], "revision": 0}, response={**_KEY, "revision": 1}),
+    Example(f"PATCH /v1/keys/{_KEY_ID}", {"grants": [_GRANT], "revision": 0}, response=_EDITED_KEY),
     Example(f"DELETE /v1/keys/{_KEY_ID}", status=204),
     Example("POST /v1/temporary-keys", {"key": _KEY_ID, "token": "example-token"}, 201, _TEMPORARY_KEY),
     Example(

@@ -59,7 +59,7 @@ async def test_submitter_checks_rights_then_rates_and_restricts_to_the_key(node)
     throttle = Throttle([Quota("q", requests_per_s=1)], lambda: 1, lambda: 0)
     producer = submitter(node, key_with("producer:q"), throttle=throttle)
     producer.require(Need(Right.SEND, "q"))
-    with pytest.raises(Problem, match="right to send on other"):
+    with pytest.raises(Problem, match="role producer on the queue other"):
         producer.require(Need(Right.SEND, "other"))
     for each in (producer, producer.already_counted()):
         with pytest.raises(Problem, match="right to receive on q"):

@@ -237,7 +237,7 @@ async def test_forbidden_response_names_the_key_and_the_missing_right(node: Gate
     refused = await asked(node, PRODUCER, "POST", "/v1/queues/jobs/messages", {"body": "a"})
     assert (refused.status, refused["type"]) == (403, "urn:trimaran:forbidden")
     assert refused["detail"] == f"{PRODUCER}, producer of orders-*, lacks the role producer on the queue jobs."
-    assert "trimaran keys create" in refused["remedy"]
+    assert f"trimaran keys set {PRODUCER} --add-grant producer:jobs" in refused["remedy"]
     assert Send not in map(type, node.client.asked)
 
 

@@ -15,6 +15,7 @@ import boto3
 import botocore.exceptions
 import msgspec
 import pytest
+from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 from botocore.auth import SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
@@ -33,6 +34,8 @@ from trimaran.api.aws.query import FORM_BYTES_MAX
 from trimaran.api.aws.sns import actions as sns
 from trimaran.api.aws.sqs.message_format import MESSAGE_BYTES_MAX
 from trimaran.api.gateway.receipts import receipt
+from trimaran.api.http.request import SETTINGS
+from trimaran.api.http.settings import HttpSettings
 from trimaran.storage.operations.aws import GetAwsState
 from trimaran.storage.operations.send import Send
 
@@ -235,7 +238,9 @@ async def test_keyless_mode_rejects_proxies_and_browsers(node: Gateway, header: 
 )
 def test_local_client_is_recognised_by_its_address(peer: str, local: bool) -> None:
     transport = Mock(get_extra_info=Mock(return_value=(peer, 4711)))
-    assert is_local(make_mocked_request("GET", "/", transport=transport)) == local
+    app = web.Application()
+    app[SETTINGS] = HttpSettings()
+    assert is_local(make_mocked_request("GET", "/", transport=transport, app=app)) == local
 
 
 @pytest.mark.parametrize("in_json", [True, False])

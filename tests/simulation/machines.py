@@ -454,7 +454,7 @@ class World:
     def _tune(self, **given: Any) -> Tuning:
         return replace(self.tuning, **given)
 
-    def _fail(self, event: str, error: BaseException, *, code: int = 0, with_traceback: bool = True) -> NoReturn:
+    def _fail(self, event: str, error: BaseException, **_: object) -> NoReturn:
         raise Failed(event, error)
 
     # --- machines -----------------------------------------------------------------------------------------------------

@@ -112,17 +112,21 @@ def test_dead_letter_queue_is_consumed_if_it_is_named(named_by):
 def test_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(file, warnings, operator):
     declared = {"concurrency_max": 1, "lease": 1.5, "retention": 3600, "tags": {"team": "it's ours"}}
     app, _ = shop(queues={"orders": declared})
-    with InMemoryCluster(app, grants=APP_KEY, definitions=file("[queues.orders]\nretention = '1h'")) as client:
+    definitions = file("[queues.orders]\nretention = '1h'\ntags = { owner = 'operations' }")
+    with InMemoryCluster(app, grants=APP_KEY, definitions=definitions) as client:
         client.run_until_idle()
         (warning,) = warnings()
         command = warning.partition("run: ")[2]
         assert "retention" not in command
         operator(client, command)
-        assert not differences(client.queue("orders").info()["settings"], encode_settings(declared))
+        settings = client.queue("orders").info()["settings"]
+    assert not differences(settings, encode_settings(declared))
+    assert settings["tags"]["owner"] == "operations"
 
 
 def test_missing_queue_stops_the_start_with_a_command_that_creates_it(operator):
     app, _ = shop(queues={"orders": {"concurrency_max": 1}})
+    app.task(queue="orders", name="patient", attempts=12, timeout=3600)(lambda: None)
     with pytest.raises(NotFound) as missing, InMemoryCluster(app, grants=APP_KEY):
         pass
     with InMemoryCluster() as client:
@@ -226,7 +230,7 @@ def described(client):
 
 def test_printed_file_gives_the_settings_of_development(needs, file, operator):
     app, _ = large_shop()
-    definitions = file(needs(app))
+    definitions = file(needs(app, "--scope 'orders*' --scope 'videos*' --scope 'mails*'"))
     with InMemoryCluster(app) as client:
         client.run_until_idle()  # The worker has then declared the queues a second time.
         development = described(client)
@@ -251,6 +255,31 @@ def test_printed_file_raises_the_attempts_of_an_existing_queue(needs, file, oper
             )
 
 
+def test_printed_file_prunes_what_was_removed_from_the_code(needs, file, operator):
+    before, after = shop()[0], shop()[0]
+    before.task(queue="orders", name="sweep", every=60)(lambda: None)
+    before.task(queue="orders-old", name="report", every=60)(lambda: None)
+    with InMemoryCluster(definitions=file(needs(before, "--scope 'orders*'"))) as client:
+        path = file(needs(after, "--scope 'orders*'"))
+        operator(client, f"trimaran apply {path} --prune --yes")
+        assert {name for name, _ in described(client)} == {"orders"}
+
+
+def test_test_cluster_reports_a_key_that_cannot_receive(file):
+    cluster = InMemoryCluster(shop()[0], grants=["producer:orders"], definitions=file("[queues.orders]"))
+    with pytest.raises(AccessDenied, match="lacks the role consumer on the queue orders"):
+        cluster.__enter__()
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_periodic_task_in_a_fifo_queue_causes_a_warning(is_declared, file, warnings):
+    app, _ = shop(queues={"orders": {"fifo": True}} if is_declared else {})
+    app.task(queue="orders", name="sweep", every=60)(lambda: None)
+    with InMemoryCluster(app, definitions=None if is_declared else file("[queues.orders]\nfifo = true")):
+        (warning,) = warnings()
+    assert "periodic task sweep never runs" in warning
+
+
 def test_printed_grants_are_enough_and_cause_no_warning(needs, file, warnings):
     app, ship = large_shop()
     grants = grants_of(needs(app, "--grants worker --grants producer"))
@@ -269,7 +298,7 @@ def test_every_printed_grant_of_a_worker_is_needed(needs, file, warnings, caplog
     pairs = [
         f"{role}:{each}" for role, patterns in (each.split(":") for each in grants) for each in patterns.split(",")
     ]
-    assert len(pairs) == 6
+    assert len(pairs) == 7
     for omitted in (None, *pairs):
         caplog.clear()
         try:
@@ -298,16 +327,24 @@ def test_printed_grants_fit_into_a_key(count, needs, operator):
     for number in range(count):
         app.task(queue="orders", name=f"sweep{number}", every=60)(lambda: None)
     printed = needs(app, "--grants worker")
+    assert grants_of(printed)[0] == "consumer:orders"
     assert ("*" in printed) == (count == 64)
     with InMemoryCluster(grants=["monitor:*"]) as client:
         operator(client, f"trimaran keys create {printed}")
 
 
 @pytest.mark.parametrize(
-    ("queues", "cause"), [({"orders": {"leas": 5}}, "unknown settings: leas"), ({"a b": {}}, "not a valid queue name")]
+    ("queues", "flags", "cause"),
+    [
+        ({"orders": {"leas": 5}}, "", "unknown settings: leas"),
+        ({"orders": {"rate": {"count": 5}}}, "", "unknown field `count`"),
+        ({"a b": {}}, "", "not a valid queue name"),
+        ({"mails": {}}, "--scope 'orders*'", "does not cover mails"),
+        ({}, "--scope 'a b'", "one name pattern"),
+    ],
 )
-def test_needs_names_an_invalid_declaration(queues, cause, needs):
-    assert cause in needs(shop(queues=queues)[0], code=2)
+def test_needs_names_invalid_input(queues, flags, cause, needs):
+    assert cause in needs(shop(queues=queues)[0], flags, code=2)
 
 
 @pytest.mark.parametrize(

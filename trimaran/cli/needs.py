@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable, Sequence
 from contextlib import redirect_stdout
 from typing import Annotated
 
+import msgspec
 from cyclopts import Parameter
 
 from trimaran.cli.definitions.resources import DEFAULTS, Fields, Resource, definition
 from trimaran.cli.definitions.writer import file_lines
 from trimaran.cli.terminal.output import UsageError, print_line, print_stderr, printable
 from trimaran.storage.limits import ACCESS_PATTERNS_MAX, ACCESS_TOTAL_PATTERNS_MAX
-from trimaran.storage.settings import NAME_REMEDY, QUEUE_NAME
+from trimaran.storage.roles import is_pattern, matcher
+from trimaran.storage.settings import NAME_REMEDY, QUEUE_NAME, QueueSettings
 from trimaran.tasks import needs as application
 from trimaran.tasks.app import App
 from trimaran.tasks.runtime.options import find_app
@@ -24,6 +27,9 @@ def needs(
     target: Annotated[str, Parameter(help="The application to load, as MODULE:NAME.")],
     /,
     *,
+    scope: Annotated[
+        tuple[str, ...], Parameter(help="The file's scope, a pattern that covers the application's names; repeatable.")
+    ] = (),
     grants: Annotated[
         tuple[application.Program, ...],
         Parameter(help="Print the least grants of a key for this program instead; repeatable."),
@@ -34,7 +40,7 @@ def needs(
     It needs no cluster. A worker whose tasks enqueue other tasks is also a producer.
 
     ```
-    trimaran needs shop.tasks:app > shop.toml
+    trimaran needs shop.tasks:app --scope 'shop-*' > shop.toml
     trimaran keys create $(trimaran needs shop.tasks:app --grants worker)
     trimaran keys create $(trimaran needs shop.tasks:app --grants worker --grants producer)
     ```
@@ -48,9 +54,18 @@ def needs(
     if grants:
         print_line(" ".join(f"--grant {each}" for each in _grants(application.grants(app, grants))))
     else:
-        # The scope keeps `apply --prune` from deleting the resources of other applications. TOML is always UTF-8.
-        scope = sorted({resource.name for resource in definitions})
+        _check_scope(scope, definitions)
+        # TOML is UTF-8 in every locale.
         sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(definitions, scope))
+
+
+def _check_scope(scope: Sequence[str], resources: Iterable[Resource]) -> None:
+    for pattern in scope:
+        if not is_pattern(pattern):
+            raise UsageError(f"--scope {printable(pattern)}: give one name pattern for each --scope, such as 'shop-*'")
+    covers = matcher(scope or ["*"])
+    if outside := [resource.name for resource in resources if not covers(resource.name)]:
+        raise UsageError(f"--scope does not cover {', '.join(outside)}: add a --scope for these names")
 
 
 def _definitions(app: App) -> dict[Resource, Fields]:
@@ -61,6 +76,10 @@ def _definitions(app: App) -> dict[Resource, Fields]:
         if unknown := sorted(settings.keys() - DEFAULTS["queue"].keys()):
             names = printable(", ".join(unknown))
             raise UsageError(f"queue {name} has unknown settings: {names}. Correct them in App(queues=)")
+        try:
+            msgspec.convert(settings, QueueSettings)
+        except msgspec.ValidationError as error:
+            raise UsageError(f"queue {name}: {printable(str(error))}. Correct that in App(queues=)") from None
         definitions[Resource("queue", name)] = definition("queue", settings)
     for name, schedule in named_schedules(app).items():
         definitions[Resource("schedule", name)] = definition("schedule", schedule.request())
@@ -69,12 +88,14 @@ def _definitions(app: App) -> dict[Resource, Fields]:
 
 def _grants(patterns: dict[str, list[str]]) -> list[str]:
     """Return grants as ROLE:PATTERN[,PATTERN], within the limits of an access key."""
-    if sum(map(len, patterns.values())) > ACCESS_TOTAL_PATTERNS_MAX:
-        print_stderr(
-            f"warning: an access key has at most {ACCESS_TOTAL_PATTERNS_MAX} patterns, so each role gets one wildcard. "
-            "Check that it covers no names of other applications"
-        )
-        patterns = {role: [_common_pattern(names)] for role, names in patterns.items()}
+    # A wildcard for schedules only lets the key read, so it comes before any for queues.
+    for role in ("viewer", "monitor", "producer", "consumer"):
+        if role in patterns and sum(map(len, patterns.values())) > ACCESS_TOTAL_PATTERNS_MAX:
+            patterns = patterns | {role: [_common_pattern(patterns[role])]}
+            print_stderr(
+                f"warning: an access key has at most {ACCESS_TOTAL_PATTERNS_MAX} patterns, so the grant "
+                f"{role}:{patterns[role][0]} has a wildcard. Check that it covers no names of other applications"
+            )
     return [
         f"{role}:{','.join(names[start : start + ACCESS_PATTERNS_MAX])}"
         for role, names in patterns.items()

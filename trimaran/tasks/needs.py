@@ -5,10 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Literal
 
-from trimaran.client.options import encode_settings
 from trimaran.tasks import queue_setup
 from trimaran.tasks.app import App
-from trimaran.tasks.retries import AttemptLimits
 from trimaran.tasks.schedules import named_schedules
 
 Program = Literal["worker", "producer"]
@@ -21,7 +19,8 @@ def task_queues(app: App) -> list[str]:
 
 def queues(app: App) -> dict[str, dict[str, Any]]:
     """Return the queues that a worker creates on an empty cluster, with their settings as in the HTTP API."""
-    return {name: _settings(app, name) for name in sorted({*task_queues(app), *queue_setup.dead_letter_queues(app)})}
+    names = sorted({*task_queues(app), *queue_setup.dead_letter_queues(app)})
+    return {name: queue_setup.final_settings(app, name) for name in names}
 
 
 def grants(app: App, programs: Collection[Program]) -> dict[str, list[str]]:
@@ -32,14 +31,6 @@ def grants(app: App, programs: Collection[Program]) -> dict[str, list[str]]:
     if "worker" in programs:
         patterns["consumer"] = task_queues(app)
         patterns["viewer"] = [f"schedules/{name}" for name in sorted(named_schedules(app))]
-        # A worker reads the settings of a dead-letter queue only to compare them with the declared ones.
-        patterns["monitor"] = sorted(name for name in app.queues.keys() - set(task_queues(app)) if app.queues[name])
+        # A worker checks that each dead-letter queue exists, with the declared settings.
+        patterns["monitor"] = sorted(queue_setup.dead_letter_queues(app).keys() - set(task_queues(app)))
     return {role: names for role, names in patterns.items() if names}
-
-
-def _settings(app: App, name: str) -> dict[str, Any]:
-    settings: dict[str, Any] = {**queue_setup.DEFAULT_QUEUE_SETTINGS, **queue_setup.declared_settings(app, name)}
-    if (lease_warning_s := queue_setup.lease_warning_needed_s(app, name)) is not None:
-        settings["lease_warning"] = lease_warning_s
-    settings |= AttemptLimits.of(settings).change_to_allow(queue_setup.attempts_needed(app, name), settings)
-    return encode_settings(settings)

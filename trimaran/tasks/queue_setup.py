@@ -82,6 +82,15 @@ def lease_warning_needed_s(app: Application, name: str) -> float | None:
     return timeout_s + LEASE_WARNING_MARGIN_S
 
 
+def final_settings(app: Application, name: str) -> dict[str, Any]:
+    """Return the settings that a new queue has once a worker has set it up, as in the HTTP API."""
+    settings: dict[str, Any] = {**DEFAULT_QUEUE_SETTINGS, **declared_settings(app, name)}
+    if (lease_warning_s := lease_warning_needed_s(app, name)) is not None:
+        settings["lease_warning"] = lease_warning_s
+    settings |= AttemptLimits.of(settings).change_to_allow(attempts_needed(app, name), settings)
+    return encode_settings(settings)
+
+
 async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Sequence[str] = ()) -> list[str]:
     """Set up the queues of a worker, which are `chosen` or else all, and return those that it must consume."""
     names = []
@@ -120,9 +129,7 @@ async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) ->
     try:
         await _declare(app, queue)
     except APIError as refusal:
-        is_hidden = isinstance(refusal, AccessDenied)
-        if not is_hidden or app.queues.get(queue.name):
-            warn_once(app, f"cannot set up the dead-letter queue {queue.name}: {refusal}")
+        warn_once(app, f"cannot set up the dead-letter queue {queue.name}: {refusal}")
 
 
 async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
@@ -131,7 +138,7 @@ async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
     try:
         await _create_or_update(queue, declared)
     except (AccessDenied, Full) as refusal:  # A worker must start on a full cluster too, as only workers free space.
-        stored = await _stored_settings(queue, declared, refusal)
+        stored = await _stored_settings(app, queue, refusal)
         if missing := differences(stored, encode_settings(declared)):
             cause = "this access key may not change them" if isinstance(refusal, AccessDenied) else refusal.title
             warn_once(
@@ -142,8 +149,9 @@ async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
 
 
 async def _create_or_update(queue: AsyncQueue[Any], declared: Settings) -> None:
+    settings = encode_settings({**DEFAULT_QUEUE_SETTINGS, **declared})
     try:
-        await queue.client.nodes.request("PUT", queue.path, _for_new_queue(declared), only_new=True, by_program=True)
+        await queue.client.nodes.request("PUT", queue.path, settings, only_new=True, by_program=True)
     except Conflict as refusal:
         if refusal.error_type != "queue-exists":
             raise
@@ -160,21 +168,17 @@ async def _with_attempts_tag(queue: AsyncQueue[Any], declared: Settings) -> Sett
     return {**declared, "tags": kept | declared["tags"]}
 
 
-async def _stored_settings(queue: AsyncQueue[Any], declared: Settings, refusal: APIError) -> Mapping[str, Any]:
+async def _stored_settings(app: Application, queue: AsyncQueue[Any], refusal: APIError) -> Mapping[str, Any]:
     """Return the settings of a queue whose declaration was refused. If it is missing, raise an error that says why."""
     try:
         stored: dict[str, Any] = (await queue.info())["settings"]
     except NotFound as missing:
         if isinstance(refusal, Full):
             raise refusal from None
-        command = create_command(queue.name, _for_new_queue(declared))
+        command = create_command(queue.name, final_settings(app, queue.name))
         remedy = f"This access key may not create it. Run `{command}`, or apply the output of `trimaran needs`"
-        raise NotFound(missing.status, missing.problem | {"remedy": remedy}) from None
+        raise NotFound(missing.status, missing.problem | {"detail": queue.name, "remedy": remedy}) from None
     return stored
-
-
-def _for_new_queue(declared: Settings) -> dict[str, Any]:
-    return encode_settings({**DEFAULT_QUEUE_SETTINGS, **declared})
 
 
 async def _allow_duration(app: Application, queue: AsyncQueue[Any], lease_warning_s: float) -> None:

@@ -33,6 +33,9 @@ async def sync_schedules(app: App, client: AsyncClient) -> None:
     for name, schedule in schedules.items():
         if (cause := await _try_storing(client, name, schedule)) is not None:
             warn_once(app, f"schedule {name} {cause}. To store it, {_remedy(name, schedule)}")
+    for queue in sorted({schedule.task.queue for schedule in schedules.values()}):
+        with suppress(AccessDenied, NotFound):  # With --queue, the worker may have no rights on this queue.
+            await _warn_if_fifo(app, client, queue)
     with suppress(AccessDenied):
         await _warn_of_removed_tasks(app, client, schedules)
 
@@ -61,6 +64,16 @@ def _remedy(name: str, schedule: TaskSchedule) -> str:
     else:
         words += ["--every", f"{request['every_ms']}ms"]
     return f"run: {shlex.join(words)}"
+
+
+async def _warn_if_fifo(app: App, client: AsyncClient, queue: str) -> None:
+    if (await client.queue(queue).info())["settings"]["fifo"]:
+        for task in (schedule.task for schedule in app.schedules if schedule.task.queue == queue):
+            warn_once(
+                app,
+                f"periodic task {task.name} never runs, because the FIFO queue {queue} needs a group for each job: "
+                "give the task another queue",
+            )
 
 
 async def _warn_of_removed_tasks(app: App, client: AsyncClient, known: Collection[str]) -> None:

@@ -95,8 +95,12 @@ class Harness:
         app.middleware.insert(0, self.log.middleware)
         try:
             async with AsyncClient(url, key=self.keys.application or self.keys.admin) as client:
-                await set_up_worker_queues(app, client)
+                queues = await set_up_worker_queues(app, client)
                 await sync_schedules(app, client)
+                if self._keeps_worker and self.keys.application is not None:
+                    # The worker would notice a missing role only in the background. The queues are still empty.
+                    for name in queues:
+                        await client.queue(name, str).receive_batch(wait=0)
         except BaseException:
             self.restore_app()
             raise

@@ -21,6 +21,7 @@ from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 from trimaran.tasks.schedules import periodic_task
 
 SNS_QUEUES = "queues of such subscriptions"
+TASK_SCHEDULES = "schedules of periodic tasks"
 _R = TypeVar("_R")
 
 
@@ -59,6 +60,12 @@ class ClusterState:
         self.has_owners = owners is not None
         """Whether the cluster records owners, which it does from level 10."""
         self._owners = {each["resource"]: Owner.of(each) for each in owners or ()}
+        # A periodic task's schedule that a file has applied is that file's to prune.
+        self.unmanaged = {
+            resource: reason
+            for resource, reason in self.unmanaged.items()
+            if not (reason == TASK_SCHEDULES and self.owner(resource).scope)
+        }
 
     def owner(self, resource: Resource) -> Owner:
         """Return the record of a resource's owner, which is empty if there is none."""
@@ -127,7 +134,7 @@ class ClusterState:
 
     def _add_schedules(self) -> None:
         for each in self._client.pages("/v1/schedules", "schedule", returns=dict):
-            reason = "schedules of periodic tasks" if periodic_task(each) else ""
+            reason = TASK_SCHEDULES if periodic_task(each) else ""
             if any(target in self.unmanaged for target in references(each).values()):
                 reason = "schedules of queues that delete themselves"
             self._add(Resource("schedule", each["schedule"]), each, reason)
