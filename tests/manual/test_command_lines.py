@@ -32,7 +32,7 @@ def command_lines(markdown: str) -> Iterator[list[str]]:
             for token in lexer:
                 if token and set(token) <= set(lexer.punctuation_chars):
                     break
-                if token not in ("…", "..."):
+                if token not in ("…", "...", "$"):  # a lone $ begins a substitution, which is parsed by itself
                     arguments.append(token)
             yield arguments
 
