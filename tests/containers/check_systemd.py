@@ -8,11 +8,12 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.containers.machines import NODES, WORKSTATION, WORKSTATION_ADDRESS, booted
+from tests.containers.machines import NODES, REPOSITORY, WORKER, WORKSTATION, WORKSTATION_ADDRESS, booted
 from tests.containers.sandbox import wait_until
 from tests.deploy.installing import ROOT, copy_sources
 from tests.deploy.test_installs import committed
 from tests.lifetime.manual import PERFORMED, commands, follows, instructions
+from tests.manual.pages import code_blocks
 from tests.manual.test_operator_pages import created_key
 
 pytestmark = pytest.mark.needs("curl", "git", "nsenter", "unshare")
@@ -24,6 +25,9 @@ CREATE_KEY = commands("deploy.md", "4. Create the admin key", "keys create")
 SHOW_CLUSTER = commands("deploy.md", "4. Create the admin key", "export")
 CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
 TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
+INSTALL_WORKER = commands("deploy.md", "6. Run the workers", "useradd")
+PREPARE_WORKER = commands("deploy.md", "6. Run the workers", "keys create")
+START_WORKER = commands("deploy.md", "6. Run the workers", "systemctl")
 USE_CREDENTIAL = commands("deploy.md", "Keep the storage key in a credential")
 ENABLE_BACKUPS = commands("deploy.md", "Backups")
 assert PERFORMED.issuperset(instructions("deploy.md")), "the page says that the tests run all its blocks"
@@ -37,6 +41,14 @@ follows("backup.md", "Restore a cluster", steps=7)
 
 BUCKET, DIRECTORY = "s3://bucket/prod", "/var/backups/trimaran"
 CURL = 'curl --silent --show-error --fail --cacert "$TRIMARAN_CA" --user "$TRIMARAN_KEY"'
+WORKER_UNIT = "trimaran-worker@shop"
+SLOW_TASK = """
+import subprocess
+
+@app.task(queue="orders")
+def pack() -> None:
+    subprocess.run("cd; touch packing; until [ -e packed ]; do sleep 0.1; done", shell=True, check=True)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -124,6 +136,41 @@ def test_systemd_gives_up_on_an_invalid_storage_key_and_waits_for_a_missing_one(
     finally:
         cluster.on("n3", "mv storage.key /etc/trimaran/")
     wait_until_ready(cluster)
+
+
+def test_worker_unit_runs_tasks_with_the_least_key_and_lets_them_finish_at_a_stop(cluster):
+    shop = code_blocks((ROOT / "docs/use/tasks-in-production.md").read_text())[0].text + SLOW_TASK
+    source = cluster.home / "application"
+    source.mkdir()
+    for folder in (source, cluster.home):
+        (folder / "shop.py").write_text(shop)
+    (source / "requirements.txt").write_text(f"trimaran @ git+file://localhost{REPOSITORY}\n")
+    cluster.boot(WORKER)
+    shutil.copytree(committed(source), cluster.path(WORKER, "/srv/shop"))
+    cluster.placeholders["<application-url>"] = "/srv/shop"
+    cluster.run(f"{CREATE_APPLICATION}trimaran queues purge orders --yes")
+
+    cluster.run(INSTALL_WORKER)
+    cluster.placeholders["WORKER_ID:WORKER_SECRET"] = created_key(cluster.run(PREPARE_WORKER))
+    cluster.run(START_WORKER)
+    cluster.run("python -c 'import shop; shop.ship.enqueue(1)'")
+    wait_for_line(cluster, WORKER, "task=ship", f"--unit {WORKER_UNIT}")
+    assert cluster.attempt(WORKER, "runuser --user shop cat /etc/shop/worker.env").code == 1
+
+    main = cluster.unit(WORKER, "MainPID", WORKER_UNIT)
+    cluster.on(WORKER, f"kill -9 {main}")
+    wait_until(lambda: cluster.unit(WORKER, "MainPID", WORKER_UNIT) not in ("0", main), "systemd restarts the worker")
+
+    cluster.run("python -c 'import shop; shop.pack.enqueue()'")
+    wait_until(cluster.path(WORKER, "/var/lib/shop/packing").exists, "the task runs as the application's user")
+    cluster.on(WORKER, f"systemctl stop --no-block {WORKER_UNIT}")
+    wait_until(lambda: cluster.unit(WORKER, "SubState", WORKER_UNIT) != "running", "systemd has sent SIGTERM")
+    cluster.on(WORKER, f"touch /var/lib/shop/packed; systemctl stop {WORKER_UNIT}")
+    wait_for_line(cluster, WORKER, "task=pack", f"--unit {WORKER_UNIT}")
+    log = cluster.journal(WORKER, "--identifier shop-worker")
+    assert re.search(r"task=pack .* outcome=done", log), log
+    assert not re.search("WARNING|ERROR", log), log
+    assert cluster.unit(WORKER, "Result", WORKER_UNIT) == "success"
 
 
 def test_backup_unit_writes_to_s3(cluster):

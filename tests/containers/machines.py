@@ -1,4 +1,4 @@
-"""The three machines of the manual, booted with systemd in a sandbox, and the operator's workstation."""
+"""The machines of the manual, booted with systemd in a sandbox, and the operator's workstation."""
 
 import os
 import re
@@ -16,6 +16,8 @@ from tests.containers.sandbox import Sandbox, sandbox
 from tests.lifetime.manual import substitute
 
 NODES = ("n1", "n2", "n3")
+WORKER = "n4"
+"""The worker machine. Its name gives it the address 10.0.0.4."""
 WORKSTATION, WORKSTATION_ADDRESS = "workstation", "10.0.0.254"
 REPOSITORY = "/srv/trimaran"
 TIMEOUT_S = 600
@@ -50,6 +52,12 @@ class Machines:
         self.placeholders = {"<repository-url>": REPOSITORY}
         self._exports: list[str] = []
 
+    def boot(self, *names: str) -> None:
+        for name in names:
+            self.box.start(f"name={name}{_BOOT}")
+        is_up = "systemctl is-active multi-user.target"
+        self.box.wait_until(lambda: all(self.attempt(name, is_up).code == 0 for name in names), "the machines are up")
+
     def path(self, node: str, path: str) -> Path:
         """Return where this process finds a file on a node's disk."""
         return Path(f"/proc/{self.box.pid}/root{self.box.state}/{node}/root{path}")
@@ -80,7 +88,7 @@ class Machines:
         return output
 
     def run(self, block: str) -> str:
-        where = re.match(r"# On (every node|n\d)", block)
+        where = re.match(r"# On (every node|n\d)", block.replace("the worker machine", WORKER))
         machines = [WORKSTATION] if where is None else NODES if where[1] == "every node" else [where[1]]
         with ThreadPoolExecutor() as pool:
             return "".join(pool.map(lambda machine: self.on(machine, block), machines))
@@ -107,9 +115,6 @@ def booted(repository: Path, home: Path) -> Iterator[Machines]:
     """Boot three machines that have only the prerequisites, and a git repository of Trimaran to clone."""
     with sandbox(trees.SYSTEMD.need(), [repository]) as box:
         box.start(f"cd {shlex.quote(str(box.state))}; repository={shlex.quote(f'{repository}:{REPOSITORY}')}{_BRIDGE}")
-        for node in NODES:
-            box.start(f"name={node}{_BOOT}")
         machines = Machines(box, home)
-        is_up = "systemctl is-active multi-user.target"
-        box.wait_until(lambda: all(machines.attempt(node, is_up).code == 0 for node in NODES), "the machines are up")
+        machines.boot(*NODES)
         yield machines

@@ -19,10 +19,13 @@ from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
 from trimaran.node.config import Config
 from trimaran.node.notify import Notifier
 from trimaran.node.serve import STOP_MARGIN_S
+from trimaran.tasks.runtime.supervisor import EXIT_TIMEOUT_S
+from trimaran.tasks.worker import GRACE_S
 
 needs_systemd = pytest.mark.needs("systemd-analyze")
 UNITS = Path(__file__).parents[2] / "deploy" / "systemd"
 NAMES = sorted(path.name for path in UNITS.iterdir())
+WORKER = "trimaran-worker@.service"
 
 
 def settings(unit: str) -> dict[str, list[str]]:
@@ -60,16 +63,15 @@ class ServiceManager:
 @needs_systemd
 def test_units_pass_systemd_analyze_verify(tmp_path):
     for name in NAMES:
-        (tmp_path / name).write_text(
-            (UNITS / name).read_text().replace("/opt/trimaran/bin", str(Path(sys.executable).parent))
-        )
+        text = re.sub(r"/opt/\S+/bin", str(Path(sys.executable).parent), (UNITS / name).read_text())
+        (tmp_path / name).write_text(text)
     done = subprocess.run(["systemd-analyze", "verify", *tmp_path.iterdir()], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     assert "trimaran" not in done.stderr, "unknown keys and invalid values are only warnings"
 
 
 @needs_systemd
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", [name for name in NAMES if name != WORKER])  # tasks can be any code
 def test_units_have_a_low_exposure(name):
     argv = ["systemd-analyze", "security", "--offline=true", "--threshold=20", UNITS / name]
     done = subprocess.run(argv, capture_output=True, text=True)
@@ -85,6 +87,12 @@ def test_node_unit_agrees_with_the_node_on_stopping_and_exit_codes():
     )
     assert str(EXIT_DISK_FAILED) in unit["RestartPreventExitStatus"][0].split()
     assert unit["OOMPolicy"] == ["continue"], "the node restarts a killed data shard by itself"
+
+
+def test_worker_unit_leaves_stopping_and_replacing_processes_to_the_supervisor():
+    unit = settings(WORKER)
+    assert int(unit["TimeoutStopSec"][0]) >= GRACE_S + EXIT_TIMEOUT_S
+    assert (unit["KillMode"], unit["OOMPolicy"]) == (["mixed"], ["continue"])
 
 
 @pytest.mark.parametrize("name", NAMES)

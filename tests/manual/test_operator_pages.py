@@ -4,6 +4,7 @@ The steps that change the host (creating a user, installing with pip, systemctl)
 """
 
 import base64
+import json
 import re
 import ssl
 from collections.abc import Iterator
@@ -57,7 +58,7 @@ async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -
 
 async def deploy(site: Site) -> None:
     page = Page("deploy.md")
-    assert "deploy/systemd/*.service" in page.take("Install")
+    assert "deploy/systemd/trimaran.service" in page.take("Install")
     site.run("# On every node\ninstall -d -m 700 /etc/trimaran")
     site.run(page.take("copy the nodes' files"))
     page.take("Start the nodes")
@@ -78,7 +79,8 @@ async def deploy(site: Site) -> None:
     site.placeholders |= {"APP_ID:APP_SECRET": application_key, KEY_ID: application_key.partition(":")[0]}
     assert "first order" in site.run(page.take("Connect an application"))
     assert (await get(site, f"{site.nodes[0].url}/v1/queues"))[0] == 401
-    for heading in ("credential", "Backups"):  # these need systemd
+    assert json.loads(site.run("trimaran queues show orders --json"))["settings"]["attempts_max"] == 5
+    for heading in (*["Run the workers"] * 3, "credential", "Backups"):  # these need systemd
         page.take(heading)
     assert not page.unused
 
