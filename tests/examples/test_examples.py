@@ -1,8 +1,14 @@
-"""The examples run as separate programs against three real nodes, while nodes and programs are killed."""
+"""The examples run as separate programs against three real nodes, while nodes and programs are killed.
+
+The two applications run as in production: with TLS, their definitions file, and the manual's grants for each program.
+"""
 
 import asyncio
+import base64
 import contextlib
+import os
 import re
+import ssl
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -11,17 +17,26 @@ from typing import Any
 
 import aiohttp
 import pytest
+from aiohttp.test_utils import TestClient, TestServer
 
 from examples import fair_tenants, order_saga
+from examples.notifications import app as notifications_app
+from examples.notifications import worker as notifications_worker
 from examples.notifications.corpus import notifications, sentences
 from examples.notifications.feeder import differences
 from examples.notifications.outbox import Outbox
+from examples.orders import payments as orders_payments
+from examples.orders import shop as orders_shop
 from examples.orders.payments import Ledger
 from tests.api.fake_client import gateway
+from tests.manual.test_operator_pages import created_key
 from tests.processes.nodes import Cluster, free_ports
 from tests.waiting import eventually
+from trimaran.cli.main import run as trimaran
+from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
 ROOT = Path(__file__).parents[2]
+ADMIN_KEY = "EXAMPLESADMINISTRATOR:secret-of-the-examples"
 
 
 @pytest.fixture
@@ -32,6 +47,53 @@ async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         yield cluster
 
 
+class SecuredCluster(Cluster):
+    """Three nodes with HTTPS, mutual TLS and an admin key."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        certificates = directory / "certs"
+        create_ca(certificates)
+        self.ca = certificates / CA_CERT
+        for node, files in zip(self.nodes.values(), issue(certificates, list(self.nodes), ["127.0.0.1"]), strict=True):
+            node.url = node.url.replace("http:", "https:")
+            node.environment["TRIMARAN_ADMIN_KEY"] = ADMIN_KEY
+            node.argv += [f"--tls-ca={self.ca}", f"--tls-cert={files / NODE_CERT}", f"--tls-key={files / NODE_KEY}"]
+            node.argv += [f"--https-cert={files / NODE_CERT}", f"--https-key={files / NODE_KEY}"]
+
+    def new_session(self, timeout: aiohttp.ClientTimeout) -> aiohttp.ClientSession:
+        connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=self.ca))
+        headers = {"Authorization": f"Basic {base64.b64encode(ADMIN_KEY.encode()).decode()}"}
+        return aiohttp.ClientSession(timeout=timeout, connector=connector, headers=headers)
+
+
+@pytest.fixture
+async def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
+    """Start a secured cluster, and set the variables of an operator's workstation."""
+    async with SecuredCluster(tmp_path) as cluster:
+        monkeypatch.setenv("TRIMARAN_URL", ",".join(node.url for node in cluster.nodes.values()))
+        monkeypatch.setenv("TRIMARAN_CA", str(cluster.ca))
+        monkeypatch.setenv("TRIMARAN_KEY", ADMIN_KEY)
+        yield cluster
+
+
+async def deploy(example: str, capsys: pytest.CaptureFixture[str]) -> dict[str, str]:
+    """Apply an example's definitions, create the keys that the manual lists, and return them by program."""
+    assert not await asyncio.to_thread(trimaran, ["apply", str(ROOT / "examples" / example / "queues.toml")])
+    page, keys = (ROOT / "docs/start/examples.md").read_text(encoding="utf-8"), {}
+    for program, grants in re.findall(rf"^\| `{example}\.(\w+)` .* `(--grant .*)` \|$", page, re.MULTILINE):
+        assert not await asyncio.to_thread(trimaran, ["keys", "create", *grants.split()])
+        keys[program] = created_key(capsys.readouterr().out)
+    return keys
+
+
+def declaration_warnings(directory: Path, example: str) -> list[str]:
+    """Return the lines of an example's logs that name a missing right, or a command that applies a declaration."""
+    lines = [line for log in directory.glob(f"{example}.*.log") for line in log.read_text().splitlines()]
+    assert lines
+    return [line for line in lines if re.search(r"access key|\btrimaran \w", line)]
+
+
 Start = Callable[..., "subprocess.Popen[bytes]"]
 
 
@@ -40,10 +102,10 @@ def start(tmp_path: Path) -> Iterator[Start]:
     """Return a function that starts an example program. All programs are killed after the test."""
     with contextlib.ExitStack() as stack:
 
-        def run(program: str, *arguments: object) -> subprocess.Popen[bytes]:
+        def run(program: str, *arguments: object, key: str = "") -> subprocess.Popen[bytes]:
             argv = [sys.executable, "-m", f"examples.{program}", *map(str, arguments)]
             log = stack.enter_context((tmp_path / f"{program}.log").open("ab"))
-            process = subprocess.Popen(argv, cwd=ROOT, stdout=log, stderr=log)
+            process = subprocess.Popen(argv, cwd=ROOT, env=os.environ | {"TRIMARAN_KEY": key}, stdout=log, stderr=log)
             stack.callback(process.wait)
             stack.callback(process.kill)
             return process
@@ -61,11 +123,12 @@ async def test_readme_sample_runs(capsys: pytest.CaptureFixture[str], monkeypatc
 
 @pytest.mark.processes
 async def test_notifications_are_sent_once_when_the_leader_and_the_worker_are_killed(
-    cluster: Cluster, start: Start, tmp_path: Path
+    secured: Cluster, start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    keys = await deploy("notifications", capsys)
     (port,), path = free_ports(1), tmp_path / "outbox.sqlite"
-    start("notifications.app", "--port", port)
-    worker = start("notifications.worker", "--outbox", path)
+    start("notifications.app", "--port", port, key=keys["app"])
+    worker = start("notifications.worker", "--outbox", path, key=keys["worker"])
     feeder = start("notifications.feeder", "--app", f"http://127.0.0.1:{port}", "--outbox", path, "--count", 6000)
     outbox = Outbox(path)
 
@@ -77,23 +140,25 @@ async def test_notifications_are_sent_once_when_the_leader_and_the_worker_are_ki
 
     await eventually(some_are_sent, "notifications are sent")
     worker.kill()
-    cluster.nodes[await cluster.leader()].kill()
-    start("notifications.worker", "--outbox", path)
+    secured.nodes[await secured.leader()].kill()
+    start("notifications.worker", "--outbox", path, key=keys["worker"])
     await eventually(fed, "the feeder has checked everything", 90)
     assert feeder.returncode == 0, (tmp_path / "notifications.feeder.log").read_text()
     assert outbox.count() == 6000
     outbox.close()
+    assert declaration_warnings(tmp_path, "notifications") == []
 
 
 @pytest.mark.processes
 @pytest.mark.extended
 async def test_orders_are_paid_once_when_the_leader_and_payments_are_killed(
-    cluster: Cluster, start: Start, tmp_path: Path
+    secured: Cluster, start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    keys = await deploy("orders", capsys)
     (port,), orders = free_ports(1), 60
     shop = f"http://127.0.0.1:{port}/orders"
-    start("orders.shop", "--port", port, "--data", tmp_path / "shop.sqlite")
-    payments = start("orders.payments", "--ledger", tmp_path / "ledger.sqlite")
+    start("orders.shop", "--port", port, "--data", tmp_path / "shop.sqlite", key=keys["shop"])
+    payments = start("orders.payments", "--ledger", tmp_path / "ledger.sqlite", key=keys["payments"])
 
     async with aiohttp.ClientSession() as http:
 
@@ -118,15 +183,41 @@ async def test_orders_are_paid_once_when_the_leader_and_payments_are_killed(
         await eventually(is_open, "the shop is open")
         numbers = [await order(100 + number) for number in range(orders // 2)]
         payments.kill()
-        cluster.nodes[await cluster.leader()].kill()
+        secured.nodes[await secured.leader()].kill()
         numbers += await asyncio.gather(*(order(100 + number) for number in range(orders // 2, orders)))
         numbers.append(await order(2_000_000))
-        start("orders.payments", "--ledger", tmp_path / "ledger.sqlite")
+        start("orders.payments", "--ledger", tmp_path / "ledger.sqlite", key=keys["payments"])
         await eventually(settled, "every order is settled", 60)
         assert await state(numbers[-1]) == "declined"
 
     ledger = Ledger(tmp_path / "ledger.sqlite")
     assert ledger.total() == (orders + 1, sum(range(100, 100 + orders)))
+    ledger.close()
+    assert declaration_warnings(tmp_path, "orders") == []
+
+
+@pytest.mark.usefixtures("trimaran_client")
+async def test_applications_need_no_definitions_and_no_key_on_a_laptop(tmp_path: Path) -> None:
+    async with (
+        TestClient(TestServer(notifications_app.application())) as app,
+        TestClient(TestServer(orders_shop.application(tmp_path / "shop.sqlite"))) as shop,
+        asyncio.TaskGroup() as group,
+    ):
+        assert (await app.post("/notify", json={"user": "ada", "text": "ahoy"})).status == 202
+        assert (await shop.post("/orders", json={"item": "sloop", "cents": 100})).status == 201
+        outbox, ledger = Outbox(tmp_path / "outbox.sqlite"), Ledger(tmp_path / "ledger.sqlite")
+        workers = [
+            group.create_task(notifications_worker.work(outbox)),
+            group.create_task(orders_payments.work(ledger)),
+        ]
+
+        async def are_done() -> bool:
+            return outbox.count() == 1 and (await (await shop.get("/orders/1")).json())["state"] == "paid"
+
+        await eventually(are_done, "the notification is sent, and the order is paid")
+        for worker in workers:
+            worker.cancel()
+    outbox.close()
     ledger.close()
 
 

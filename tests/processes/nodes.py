@@ -171,9 +171,13 @@ class Cluster:
         node = self.nodes[name] = Node(name, directory / name, directory / f"{name}.log", http, raft, peers, self.extra)
         return node
 
+    def new_session(self, timeout: aiohttp.ClientTimeout) -> aiohttp.ClientSession:
+        """Return the session for `call`. A subclass can add a CA or a key."""
+        return aiohttp.ClientSession(timeout=timeout)
+
     async def __aenter__(self) -> Cluster:
         timeout = aiohttp.ClientTimeout(total=self.request_timeout_s, sock_connect=self.request_timeout_s / 5)
-        self.http = aiohttp.ClientSession(timeout=timeout)
+        self.http = self.new_session(timeout)
         for node in self.nodes.values():
             node.start()
         try:
