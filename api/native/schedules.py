@@ -347,9 +347,10 @@ async def _check_creator_may_still_send(request: web.Request, name: str) -> None
     if grant.allows(Need(Right.ADMINISTER)):
         return
     schedule = (await submit(request, GetSchedule(name), is_counted=True)).outcome.schedule
-    need = grant.missing(PutSchedule(name, schedule.plan))
-    if need is not None and schedule.plan.paused and schedule.owner == grant.owner:
-        raise forbidden(grant, need)
+    if schedule.plan.paused and schedule.owner == grant.owner:
+        for need in PutSchedule(name, schedule.plan).required_rights():
+            if not grant.allows(need):
+                raise forbidden(grant, need)
 
 
 async def delete_schedule(request: web.Request) -> web.Response:

@@ -62,7 +62,7 @@ async def test_submitter_checks_rights_then_rates_and_restricts_to_the_key(node)
     with pytest.raises(Problem, match="role producer on the queue other"):
         producer.require(Need(Right.SEND, "other"))
     for each in (producer, producer.already_counted()):
-        with pytest.raises(Problem, match="right to receive on q"):
+        with pytest.raises(Problem, match="role consumer on the queue q"):
             await each.submit(None, RECEIVE, b"", None)
         await each.submit(None, SEND, b"", None)
     with pytest.raises(Problem, match="quota of q"):
