@@ -75,8 +75,7 @@ async def test_https_is_verified_through_a_tunnel_and_the_endpoint_sees_no_proxy
     async with receiver(tls=tls) as hook, tunnels(URL(hook.url).port) as (url, heads):
         proxy = read_proxy(url, credentials)
         assert (await post(hook.url, proxy=proxy)).reason.startswith("the certificate was rejected")
-        trusting = ssl.create_default_context(cafile=place.directory / CA_CERT)
-        monkeypatch.setattr("aiohttp.connector._SSL_CONTEXT_VERIFIED", trusting)
+        monkeypatch.setenv("SSL_CERT_FILE", str(place.directory / CA_CERT))
         assert (await post(hook.url, proxy=proxy)).kind is Kind.DELIVERED
     assert all(each.startswith("CONNECT 127.0.0.1:") and basic("ada", "pä:ss") in each for each in heads)
     assert (len(heads), "Proxy-Authorization" in hook.posts[0].headers) == (2, False)

@@ -265,4 +265,4 @@ async def test_consumers_start_while_the_disks_are_full(app, monkeypatch, caplog
                 await change
         app.task(every=60, name="new")(lambda: None)
         await client.run_until_idle()
-    assert (runs, "could not store the schedules" in caplog.text) == ([1], True)
+    assert (runs, "schedule tasks-new is missing" in caplog.text) == ([1], True)

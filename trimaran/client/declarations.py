@@ -22,7 +22,7 @@ NESTED_DEFAULTS: dict[str, dict[str, Any]] = {
 def differences(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> dict[str, Any]:
     """Return the change that gives a queue the declared settings. It keeps the tags that are not declared."""
     change = {name: value for name, value in declared.items() if not _has(name, stored.get(name), value)}
-    if "tags" in change:
+    if change.get("tags"):
         change["tags"] = {**stored.get("tags", {}), **change["tags"]}
     return change
 

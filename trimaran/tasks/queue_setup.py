@@ -39,6 +39,9 @@ class Application(Protocol):
     attempt_limits: dict[str, AttemptLimits]
     logged_warnings: set[str]
 
+    async def create_queue(self, queue: AsyncQueue[Any]) -> None:
+        """Call `set_up_queue`. A subclass may do something else."""
+
 
 def dead_letter_queues(app: Application) -> dict[str, str]:
     """Return the queues that receive dead letters, each with one of the queues whose dead letters it receives."""
@@ -96,7 +99,7 @@ async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Se
     names = []
     for name in chosen or worker_queues(app):
         try:
-            await set_up_queue(app, client.queue(name, str))
+            await app.create_queue(client.queue(name, str))
         except (AccessDenied, NotFound) as refusal:
             if chosen or refusal.status == 401 or not is_unused_default(app, name):
                 raise
