@@ -19,19 +19,22 @@ from functools import lru_cache, partial
 from typing import Any
 from uuid import uuid4
 
+import kombu
 from kombu.entity import TRANSIENT_DELIVERY_MODE
 from kombu.transport import TRANSPORT_ALIASES, virtual
 from kombu.utils.json import loads
 
 import trimaran
-from trimaran import APIError, AsyncMessage, Client, NotFound, TrimaranError, Unavailable
+from trimaran import AccessDenied, APIError, AsyncMessage, Client, NotFound, TrimaranError, Unavailable
 from trimaran.adapters.amqp_arguments import warn_ignored
 from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, COMPRESSED, encode, send_options
 from trimaran.adapters.kombu_options import url_parts, warn_about_options
 from trimaran.adapters.kombu_publisher import Publisher
 from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
+from trimaran.adapters.kombu_waker import HubWaker
 from trimaran.adapters.kombu_worker import adapt_worker
 from trimaran.adapters.queue_rules import warn_celery_about_rules
+from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
 from trimaran.client.names import sanitize_name
@@ -83,6 +86,8 @@ class Channel(Topology):
         """Internal: the receipts whose acks may wait: Celery's late acks, and those of `rpc://` results."""
         self._ack_timer: Future[None] | None = None
         self._acked_s = self._settings_checked_s = float("-inf")
+        self._priority_refused_s: dict[str, float] = {}
+        """When each queue last refused a priority."""
 
     def close(self) -> None:
         """Cancel the consumers, and release all unsettled messages."""
@@ -107,11 +112,25 @@ class Channel(Topology):
             self._publish(body, exchange, routing_key, options, is_transient and "task" not in message["headers"])
             return
         try:
-            self._queue(routing_key).send(body, **options)
+            self._send(routing_key, body, options, has_own_priority=bool(self._get_message_priority(message)))
         except NotFound:
             is_late_reply = message["properties"].get("correlation_id") and REPLY_QUEUE.fullmatch(routing_key)
             if not is_transient and (not is_late_reply or "task" in message["headers"]):
                 raise
+
+    def _send(self, queue: str, body: str, options: Options, *, has_own_priority: bool) -> None:
+        """Send to a queue. If it has no priorities, omit the one that `lowest_first` gives to a message without any."""
+        if "priority" in options and not has_own_priority:
+            if time.monotonic() - self._priority_refused_s.get(queue, float("-inf")) > SETTINGS_CHECK_INTERVAL_S:
+                try:
+                    self._queue(queue).send(body, **options)
+                    return
+                except APIError as rejection:
+                    if rejection.error_type != "priority-not-allowed":
+                        raise
+                self._priority_refused_s[queue] = time.monotonic()
+            del options["priority"]
+        self._queue(queue).send(body, **options)
 
     def _publish(self, body: str, exchange: str, routing_key: str, options: Options, is_transient: bool) -> None:
         """Publish to an exchange. A worker's own events and control replies are only buffered."""
@@ -226,6 +245,16 @@ class Channel(Topology):
             LOOP.start(self._prefetcher.resume())
         return count
 
+    def consumed_queues(self) -> list[str]:
+        """Internal: return the cluster's names of the queues that this channel consumes."""
+        return [self._queue(queue).name for queue in self._consumers.values()]
+
+    def deliver_cancelled(self, queue: str, payload: dict[str, Any]) -> None:
+        """Internal: pass on a message that has been deleted from one of those queues. Settling it has no effect."""
+        if queue in self.consumed_queues():
+            _, callback, _ = self._callbacks[queue]
+            callback(self.Message(payload, channel=self))
+
     def _to_kombu(self, message: AsyncMessage[str], no_ack: bool, whole: str | None = None) -> Any:
         """Convert a message to kombu's class. A message in another format is dead-lettered, and None is returned."""
         try:
@@ -336,7 +365,7 @@ class Transport(virtual.Transport, Aliased):
         self._process = os.getpid()
         self._wakeup = Event()
         self._error: Exception | None = None
-        self._hub: Any = None
+        self._waker: HubWaker | None = None
 
     def _node_url(self, host: str | None, port: int | None) -> str:
         host = f"[{host}]" if host and ":" in host else host
@@ -358,6 +387,11 @@ class Transport(virtual.Transport, Aliased):
             nodes = client.core.nodes
             try:
                 LOOP.run(nodes.request("GET", "/v1/cluster", response_timeout_s=PROBE_TIMEOUT_S))
+            except AccessDenied as denial:
+                if denial.problem.get("subtype") != "key-required":
+                    raise
+                remedy = "Put an access key in the broker URL: trimaran://ID:SECRET@HOST:PORT"
+                raise AccessDenied(denial.status, denial.problem | {"remedy": remedy}) from None
             except Unavailable:  # The nodes may only be slow. kombu's retries give each of them a turn.
                 with Client(self.cluster.core.nodes.urls[0], retry_timeout=0, **self._credentials) as first:
                     first.request("GET", "/v1/cluster")
@@ -379,8 +413,11 @@ class Transport(virtual.Transport, Aliased):
                     channel.discard(queue)
         self.publisher.flush()
         super().close_connection(connection)
-        self._hub = self._error = None
+        waker = self._waker
+        self._waker = self._error = None
         if self.belongs_to_this_process:
+            if waker is not None:
+                waker.close()
             self.cluster.close()
 
     def drain_events(self, connection: Transport, timeout: float | None = None) -> None:
@@ -399,13 +436,16 @@ class Transport(virtual.Transport, Aliased):
         """Internal: wake `drain_events`, because messages have arrived or fetching has failed with `error`."""
         self._error = self._error or error
         self._wakeup.set()
-        if self._hub is not None:
-            self._hub.call_soon(self._deliver_all)
+        if (waker := self._waker) is not None:
+            waker.wake()
 
     def register_with_event_loop(self, connection: Transport, loop: Any) -> None:
         """Deliver messages on kombu's event loop from now on, as Celery workers require."""
-        self._hub = loop
-        loop.call_soon(self._deliver_all)
+        previous = self._waker
+        self._waker = HubWaker(loop, self._deliver_all)
+        if previous is not None:
+            previous.close()
+        self._waker.wake()
 
     def _deliver_all(self) -> None:
         with suppress(TimeoutError):
@@ -413,4 +453,5 @@ class Transport(virtual.Transport, Aliased):
                 self.drain_events(self, timeout=0)
 
 
+warn_if_too_old(kombu)
 TRANSPORT_ALIASES["trimaran"] = "trimaran.kombu:Transport"

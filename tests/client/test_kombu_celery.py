@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import re
 import socket
 import subprocess
 import sys
+from ast import literal_eval
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -26,9 +28,10 @@ from tests.api.keys import keyed_gateway, make_granted_key
 from tests.api.test_grants import ADMIN
 from tests.aws.callers import KEY_ID, SECRET
 from tests.client import test_kombu
+from tests.client.pages import read_page
 from tests.client.test_kombu import TIMEOUT_S, queue_names
 from tests.waiting import eventually_blocking
-from trimaran import Full, Unavailable
+from trimaran import AccessDenied, Full, Unavailable
 from trimaran.adapters.amqp_arguments import warn_once
 
 cluster = test_kombu.cluster
@@ -294,6 +297,44 @@ def test_priority_order_is_chosen_or_warned_about(app, scenario, caplog, order, 
         app.send_task("greet", priority=priority)
     assert [each.properties["priority"] for each in iter(Queue("celery")(scenario.connection).get, None)] == expected
     assert (caplog.text.count("priority_order"), caplog.text.count("above 9")) == (order is None, 1)
+
+
+def test_lowest_first_sends_a_task_without_a_priority_to_a_queue_without_priorities(app, cluster, monkeypatch):
+    app.conf.broker_transport_options = {"priority_order": "lowest_first"}
+    queue = cluster.queue("celery").create(fair=True)
+    for priority in (None, 0):
+        app.send_task("greet", priority=priority)
+    with pytest.raises(OperationalError, match="Omit the priority"):
+        app.send_task("greet", priority=3, retry_policy={"max_retries": 0})
+    assert queue.info()["ready"] == 2
+
+    monkeypatch.setattr("trimaran.kombu.SETTINGS_CHECK_INTERVAL_S", 0)
+    queue.delete()
+    queue.create()
+    app.send_task("greet")
+    assert [message["priority"] for message in queue.peek()] == [9]
+
+
+def test_waiting_task_outlasts_14_days_with_the_manuals_queue_arguments(app, cluster):
+    (arguments,) = re.findall(r'`queue_arguments=({"retention".*?})`', read_page("celery.md"))
+    app.conf.task_queues = [Queue("celery"), Queue("kept", routing_key="kept", queue_arguments=literal_eval(arguments))]
+    for queue in ("celery", "kept"):
+        app.send_task("greet", queue=queue)
+    cluster.advance_time(14 * 86400 + 60)
+    eventually_blocking(lambda: [cluster.queue(name).info()["ready"] for name in ("celery", "kept")] == [0, 1])
+
+
+async def test_missing_key_is_asked_for_in_the_broker_url():
+    def check(port):
+        with (
+            Connection(f"trimaran://127.0.0.1:{port}") as connection,
+            pytest.raises(AccessDenied, match="trimaran://ID:SECRET@"),
+        ):
+            connection.transport.establish_connection()
+
+    async with keyed_gateway() as node:
+        make_granted_key(node, ADMIN, SECRET, "admin:*")
+        await asyncio.to_thread(check, node.port)
 
 
 @pytest.mark.parametrize("options", [{}, {"revoke_expired": True}])

@@ -53,6 +53,11 @@ def send_options(message: dict[str, Any], priority: int, transport_options: dict
     if eta := headers.get("eta"):
         due = datetime.fromisoformat(eta)
         options["at"] = due if due.tzinfo else due.replace(tzinfo=UTC)
-    if "task" in headers and len(str(headers.get("id", "")).encode()) in range(1, KEY_BYTES_MAX + 1):
-        options["key"] = str(headers["id"])
+    if "task" in headers and (key := task_key(headers.get("id", ""))):
+        options["key"] = key
     return options
+
+
+def task_key(task_id: object) -> str:
+    """Return the key of a task's messages, or an empty string if the id is too long for one."""
+    return str(task_id) if len(str(task_id).encode()) <= KEY_BYTES_MAX else ""

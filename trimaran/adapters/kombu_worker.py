@@ -1,9 +1,12 @@
-"""Adapts Celery's worker: its acks, its failures, and mingle, in which a new worker learns which tasks are revoked."""
+"""Adapts Celery's worker: its acks, its failures, its revocations, and mingle, in which a new worker learns of them."""
 
 import logging
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import Any
+
+from trimaran.adapters.kombu_revocations import Revocations
+from trimaran.adapters.versions import warn_if_too_old
 
 REPLY_TIMEOUT_S = 3.0
 HELLO_IDS_MAX = 20_000
@@ -14,6 +17,7 @@ log = logging.getLogger("trimaran")
 @cache
 def adapt_worker() -> None:
     """Enable mingle, which Celery limits to the transports that it knows, pass on tracebacks, and batch late acks."""
+    import celery
     from celery.concurrency.prefork import TaskPool
     from celery.signals import task_received
     from celery.worker.consumer.mingle import Mingle
@@ -30,13 +34,41 @@ def adapt_worker() -> None:
             with suppress(AttributeError):
                 request.message.channel.deferrable.add(request.message.delivery_tag)
 
+    warn_if_too_old(celery)
     task_received.connect(on_received, weak=False)
     usual_on_failure, Request.on_failure = Request.on_failure, on_failure
+    _watch_revocations()
     usual = Mingle.send_hello
     Mingle.compatible_transports = {*Mingle.compatible_transports, "trimaran"}
     Mingle.send_hello = lambda step, consumer: (
         _send_hello(consumer) if consumer.connection.transport.driver_type == "trimaran" else usual(step, consumer)
     )
+
+
+def _watch_revocations() -> None:
+    """Cancel the delayed tasks whose revocation a worker hears, or has at its start from mingle or its state file."""
+    from celery.signals import worker_ready
+    from celery.worker.control import Panel
+    from kombu.utils.functional import maybe_list
+
+    revocations_of = cache(Revocations)
+
+    def cancel(consumer: Any, task_ids: Any) -> None:
+        if consumer.connection is not None and consumer.connection.transport.driver_type == "trimaran":
+            revocations_of(consumer).add(task_ids)
+
+    def on_ready(sender: Any, **_: Any) -> None:
+        cancel(sender, sender.controller.state.revoked)
+
+    def on_command(usual: Any, state: Any, task_id: Any, **arguments: Any) -> Any:
+        try:
+            return usual(state, task_id=task_id, **arguments)
+        finally:
+            cancel(state.consumer, maybe_list(task_id) or [])
+
+    worker_ready.connect(on_ready, weak=False)
+    for command in ("revoke", "terminate"):
+        Panel.data[command] = partial(on_command, Panel.data[command])
 
 
 def _send_hello(consumer: Any) -> dict[str, Any]:

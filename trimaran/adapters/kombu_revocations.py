@@ -1,0 +1,95 @@
+"""Cancels the delayed messages of revoked Celery tasks, which could otherwise outlast Celery's memory of them.
+
+Celery forgets a revocation after three hours. On Redis, a worker sees a delayed task again within one, and discards it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from kombu.utils.json import loads
+
+from trimaran.adapters.kombu_envelopes import task_key
+from trimaran.client.background import LOOP
+from trimaran.client.errors import AccessDenied, NotFound, TrimaranError, Unavailable
+from trimaran.client.queues import AsyncQueue
+
+RECHECK_AFTER_S = 3600.0
+"""When to look again, for a task that is sent after its revocation, such as a retry or the next step of a chain."""
+log = logging.getLogger("trimaran")
+
+
+class Revocations:
+    """Cancels revoked tasks in the queues of one worker. It works in the background, and outlasts reconnections."""
+
+    def __init__(self, consumer: Any) -> None:
+        self._consumer = consumer
+        self._turn = asyncio.Lock()
+        self._keys: set[str] = set()
+        """The message keys that the next search looks for."""
+        self._queues: set[str] = set()
+        self._create_client: Any = None
+        self._searches: set[asyncio.Task[None]] = set()
+
+    def add(self, task_ids: Iterable[object]) -> None:
+        """Look for these tasks now, and once more later. Call this on the worker's own thread."""
+        tasks = self._consumer.task_consumer
+        if tasks is not None and (keys := set(filter(None, map(task_key, task_ids)))):
+            self._create_client = tasks.channel.connection.create_client
+            LOOP.start(self._add(keys, tasks.channel.consumed_queues()))
+
+    async def _add(self, keys: set[str], queues: list[str]) -> None:
+        self._queues.update(queues)
+        self._schedule(keys)
+        asyncio.get_running_loop().call_later(RECHECK_AFTER_S, self._schedule, keys)
+
+    def _schedule(self, keys: set[str]) -> None:
+        if not self._keys:
+            search = asyncio.create_task(self._search())
+            self._searches.add(search)
+            search.add_done_callback(self._searches.discard)
+        self._keys |= keys
+
+    async def _search(self) -> None:
+        async with self._turn, self._create_client().core as client:
+            keys = self._keys
+            self._keys = set()
+            for name in list(self._queues):
+                try:
+                    await self._search_queue(client.queue(name, str), keys)
+                except NotFound:
+                    self._queues.discard(name)
+                except Unavailable:
+                    await asyncio.sleep(1)
+                    self._schedule(keys)
+                    return
+                except TrimaranError as error:
+                    log.warning("revoked tasks that are delayed in %s may still run: %s", name, error)
+
+    async def _search_queue(self, queue: AsyncQueue[str], keys: set[str]) -> None:
+        if not (await queue.info())["delayed"]:
+            return
+        for key in keys:
+            for found in await queue.find(key):
+                if found["state"] != "delayed":  # It is on its way to a worker, which discards it.
+                    continue
+                try:
+                    with suppress(NotFound):  # Another worker was first.
+                        await queue.cancel(found["message_id"])
+                        self._consumer.call_soon(self._report, queue.name, key, found["body"])
+                except AccessDenied:
+                    log.warning(
+                        "the revoked task %s may still run, because this worker's access key needs the role manager "
+                        "on the queue to cancel it. Run: trimaran message delete %s %s",
+                        key,
+                        queue.name,
+                        found["message_id"],
+                    )
+
+    def _report(self, queue: str, task_id: str, body: str) -> None:
+        """Let Celery discard a cancelled task, and so store its state, fail its chord, and send its event."""
+        tasks = self._consumer.task_consumer
+        if tasks is not None and task_id in self._consumer.controller.state.revoked:
+            tasks.channel.deliver_cancelled(queue, loads(body))
