@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
+import dramatiq
 from dramatiq.broker import Broker, Consumer, MessageProxy
 from dramatiq.common import current_millis
 from dramatiq.errors import ConnectionClosed, DecodeError, QueueJoinTimeout
@@ -26,6 +27,7 @@ from dramatiq.worker import QUEUE_PREFETCH
 from trimaran.adapters.broker_arguments import message_options, translate_arguments
 from trimaran.adapters.intake import Intake
 from trimaran.adapters.payloads import from_body, from_note, not_stored, to_body, to_note
+from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.background import LOOP, in_background
 from trimaran.client.blocking import Client, Queue
 from trimaran.client.credentials import TemporaryKey
@@ -40,6 +42,7 @@ POLL_S = 0.1
 ACK_INTERVAL_S = 0.005
 """While tasks finish in quick succession, their acks are collected for this long."""
 log = logging.getLogger("trimaran")
+warn_if_too_old(dramatiq)
 
 
 class TrimaranBroker(Broker):

@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import quote
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
+import taskiq
 from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessage, TaskiqResult
 from taskiq.depends.progress_tracker import TaskProgress
 
@@ -22,6 +23,7 @@ from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.broker_arguments import message_options, translate_arguments
 from trimaran.adapters.intake import Intake
 from trimaran.adapters.payloads import from_body, not_stored, to_body, to_note
+from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
 from trimaran.client.credentials import TemporaryKey
@@ -32,6 +34,7 @@ from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
 
 preload()
+warn_if_too_old(taskiq)
 
 PREFETCH = 20
 """How many tasks a worker fetches ahead while tasks are long. Fetching singly costs a disk write before each task."""

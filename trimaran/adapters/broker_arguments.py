@@ -17,7 +17,7 @@ REMEDIES = {
     ),
     "username|login|password|credential.*|auth": 'Use key="ID:SECRET"',
     "ssl.*|ca(file|path|data)|certfile|keyfile|no_verify_ssl": "Use https:// URLs, and ca= for a private CA",
-    "heartbeat_timeout|idle_timeout|unacknowledged_.*": "Set the queue's lease_ms",
+    "heartbeat_timeout|idle_timeout|requeue_deadline|unacknowledged_.*": "Set the queue's lease_ms",
     "(dramatiq_)?dead_message_ttl|dead_letter_queue": "Give the queue a dead_letter_queue with its own retention_ms",
     "maxlen|approximate": "Set the queue's messages_max and overflow",
     "max_priority": "Every queue has the priorities 0 to 9",

@@ -1,0 +1,46 @@
+"""The oldest supported releases of the task frameworks: the extras, the manual and the warnings agree."""
+
+import subprocess
+import sys
+import tomllib
+from types import SimpleNamespace
+
+import pytest
+
+from tests.client.pages import read_page
+from tests.manual.pages import ROOT
+from trimaran.adapters.amqp_arguments import warn_once
+from trimaran.adapters.versions import OLDEST, warn_if_too_old
+
+ADAPTERS = {
+    "celery": ("celery.md", "import trimaran.kombu; trimaran.kombu.adapt_worker()"),
+    "django-tasks": ("django.md", "import trimaran.adapters.django_api"),
+    "dramatiq": ("dramatiq.md", "import trimaran.dramatiq"),
+    "kombu": ("celery.md", "import trimaran.kombu"),
+    "taskiq": ("taskiq.md", "import trimaran.taskiq"),
+}
+
+
+def test_oldest_frameworks_are_those_of_the_extras_and_the_manual():
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    for name, version in OLDEST.items():
+        assert name == "celery" or [f"{name}>={version}"] in extras.values()
+        assert f"{name} {version}" in read_page(ADAPTERS[name][0]).lower()
+
+
+@pytest.mark.parametrize(("version", "warns"), [("0.11.9", True), ("0.11.10", False), ("1.0rc1", False), ("", False)])
+def test_oldest_framework_is_compared_by_its_numbers(caplog, version, warns):
+    warn_once.cache_clear()
+    warn_if_too_old(SimpleNamespace(__name__="taskiq", __version__=version))
+    assert bool(caplog.messages) == warns
+
+
+@pytest.mark.extended
+def test_each_adapter_warns_of_a_framework_that_is_too_old():
+    modules = [name.replace("-", "_") for name in ADAPTERS]
+    lines = ["from django.conf import settings; settings.configure()"]
+    lines += [f"import {module}; {module}.__version__ = '0.1'" for module in modules]
+    lines += [start for _, start in ADAPTERS.values()]
+    done = subprocess.run([sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True, check=True)
+    for name, version in OLDEST.items():
+        assert f"needs {name} {version} or later, but 0.1 is installed" in done.stderr
