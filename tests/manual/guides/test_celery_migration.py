@@ -15,6 +15,7 @@ from urllib.request import urlopen
 import pytest
 from celery import Celery
 from kombu import Exchange, Queue
+from redis import Redis
 
 import trimaran.kombu  # noqa: F401
 from tests.client.pages import read_page
@@ -55,7 +56,7 @@ sentry_sdk.init("http://key@{address}/1", transport=Journal)
 
 
 def localized(text, client):
-    return re.sub(r"10\.0\.0\.\d:7700", urlsplit(client.url).netloc, text)
+    return re.sub(r"(ID:SECRET@)?10\.0\.0\.\d:7700", urlsplit(client.url).netloc, text)
 
 
 @pytest.fixture(autouse=True)
@@ -133,7 +134,7 @@ def test_backlog_moves_with_its_ids_etas_and_priorities(request, programs, clien
         old.send("pickled", serializer="pickle", compression="zlib", expires=3600, **mail)
         old.send("retried", 1, countdown=0.1, **mail)
         _, script, _, *names = shlex.split(blocks(PAGE, "sh", "Backlog")[0])
-        programs.run(script, url, *names)
+        assert programs.run(script, url, *names) == "tasks moved from celery to celery: 4\n"
         programs.run(script, url, "mail.out", "mail.out")
         assert "left in celery: too large: " in programs.errors
         assert [json.loads(message.body)[0] == [large] for message in old.take_all("celery")] == [True]
@@ -146,6 +147,21 @@ def test_backlog_moves_with_its_ids_etas_and_priorities(request, programs, clien
     assert ran.index("high") < ran.index("middle") < ran.index("low")
     assert [message["state"] for message in staging.find("tomorrow")] == ["delayed"]
     assert (staging.info()["settings"], staging.info()["delayed"], production.info()["ready"]) == (settings, 2, 1)
+
+
+def test_backlog_check_finds_the_tasks_that_need_the_old_transport_options(programs, client, redis_url):
+    options = {"priority_steps": list(range(10)), "sep": ":"}
+    with application(redis_url, broker_transport_options=options) as old:
+        for priority in range(10):
+            old.send(str(priority), priority=priority)
+    (check,) = re.findall(r"`(SCAN .*?)`", read_page(PAGE))
+    script = programs.folder / "move_tasks.py"
+    with Redis.from_url(redis_url) as redis:
+        for moved, lists in ((1, 9), (9, 0)):
+            assert programs.run(script.name, redis_url, "celery", "celery").endswith(f": {moved}\n")
+            assert len(redis.execute_command(*check.split())[1]) == lists
+            script.write_text(script.read_text().replace("old_options = {}", f"old_options = {options}"))
+    assert client.queue("staging-celery").info()["ready"] == 10
 
 
 def test_rabbitmq_bridge_sets_celery_tasks_aside_from_where_they_can_be_moved(amqp_url, programs, client):
