@@ -21,6 +21,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests import programs
+from tests.client import oldest_celery
 from tests.clients import npm, suites
 from tests.containers import bootstrap, docker, trees
 from tests.outbox import oldest
@@ -28,7 +29,12 @@ from tests.terraform import tools as terraform
 
 LOCK = Path(__file__).parents[1] / "requirements.lock"
 COMMAND_TIMEOUT_S = 900
-EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", "sqlalchemy", *suites.FILES)
+OLDEST = {
+    "sqlalchemy": (oldest.PLACE, {f"sqlalchemy=={oldest.VERSION}": oldest.SHA256}),
+    "celery": (oldest_celery.PLACE, oldest_celery.WHEELS),
+}
+"""The oldest supported releases of libraries: the folder of each, and its wheels with their hashes."""
+EVERYTHING = (*programs.SYSTEM, *programs.UNPACKED, *programs.CONDA, "javascript", *OLDEST, *suites.FILES)
 """The names of all that `make test-extended` needs."""
 COMPILED_PACKAGE = re.compile(r"^Inst (\S+) .*\[(?!all\])\w+\]\)", re.MULTILINE)
 """Matches a package in apt's plan, unless it is for all processors. Those hold service scripts and web pages."""
@@ -139,12 +145,12 @@ def download_suite(package: str) -> None:
                 target.write_bytes(source.extractfile(f"{package}-{version(package)}/{file}").read())
 
 
-def install_oldest_sqlalchemy() -> None:
+def install_wheels(place: Path, wheels: dict[str, str]) -> None:
     with TemporaryDirectory() as scratch:
         wanted = Path(scratch, "wanted.txt")
-        wanted.write_text(f"sqlalchemy=={oldest.VERSION} --hash=sha256:{oldest.SHA256}")
+        wanted.write_text("\n".join(f"{wheel} --hash=sha256:{digest}" for wheel, digest in wheels.items()))
         options = ("--no-deps", "--only-binary", ":all:", "--platform", "any", "--require-hashes")
-        run(sys.executable, "-m", "pip", "install", *options, "--requirement", wanted, "--target", oldest.PLACE)
+        run(sys.executable, "-m", "pip", "install", *options, "--requirement", wanted, "--target", place)
 
 
 def requires(program: str) -> str:
@@ -181,9 +187,10 @@ def plan(names: Collection[str]) -> list[Step]:
         if package in names and not all(suites.place(package, file).exists() for file in files):
             description = f"the tests of {package}: from PyPI, into {os.path.relpath(suites.HOME)}"
             steps.append(Step(description, partial(download_suite, package), ""))
-    if "sqlalchemy" in names and not oldest.PLACE.exists():
-        description = f"SQLAlchemy {oldest.VERSION}: from PyPI, into {os.path.relpath(oldest.PLACE)}"
-        steps.append(Step(description, install_oldest_sqlalchemy, ""))
+    for library, (place, wheels) in OLDEST.items():
+        if library in names and not place.exists():
+            description = f"{', '.join(wheels)}: from PyPI, into {os.path.relpath(place)}"
+            steps.append(Step(description, partial(install_wheels, place, wheels), ""))
     if "terraform" in names and terraform.find_tools() is None:
         description = f"{', '.join(terraform.PACKAGES)}: from conda-forge, into {os.path.relpath(terraform.PREFIX)}"
         action = partial(install_from_conda, terraform.PREFIX, *terraform.PACKAGES)

@@ -6,6 +6,7 @@
   requires micromamba.
 - The test suites of kombu and dramatiq: in `.venv/share/`.
 - The oldest SQLAlchemy that the outbox supports: in `.venv/sqlalchemy-2.0.0/`.
+- The oldest Celery and kombu that the transport supports: in `.venv/celery-5.4.0/`.
 - The AWS SDK for JavaScript, oidc-provider, axe, Redocly, openapi-typescript: in `tests/clients/npm/`. This requires
   Node.js 20 and npm.
 - TypeScript, ESLint, Prettier, OpenTelemetry for Node.js: in `clients/typescript/`. This requires Node.js 20 and npm.
