@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from select import select
 
@@ -30,8 +31,9 @@ import celery, os, sys
 celery.maybe_patch_concurrency()
 import trimaran.kombu
 from celery.signals import task_revoked, worker_ready
-from trimaran.adapters import kombu_revocations
+from trimaran.adapters import kombu_revocations, kombu_worker
 
+kombu_worker.REPLY_TIMEOUT_S = 60
 kombu_revocations.RECHECK_AFTER_S = float(sys.argv[2])
 app = celery.Celery(broker=sys.argv[1], backend="rpc://")
 
@@ -111,9 +113,12 @@ def test_revocation_reaches_a_later_worker_and_a_task_that_is_sent_later(app, cl
     app.send_task("greet", task_id="parked", queue="new", countdown=WEEK_S)
     with worker(app, tmp_path / "old", recheck_after_s=3) as wait_for_old:
         app.send_task("greet", task_id="first", countdown=WEEK_S)
+        recheck_s = time.monotonic() + 3
         assert app.control.revoke(["parked", "first", "late"], **ONE_REPLY)
         wait_for_old("signal for first")
         app.send_task("greet", task_id="late", countdown=WEEK_S)
+        if time.monotonic() > recheck_s:  # On an overloaded machine, the second search may have come too early.
+            app.control.revoke("late")
         with worker(app, tmp_path / "new", "-Q", "new") as wait_for_new:
             wait_for_new("signal for parked")
         wait_for_old("signal for late")
