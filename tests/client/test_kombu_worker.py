@@ -98,11 +98,12 @@ def test_revocation_cancels_a_delayed_task_and_reports_it(app, cluster, tmp_path
     with worker(app, tmp_path / "log", "--pool", pool) as wait_for:
         eventually_blocking(lambda: app.control.ping(limit=1))  # With gevent, it hears commands only after it is ready.
         revoked, terminated, kept = (app.send_task("greet", countdown=WEEK_S) for _ in range(3))
+        cluster.queue("celery", str).send("of another producer", key=revoked.id, delay=WEEK_S)
         revoked.revoke()
         app.control.broadcast("terminate", {"signal": "TERM", "task_id": [terminated.id]})
         for task in (revoked, terminated):
             wait_for(f"signal for {task.id}")
-        assert delayed(cluster) == [kept.id]
+        assert delayed(cluster) == [kept.id, revoked.id]
         eventually_blocking(lambda: revoked.state == "REVOKED")
         assert app.send_task("greet").get(WAIT_TIMEOUT_S) == "ahoy"
 
@@ -111,10 +112,11 @@ def test_revocation_cancels_a_delayed_task_and_reports_it(app, cluster, tmp_path
 @pytest.mark.processes
 def test_revocation_reaches_a_later_worker_and_a_task_that_is_sent_later(app, cluster, tmp_path):
     app.send_task("greet", task_id="parked", queue="new", countdown=WEEK_S)
+    app.send_task("greet", task_id="elsewhere", queue="added", countdown=WEEK_S)
     with worker(app, tmp_path / "old", recheck_after_s=3) as wait_for_old:
         app.send_task("greet", task_id="first", countdown=WEEK_S)
         recheck_s = time.monotonic() + 3
-        assert app.control.revoke(["parked", "first", "late"], **ONE_REPLY)
+        assert app.control.revoke(["parked", "elsewhere", "first", "late"], **ONE_REPLY)
         wait_for_old("signal for first")
         app.send_task("greet", task_id="late", countdown=WEEK_S)
         if time.monotonic() > recheck_s:  # On an overloaded machine, the second search may have come too early.
@@ -122,6 +124,8 @@ def test_revocation_reaches_a_later_worker_and_a_task_that_is_sent_later(app, cl
         with worker(app, tmp_path / "new", "-Q", "new") as wait_for_new:
             wait_for_new("signal for parked")
         wait_for_old("signal for late")
+        app.control.add_consumer("added")
+        wait_for_old("signal for elsewhere")
     assert delayed(cluster) == delayed(cluster, "new") == []
 
 

@@ -75,10 +75,12 @@ class Revocations:
             for found in await queue.find(key):
                 if found["state"] != "delayed":  # It is on its way to a worker, which discards it.
                     continue
+                if (payload := _task_payload(found, key)) is None:
+                    continue
                 try:
                     with suppress(NotFound):  # Another worker was first.
                         await queue.cancel(found["message_id"])
-                        self._consumer.call_soon(self._report, queue.name, key, found["body"])
+                        self._consumer.call_soon(self._report, queue.name, key, payload)
                 except AccessDenied:
                     log.warning(
                         "the revoked task %s may still run, because this worker's access key needs the role manager "
@@ -88,8 +90,17 @@ class Revocations:
                         found["message_id"],
                     )
 
-    def _report(self, queue: str, task_id: str, body: str) -> None:
+    def _report(self, queue: str, task_id: str, payload: dict[str, Any]) -> None:
         """Let Celery discard a cancelled task, and so store its state, fail its chord, and send its event."""
         tasks = self._consumer.task_consumer
         if tasks is not None and task_id in self._consumer.controller.state.revoked:
-            tasks.channel.deliver_cancelled(queue, loads(body))
+            tasks.channel.deliver_cancelled(queue, payload)
+
+
+def _task_payload(message: dict[str, Any], task_id: str) -> dict[str, Any] | None:
+    """Decode a listed message if it is this task. Another producer's message may have the same key."""
+    with suppress(ValueError, TypeError, KeyError):
+        payload: dict[str, Any] = loads(message["body"])
+        if task_key(payload["headers"]["id"]) == task_id:
+            return payload
+    return None

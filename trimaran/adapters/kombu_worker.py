@@ -46,8 +46,9 @@ def adapt_worker() -> None:
 
 
 def _watch_revocations() -> None:
-    """Cancel the delayed tasks whose revocation a worker hears, or has at its start from mingle or its state file."""
+    """Cancel the delayed tasks whose revocation a worker hears, or knows when it begins to consume a queue."""
     from celery.signals import worker_ready
+    from celery.worker.consumer import Consumer
     from celery.worker.control import Panel
     from kombu.utils.functional import maybe_list
 
@@ -66,7 +67,13 @@ def _watch_revocations() -> None:
         finally:
             cancel(state.consumer, maybe_list(task_id) or [])
 
+    def add_task_queue(consumer: Any, *arguments: Any, **options: Any) -> None:
+        usual_add_task_queue(consumer, *arguments, **options)
+        on_ready(consumer)
+
     worker_ready.connect(on_ready, weak=False)
+    usual_add_task_queue = Consumer.add_task_queue
+    Consumer.add_task_queue = add_task_queue
     for command in ("revoke", "terminate"):
         Panel.data[command] = partial(on_command, Panel.data[command])
 
