@@ -3,11 +3,11 @@
 import asyncio
 import io
 import json
+import re
 import sys
 from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -285,12 +285,11 @@ def test_access_keys_are_created_used_and_revoked(
         assert "trusts them all" in err
     finally:
         with monkeypatch.context() as terminal:
-            terminal.setattr("sys.stdout.isatty", lambda: True)
-            terminal.setattr("trimaran.cli.keys.sys", SimpleNamespace(stdin=sys.stdout, stdout=sys.stdout))
-            unconfirmed = trimaran("keys", "revoke", admin)
-        code, out, err = trimaran("keys", "revoke", admin)
+            terminal.setattr("sys.stderr.isatty", lambda: True)
+            terminal.setattr("trimaran.cli.terminal.prompt.CANCEL_WAIT_S", 0)
+            code, out, err = trimaran("keys", "revoke", admin)
         assert (code, out) == (0, f"key {admin} is revoked\n")
-    assert "This is the last key" in unconfirmed[2]
+    assert re.search("This is the last key.*Ctrl-C cancels", err)
     assert "authentication is now off" in err
 
 

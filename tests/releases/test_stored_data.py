@@ -9,7 +9,7 @@ from tests.releases.checkout import RELEASES, checkout, sample
 from tests.releases.data import access, messages, routing, upgrade
 from tests.releases.data.aws import Aws
 from tests.releases.data.session import Session
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("git")]
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
@@ -66,7 +66,8 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, "n1", "n2")
 
         await upgrade.start_working_tree(cluster)
-        assert (await api("GET /v1/cluster"))["level"] == (RELEASES[release].level or LEVEL_MIN)
+        if level := RELEASES[release].level:  # After a migration from format 2, the cluster raises its level itself.
+            assert (await api("GET /v1/cluster"))["level"] == level
         if finish:
             assert losses(before, await read_everything(api, aws)) == []
             await upgrade.finish(api)
