@@ -5,7 +5,6 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -63,15 +62,11 @@ async def doctor_finds(site: Site, machine: Machine, code: str, about: Machine) 
     await until_none(other_problems, f"doctor on {machine.name} reports {code} for {about.name}")
 
 
-async def replicas_agree(site: Site, *, digest_timeout_s: int | None = None) -> None:
+async def replicas_agree(site: Site) -> None:
     """Wait until all replicas of each shard have applied the same entries, and compare their states."""
-    query = "" if digest_timeout_s is None else f"?timeout_ms={1000 * digest_timeout_s}"
-    get = partial(site.call, method="GET", path=f"/v1/cluster/digest{query}")
-    if digest_timeout_s is not None:
-        get = partial(get, timeout_s=digest_timeout_s)
 
     async def difference() -> object:
-        responses = await asyncio.gather(*map(get, site.members))
+        responses = await asyncio.gather(*(site.call(each, "GET", "/v1/cluster/digest") for each in site.members))
         if any(status != 200 for status, _ in responses):
             return responses
         states = {(s["shard"], s["applied_index"], s["digest"]) for _, each in responses for s in each["shards"]}

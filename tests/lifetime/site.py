@@ -194,13 +194,10 @@ class Site:
     def http(self) -> aiohttp.ClientSession:
         return self._sessions[-1]
 
-    async def call(
-        self, machine: Machine, method: str, path: str, document: Any = None, *, timeout_s: float = REQUEST_TIMEOUT_S
-    ) -> tuple[int, Any]:
+    async def call(self, machine: Machine, method: str, path: str, document: Any = None) -> tuple[int, Any]:
         """Send one request, and return its status and JSON body. The status is 0 if there is no response."""
-        timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=2)
         try:
-            async with self.http.request(method, self.url(machine) + path, json=document, timeout=timeout) as response:
+            async with self.http.request(method, self.url(machine) + path, json=document) as response:
                 return response.status, json.loads(await response.read() or "null")
         except (aiohttp.ClientError, OSError) as error:
             return 0, repr(error)

@@ -33,7 +33,7 @@ class Production:
 
 
 async def scrub(life: Production) -> None:
-    """The optional first step of an upgrade. It takes longer than all other procedures together."""
+    """Compare the replicas, as in the optional first step of an upgrade. That takes ten minutes or more."""
     await life.site.run(upgrades.BEFORE)
 
 

@@ -12,22 +12,19 @@ from pathlib import Path
 import msgspec
 
 from tests.chaos.run import print_progress
-from tests.lifetime.checks import LogWatcher, doctor_is_silent, replicas_agree
+from tests.lifetime.checks import LogWatcher, doctor_is_silent
 from tests.lifetime.machine import Size
 from tests.lifetime.procedures.upgrades import FINISH
 from tests.lifetime.production import old_data, state
 from tests.lifetime.production.client import Client
 from tests.lifetime.production.history import TRAFFIC_QUEUES, History
 from tests.lifetime.production.outcome import Outcome
-from tests.lifetime.production.procedures import PAUSING_TRAFFIC, PROCEDURES, Production
+from tests.lifetime.production.procedures import PAUSING_TRAFFIC, PROCEDURES, Production, scrub
 from tests.lifetime.production.traffic import Traffic
 from tests.lifetime.site import Site
 from tests.lifetime.violation import POLL_S, Violation
 from tests.releases.checkout import WORKING_TREE, checkout
 from tests.waiting import eventually
-
-DIGEST_TIMEOUT_S = 300
-"""All replicas read their whole state at once, on two cores."""
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -141,7 +138,8 @@ class Run:
             await asyncio.gather(*(flow.consume() for flow in self._traffic.flows))
             await old_data.check_backlogs(self._site, dict.fromkeys(TRAFFIC_QUEUES, 0))
             await old_data.receive_backlog(self._client, self._history)
-            await replicas_agree(self._site, digest_timeout_s=DIGEST_TIMEOUT_S)
+            # Keys keep expiring, so replicas never rest at one entry. A scrub compares them at marks in the log.
+            await scrub(self._life)
 
 
 async def main(plan: Plan, directory: Path) -> int:
