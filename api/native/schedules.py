@@ -9,7 +9,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import GRANT, forbidden
 from trimaran.api.gateway.message_format import MessageIn, PackedMessageIn, decode_message, encode_message
 from trimaran.api.gateway.message_options import read_runs
 from trimaran.api.gateway.submit import query, submit
@@ -43,7 +42,7 @@ from trimaran.storage.operations.schedules import (
 )
 from trimaran.storage.options import SCHEDULE_NAME, Options, Plan
 from trimaran.storage.records import Schedule
-from trimaran.storage.rights import Need, Right
+from trimaran.storage.rights import Right
 from trimaran.storage.settings import QUEUE_NAME, TOPIC_NAME
 
 NEXT_OCCURRENCES = 5
@@ -335,22 +334,8 @@ async def pause_schedule(request: web.Request) -> web.Response:
     """Pause or resume a schedule, without changing its other settings."""
     name = _name(request)
     params = await read(request, PauseIn)
-    if not params.paused:
-        await _check_creator_may_still_send(request, name)
     await submit(request, PauseSchedule(name, params.paused))
     return web.Response(status=204, headers={"Server": SERVER})
-
-
-async def _check_creator_may_still_send(request: web.Request, name: str) -> None:
-    """The key that created a schedule could send to its destination. After losing that right, it must not resume it."""
-    grant = request[GRANT]
-    if grant.allows(Need(Right.ADMINISTER)):
-        return
-    schedule = (await submit(request, GetSchedule(name), is_counted=True)).outcome.schedule
-    if schedule.plan.paused and schedule.owner == grant.owner:
-        for need in PutSchedule(name, schedule.plan).required_rights():
-            if not grant.allows(need):
-                raise forbidden(grant, need)
 
 
 async def delete_schedule(request: web.Request) -> web.Response:

@@ -88,14 +88,9 @@ async def test_key_edit_in_the_console_names_them_too(site):
     assert SUBSCRIPTION in page.text
 
 
-async def test_key_cannot_resume_its_schedule_after_losing_the_right_to_send(site):
-    make_granted_key(site.node, OTHER, SECRET, "manager:schedules/*")
-
-    async def set_paused(key_id, paused):
-        return (await call(site, key_id, "PATCH", "schedules/billing-remind", {"paused": paused})).status
-
-    assert [await set_paused(TEAM, paused) for paused in (False, True)] == [204, 204]
-    await site.run("keys", "set", TEAM, "--remove-grant", "producer:mails")
-    assert await set_paused(TEAM, False) == 403
-    assert await set_paused(OTHER, False) == 204, "an operator's key needs only the schedule"
-    assert await set_paused(TEAM, True) == 204
+async def test_paused_schedule_is_named_too_because_its_key_can_resume_it(site):
+    path = "schedules/billing-remind"
+    assert (await call(site, TEAM, "PATCH", path, {"paused": True})).status == 204
+    output = await site.run("keys", "set", TEAM, "--remove-grant", "producer:mails")
+    assert "trimaran schedules delete billing-remind" in commands(output)
+    assert (await call(site, TEAM, "PATCH", path, {"paused": False})).status == 204
