@@ -414,7 +414,8 @@ class Transport(virtual.Transport, Aliased):
         self.publisher.flush()
         super().close_connection(connection)
         waker = self._waker
-        self._waker = self._error = None
+        self._waker = None
+        self._error = None
         if self.belongs_to_this_process:
             if waker is not None:
                 waker.close()

@@ -10,7 +10,8 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 _TABLES = "/proc/self/net"
-_UID_COLUMN, _INODE_COLUMN = 7, 9
+_UID_COLUMN = 7
+_INODE_COLUMN = 9
 
 
 def peer_uid(transport: asyncio.BaseTransport | None) -> int | None:
@@ -23,7 +24,7 @@ def peer_uid(transport: asyncio.BaseTransport | None) -> int | None:
 
 @lru_cache(maxsize=1024)
 def _find_owner(source: tuple[str, int], destination: tuple[str, int], _inode: int) -> int | None:
-    """The tables are read once for each connection. The inode tells it from an earlier one with the same ports."""
+    """The tables are read once for each connection. Its inode distinguishes it from one that had the same ports."""
     for table in ("tcp", "tcp6"):
         ends = f" {_format(*source, table)} {_format(*destination, table)} "
         with suppress(OSError), open(f"{_TABLES}/{table}") as rows:

@@ -22,7 +22,7 @@ _ALIVE_HEAD = (
 
 
 class ExcessConnections:
-    """The connections beyond a limit that are still open. A new one evicts the oldest, so idle ones block nobody."""
+    """The connections beyond a limit that are still open. A new one evicts the oldest, so idle ones block no probe."""
 
     def __init__(self, public_url: str, limit: Callable[[], int]) -> None:
         paths = "|".join(map(re.escape, PublicUrl(public_url).client_paths("/healthz")))

@@ -27,7 +27,8 @@ from trimaran.cluster.runtime.process import RateLimitedWarning
 
 READ_BUFFER_BYTES = 64 * 1024
 """aiohttp's read buffer size. It buffers twice this much of a body that no handler reads yet, plus one more read."""
-SPARE_MIN, SPARE_MAX = 4, 256
+SPARE_MIN = 4
+SPARE_MAX = 256
 """Bounds of `GuardedServer.spare`, which depends on the limit of open files."""
 Connect = Callable[..., RequestHandler]
 """Creates an `api.http.connection.Connection`, given the server and aiohttp's options."""

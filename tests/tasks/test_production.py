@@ -126,7 +126,7 @@ def test_settings_that_the_key_cannot_apply_cause_one_warning_with_a_command(fil
 
 def test_missing_queue_stops_the_start_with_a_command_that_creates_it(operator):
     app, _ = shop(queues={"orders": {"concurrency_max": 1}})
-    app.task(queue="orders", name="patient", attempts=12, timeout=3600)(lambda: None)
+    app.task(queue="orders", name="retried", attempts=12, timeout=3600)(lambda: None)
     with pytest.raises(NotFound) as missing, InMemoryCluster(app, grants=APP_KEY):
         pass
     with InMemoryCluster() as client:
@@ -145,7 +145,7 @@ def test_missing_dead_letter_queue_causes_one_warning(file, warnings):
 
 def test_too_few_attempts_stop_the_start_with_a_command_that_allows_them(file, operator):
     app, _ = shop()
-    app.task(queue="orders", name="patient", attempts=12)(lambda: None)
+    app.task(queue="orders", name="retried", attempts=12)(lambda: None)
     definitions = file("[queues.orders]\nattempts_max = 3")
     with pytest.raises(AccessDenied) as denied, InMemoryCluster(app, grants=APP_KEY, definitions=definitions):
         pass
@@ -209,7 +209,7 @@ def large_shop():
             "videos": {"concurrency_max": 2, "dead_letter_queue": "videos-dead"},
         }
     )
-    app.task(queue="orders", name="patient", attempts=12)(lambda: None)
+    app.task(queue="orders", name="retried", attempts=12)(lambda: None)
     app.task(queue="videos", name="render", timeout=3600)(lambda: None)
     app.task(queue="videos", name="sweep", cron="@daily", time_zone="Europe/Berlin")(lambda: None)
     app.task(queue="mails", name="digest.ü", every=3600)(lambda: None)
@@ -246,7 +246,7 @@ def test_printed_file_raises_the_attempts_of_an_existing_queue(needs, file, oper
     app, _ = shop()
     with InMemoryCluster(definitions=file(needs(app))) as client:
         for attempts in (8, 20):
-            app.task(queue="orders", name=f"patient{attempts}", attempts=attempts)(lambda: None)
+            app.task(queue="orders", name=f"retried{attempts}", attempts=attempts)(lambda: None)
             operator(client, f"trimaran apply {file(needs(app))}")
             settings = client.queue("orders").info()["settings"]
             assert (settings["attempts_max"], settings["tags"]) == (

@@ -123,6 +123,6 @@ async def test_clients_that_left_during_a_pause_do_not_keep_others_out(tmp_path:
             connect(opened, port, client_hello()).close()
         time.sleep(1.1)  # noqa: ASYNC251 - pauses the gateway
         assert await serial(port, place.tls_context())
-        # The gateway does not run meanwhile, so this times out unless the accept queue has room for all.
+        # The gateway does not run meanwhile, so this times out unless the accept queue has capacity for all.
         for _ in range(CROWD):
             connect(opened, port)

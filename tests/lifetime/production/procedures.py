@@ -70,7 +70,7 @@ async def take_backup(life: Production) -> None:
 
 
 async def restore(life: Production) -> None:
-    """Lose all machines. Each of the traffic's queues must come back as it was at some time during the backup."""
+    """Lose all machines. Each of the traffic's queues must be restored to its state at some time during the backup."""
     site = life.site
     if not life.backup_positions:
         raise Violation("there is no backup to restore")

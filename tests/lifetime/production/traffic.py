@@ -46,7 +46,7 @@ class Flow:
             await self.consume()
 
     async def consume(self) -> None:
-        """Receive and ack everything. One receive has room for it."""
+        """Receive and ack everything. It fits into one receive."""
         request = {"max": 1000, "lease_ms": LEASE_MS}
         messages = (await self._client.post(self.queue, "receive", request))["messages"]
         self.note_arrivals([number_of(each["body"]) for each in messages], self._client.tally)
