@@ -46,7 +46,9 @@ def file(tmp_path):
 
 @pytest.fixture
 def warnings(caplog):
-    return lambda: [each.getMessage() for each in caplog.records if each.levelno == logging.WARNING]
+    return lambda: [
+        text for name, level, text in caplog.record_tuples if (name, level) == ("trimaran", logging.WARNING)
+    ]
 
 
 @pytest.fixture
@@ -177,8 +179,8 @@ def test_schedule_that_the_key_cannot_store_causes_one_warning_with_a_command(ti
     app, _ = shop()
     app.task(queue="orders", name="sweep", **times)(lambda: None)
     grants = [*APP_KEY, "viewer:schedules/orders-*"]
-    with InMemoryCluster(app, grants=grants, definitions=file("[queues.orders]")) as client:
-        client.run_until_idle()
+    with InMemoryCluster(app, worker=False, grants=grants, definitions=file("[queues.orders]")) as client:
+        in_background(sync_schedules(app, app.client.core))  # the second time, after the cluster's start
         (warning,) = warnings()
         assert "schedule orders-sweep is missing" in warning
         operator(client, warning.partition("run: ")[2])
