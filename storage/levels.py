@@ -150,6 +150,13 @@ APPENDED_IDS_LEVEL = 11
 NARROW_KEYS_LEVEL = 11
 """A trust may have several conditions, and a grant's pattern may begin with a kind of resource."""
 
+# --- level 12: release 0.6.0 ------------------------------------------------------------------------------------------
+
+MESSAGE_AGE_LEVEL = 12
+"""The queue setting `age_warning_ms`. A chunk records when its messages first became due (`storage.work.lifetimes`)."""
+CONTINUING_LOSSES_LEVEL = 12
+"""An ack no longer resets the count of a queue's lost messages (`storage.work.losses`)."""
+
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

@@ -507,6 +507,12 @@ ACCESS_NOTE_BYTES_MAX = 128
 ACCESS_SEALED_BYTES_MAX = 256
 """Maximum size of a sealed secret: several times the size that gateways produce."""
 
+HAND_BACK_MS_MAX = 60 * 1000
+"""Longest delay with which a consumer can hand a message back while its age keeps counting.
+
+Workers use shorter delays for work that they cannot run. A longer one schedules the message for a new time.
+"""
+
 PUSH_TIMEOUT_MS_MIN = 100
 """Shortest timeout of a push request."""
 

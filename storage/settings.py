@@ -14,6 +14,9 @@ SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
 DAY_MS = 24 * 60 * MINUTE_MS
 
+WARNING_AGE_MS = 15 * MINUTE_MS
+"""The age at which unfinished work is reported, unless its queue has an `age_warning_ms`."""
+
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}(\.fifo)?", re.ASCII)
 """Valid queue names. The set is narrow so that a name is safe in a URL path, a log line, a metric label and a file
 name.
@@ -53,6 +56,7 @@ LIMITS: dict[str, tuple[int, int]] = {
     # A shorter time could elapse between two polls. It may also be 0: see `SPECIAL`.
     "delete_unused_after_ms": (SECOND_MS, 366 * DAY_MS),
     "lease_warning_ms": (0, 366 * DAY_MS),
+    "age_warning_ms": (0, 366 * DAY_MS),
 }
 
 RATE_LIMITS = {"messages": (1, 1_000_000), "per_ms": (1, DAY_MS), "burst": (0, 1_000_000)}
@@ -153,9 +157,12 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     end a pause.
     count_only_ready: `messages_max` ignores leased, delayed and dead messages. When they become ready, the queue can
     exceed that limit, and a send then evicts only as many messages as it adds.
-    lease_warning_ms: how long a consumer may hold a message, or a message may make its schedule skip runs, before that
-    is reported as a problem. With 0, it is 15 minutes or `lease_ms`, whichever is longer.
-    loss_warning: report a problem if messages expire or are dropped while none is acked.
+    age_warning_ms: the age at which an unfinished message is reported as a problem. The age counts from when the
+    message first became due. With 0, it is 15 minutes, and a leased message may also use a longer `lease_ms`; a queue
+    that deletes itself is then not reported.
+    lease_warning_ms: if set, a leased message is reported when one delivery has lasted this long, whatever its age.
+    Task workers set it if their tasks have long timeouts.
+    loss_warning: report a problem if messages keep expiring or being dropped.
     """
 
     fifo: bool = False
@@ -191,11 +198,25 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     count_only_ready: bool = False
     lease_warning_ms: int = 0
     loss_warning: bool = True
+    age_warning_ms: int = 0
+
+    @property
+    def allowed_age_ms(self) -> int:
+        """The age from which an unfinished message is reported."""
+        return self.age_warning_ms or WARNING_AGE_MS
 
     @property
     def old_lease_ms(self) -> int:
-        """The age from which a lease is reported."""
-        return self.lease_warning_ms or max(15 * MINUTE_MS, self.lease_ms)
+        """How long one delivery may last before it is reported."""
+        return self.lease_warning_ms or self.age_warning_ms or max(WARNING_AGE_MS, self.lease_ms)
+
+    @property
+    def allows_unread_messages(self) -> bool:
+        """Whether old and expired messages are normal, because they are replies or events for a client that may leave.
+
+        Such queues delete themselves. An explicit time for a warning shows that the queue holds work after all.
+        """
+        return self.delete_unused_after_ms > 0 and not (self.age_warning_ms or self.lease_warning_ms)
 
     @property
     def groups(self) -> bool:

@@ -11,6 +11,7 @@ from trimaran.storage.levels import (
     COUNT_ONLY_READY_LEVEL,
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
+    MESSAGE_AGE_LEVEL,
     OWNERS_LEVEL,
     QUEUE_PAUSE_LEVEL,
     RETROACTIVE_DELAY_LEVEL,
@@ -66,6 +67,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
         compared = [self.settings] if self.instead_of is None else [self.settings, self.instead_of]
         sets_warnings = any(each.lease_warning_ms or not each.loss_warning for each in compared)
         return max(
+            MESSAGE_AGE_LEVEL if any(each.age_warning_ms for each in compared) else LEVEL_MIN,
             WORK_WARNINGS_LEVEL if sets_warnings else LEVEL_MIN,
             COUNT_ONLY_READY_LEVEL if any(each.count_only_ready for each in compared) else LEVEL_MIN,
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,

@@ -335,6 +335,16 @@ class StuckMessagesWithProgress(StuckMessages, frozen=True, tag=223):
     progress: dict[str, QueueProgress]
 
 
+class StuckMessagesWithAges(StuckMessagesWithProgress, frozen=True, tag=240):
+    """The results from level 12 on."""
+
+    oldest: dict[str, list[StuckMessage]]
+    """For each queue, the oldest leased message and the oldest that has returned from a consumer, if there are any.
+
+    Their `since_ms` is when they first became due.
+    """
+
+
 SKIPPING = "skipping"
 """The cause for a schedule that skips its runs, because its previous message has not finished for too long."""
 RAN_AHEAD = "ran_ahead"
@@ -365,4 +375,4 @@ class FailingSchedules(msgspec.Struct, array_like=True, frozen=True, tag=116):
 
 
 StuckQuery = FindStuckMessages | FindFailingSchedules
-StuckOutcome = StuckMessages | StuckMessagesWithProgress | FailingSchedules
+StuckOutcome = StuckMessages | StuckMessagesWithProgress | StuckMessagesWithAges | FailingSchedules

@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain, islice
+from operator import attrgetter
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.dates import read_calendar
-from trimaran.storage.levels import WORK_WARNINGS_LEVEL, read_level
+from trimaran.storage.levels import MESSAGE_AGE_LEVEL, WORK_WARNINGS_LEVEL, read_level
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES, SCHEDULE_LATE_MS
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.search import (
@@ -28,6 +29,7 @@ from trimaran.storage.operations.search import (
     QueueProgress,
     StuckMessage,
     StuckMessages,
+    StuckMessagesWithAges,
     StuckMessagesWithProgress,
     StuckOutcome,
     StuckQuery,
@@ -36,11 +38,13 @@ from trimaran.storage.operations.search import (
 from trimaran.storage.placement import listed
 from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.records import DEAD, NEVER, NO_EXTRAS, Chunk, Queue, Schedule, Segment
-from trimaran.storage.work import losses
+from trimaran.storage.work import lifetimes, losses
+from trimaran.storage.work.segments import is_scheduled
 
 WINDOW = 16
 """The number of chunks that are read from the front of each index of a queue."""
-LEASE_TIMERS = 1000
+TIMERS_MAX = 1000
+"""The number of chunks that are read in search of the oldest lease and the oldest retry."""
 PAGE_BYTES = LIST_BYTES_MAX // 8
 """The size of the records that one query reads, plus one queue or schedule: about 2 ms of the replica's time."""
 
@@ -57,6 +61,8 @@ def answer(state: State, query: StuckQuery) -> StuckOutcome:
 def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
     found = list[StuckQueue]()
     progress: dict[str, QueueProgress] = {}
+    oldest: dict[str, list[StuckMessage]] = {}
+    level = read_level(state)
     bytes_left = PAGE_BYTES
     before_ms = read_calendar(state).instant_of(query.blocked_before_ms)
     for name in query.queues:
@@ -69,9 +75,13 @@ def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
             continue
         sample = _Sample(state, queue)
         found.append(StuckQueue(name, sample.most_failed(), sample.longest_blocking(before_ms)))
-        if read_level(state) >= WORK_WARNINGS_LEVEL:
+        if level >= WORK_WARNINGS_LEVEL:
             progress[name] = QueueProgress(*sample.leases(), losses.read(state, queue))
+        if level >= MESSAGE_AGE_LEVEL:
+            oldest[name] = sample.oldest_delivered()
         bytes_left -= sample.read_bytes
+    if oldest:
+        return StuckMessagesWithAges(found, progress, oldest)
     return StuckMessagesWithProgress(found, progress) if progress else StuckMessages(found)
 
 
@@ -110,11 +120,11 @@ class _Sample:
     def leases(self) -> tuple[StuckMessage | None, int]:
         """Return the message with the oldest lease, and the start of the newest lease.
 
-        Every extension moves a lease within its index. So that it stays in sight, this reads up to `LEASE_TIMERS`.
+        Every extension moves a lease within its index. So that it stays in sight, this reads up to `TIMERS_MAX`.
         """
         unseen = self._queue.leased
         leased: dict[int, list[Segment]] = {}
-        for chunk_id in chain(self._chunks, islice(self._timed_ids(), LEASE_TIMERS)):
+        for chunk_id in chain(self._chunks, islice(self._timed_ids(), TIMERS_MAX)):
             if chunk_id not in leased:
                 leased[chunk_id] = [each for each in self._chunk(chunk_id).segments if each.token > 0]
                 unseen -= sum(each.count for each in leased[chunk_id])
@@ -125,6 +135,37 @@ class _Sample:
             return None, 0
         chunk_id, oldest = by_age[0]
         return _describe(chunk_id, self._chunk(chunk_id), oldest, oldest.last_ms), by_age[-1][1].last_ms
+
+    def oldest_delivered(self) -> list[StuckMessage]:
+        """Return the oldest leased message, and the oldest that has returned from a consumer, if there are any.
+
+        Messages that have never been delivered are left out: `QueueInfo.oldest_ms` has their age.
+        """
+        self._read_retries()
+        leased = list[StuckMessage]()
+        returned = list[StuckMessage]()
+        for chunk_id, chunk in self._cache.items():
+            unfinished = [each for each in chunk.segments if _may_have_been_delivered(each)]
+            if not unfinished:
+                continue
+            since_ms = lifetimes.first_due_ms(self._state, self._queue.number, chunk_id, chunk)
+            for segment in unfinished:
+                if segment.token > 0:
+                    leased.append(_describe(chunk_id, chunk, segment, since_ms))
+                elif segment.ready_ms > since_ms or segment.attempts or segment.due_ms:
+                    returned.append(_describe(chunk_id, chunk, segment, since_ms))
+        return [min(each, key=attrgetter("since_ms", "message_id")) for each in (leased, returned) if each]
+
+    def _read_retries(self) -> None:
+        """Read more chunks that have a timer, because many scheduled messages may be due before a retry."""
+        counts = self._queue.counts
+        has_had_returns = counts.delivered > counts.acked + self._queue.leased
+        if not (self._queue.delayed and has_had_returns):
+            return
+        for chunk_id in islice(self._timed_ids(), TIMERS_MAX):
+            if self.read_bytes > LIST_BYTES_MAX // 2:
+                break
+            self._chunk(chunk_id)
 
     def most_failed(self) -> StuckMessage | None:
         """Return the message with the most failed deliveries, or None if no delivery has failed."""
@@ -177,6 +218,15 @@ class _Sample:
                 return
             chunk = self._chunk(chunk_id)
             yield from ((chunk_id, chunk, segment) for segment in chunk.segments if segment.due_ms != DEAD)
+
+
+def _may_have_been_delivered(segment: Segment) -> bool:
+    """Whether the messages are leased, wait for a retry, or have become ready after a lease or a delay."""
+    if segment.token > 0:
+        return True
+    if segment.due_ms > 0:
+        return not is_scheduled(segment)
+    return segment.due_ms != DEAD and segment.ready_ms > 0
 
 
 def _failures(segment: Segment) -> int:
@@ -232,4 +282,5 @@ def _keeps_skipping(state: State, schedule: Schedule) -> bool:
     if found is None or queue.settings.paused or (segment := found[2]).due_ms == DEAD:
         return False
     start_ms = segment.first_ms or segment.due_ms or segment.ready_ms or schedule.last_sent_ms
-    return read_calendar(state).instant_of(schedule.skipped_ms) - start_ms > queue.settings.old_lease_ms
+    allowed_ms = max(queue.settings.old_lease_ms, queue.settings.age_warning_ms)
+    return read_calendar(state).instant_of(schedule.skipped_ms) - start_ms > allowed_ms

@@ -9,8 +9,8 @@ types may not, because stores of older releases are decoded with them.
     n NUMBER             Queue      a queue: settings, counts, the next message id
     X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
     c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
-    B NUMBER CHUNK       Lifetime   the time to live of a chunk's messages, the start of their retention, their `at`
-    Vl NAME              Losses     the messages that a queue has lost since its last ack
+    B NUMBER CHUNK       Lifetime   a chunk's time to live, the start of its retention and of its age, its `at`
+    Vl NAME              Losses     the messages that a queue has lost recently
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
     g NUMBER GROUP CHUNK -          the chunks of a group, in order (see below)
@@ -176,6 +176,7 @@ from trimaran.storage.records.messages import (
     DEAD,
     NO_EXTRAS,
     RANK_DEFAULT,
+    AgedLifetime,
     BlockSlice,
     Chunk,
     DatedLifetime,
@@ -248,6 +249,7 @@ __all__ = [
     "AccessKey",
     "AccessSummary",
     "Activity",
+    "AgedLifetime",
     "BlockSlice",
     "Chunk",
     "ConsumerFilter",

@@ -168,6 +168,13 @@ class DatedLifetime(Lifetime):
     """The `Segment.due_ms` of the messages that still wait for it."""
 
 
+class AgedLifetime(DatedLifetime):
+    """A `Lifetime` of messages that were not due when they were sent. Written from level 12 on, and only for those."""
+
+    first_due_ms: int = 0
+    """When the delay ended for which they were scheduled, or when they were redriven. A retry does not change it."""
+
+
 class Forward(msgspec.Struct, array_like=True, frozen=True):
     """`count` messages moved to the queue `number`, with ids from `message_id` on. See `storage.work.forwards`."""
 
@@ -217,7 +224,7 @@ class Note(msgspec.Struct, array_like=True, frozen=True):
 
 
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
-decode_lifetime = msgspec.msgpack.Decoder(DatedLifetime).decode
+decode_lifetime = msgspec.msgpack.Decoder(AgedLifetime).decode
 decode_origin = msgspec.msgpack.Decoder(Origin).decode
 decode_forward = msgspec.msgpack.Decoder(Forward).decode
 decode_history = msgspec.msgpack.Decoder(History).decode

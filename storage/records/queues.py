@@ -184,7 +184,7 @@ class Activity(msgspec.Struct, array_like=True):
 
 
 class Losses(msgspec.Struct, array_like=True, frozen=True):
-    """`count` messages that expired or were dropped while the queue's count of acks was `acked`."""
+    """`count` messages that expired or were dropped, the first of them when the queue's count of acks was `acked`."""
 
     acked: int
     count: int

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from trimaran.storage.levels import KEEP_DEAD_LEVEL, LIFETIMES_LEVEL, ORIGINS_LEVEL
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
-from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, DatedLifetime, DeadLetterInfo, Extras, Queue, Segment
+from trimaran.storage.records import DEAD, NO_EXTRAS, AgedLifetime, Chunk, DeadLetterInfo, Extras, Queue, Segment
 from trimaran.storage.rules.shards.links import link
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work import activity, forwards, history, lifetimes, origins, tracebacks, workflow_steps
@@ -201,7 +201,7 @@ def move(
     target.next_id += count
     target.bytes += sum(message_sizes(record, first, count))
     if ttl_ms:
-        lifetimes.write(work, target.number, message_id, DatedLifetime(ttl_ms))
+        lifetimes.write(work, target.number, message_id, AgedLifetime(ttl_ms))
     if work.level >= ORIGINS_LEVEL:
         origin = origins.of_segment(work.state, queue, chunk.id, record, segment)
         origins.write(work.state, target.number, message_id, origin)

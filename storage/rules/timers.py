@@ -25,6 +25,7 @@ from trimaran.storage.rules.workflows.enqueuing import unblock
 from trimaran.storage.rules.workflows.progress import workflow_due
 from trimaran.storage.work import activity, calendar_time, history, identifiers, lanes, lifetimes
 from trimaran.storage.work.chunks import OpenChunk
+from trimaran.storage.work.segments import is_scheduled
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
@@ -138,7 +139,9 @@ def _end_holds(work: UnitOfWork, due_ms: int, number: int, chunk_id: int, steps_
         del ended[steps_max:]
         if ended:
             activity.touch(work, queue)
-        lifetimes.restart(chunk, [segment for segment in ended if segment.token <= 0], due_ms)
+        delayed = [segment for segment in ended if segment.token <= 0]
+        is_retry = not any(map(is_scheduled, delayed))
+        lifetimes.restart(chunk, delayed, due_ms, is_retry=is_retry)
         for segment in ended:
             if segment.token > 0:
                 queue.counts.lease_ended += segment.count

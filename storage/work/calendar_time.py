@@ -18,7 +18,7 @@ from trimaran.storage.limits import SCHEDULE_LATE_MS
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.refusals import MALFORMED, Refused
 from trimaran.storage.operations.timers import SetCalendar
-from trimaran.storage.records import DatedLifetime
+from trimaran.storage.records import AgedLifetime
 from trimaran.storage.work import lifetimes
 from trimaran.storage.work.chunks import OpenChunk
 from trimaran.storage.work.unit_of_work import UnitOfWork
@@ -42,11 +42,11 @@ def set_calendar(work: UnitOfWork, operation: SetCalendar) -> Done | Refused:
     return Done()
 
 
-def lifetime_for(work: UnitOfWork, ttl_ms: int, at_ms: int, due_ms: int) -> DatedLifetime:
+def lifetime_for(work: UnitOfWork, ttl_ms: int, at_ms: int, due_ms: int) -> AgedLifetime:
     """Return the lifetime record for messages that are due at `due_ms`, which stands for the date `at_ms` if given."""
     if at_ms > 0 and due_ms > 0 and work.level >= CALENDAR_LEVEL:
-        return DatedLifetime(ttl_ms, at_ms=at_ms, due_ms=due_ms)
-    return DatedLifetime(ttl_ms)
+        return AgedLifetime(ttl_ms, at_ms=at_ms, due_ms=due_ms)
+    return AgedLifetime(ttl_ms)
 
 
 def follow_calendar(chunk: OpenChunk) -> bool:

@@ -11,6 +11,9 @@ The queue's retention timer visits each chunk when the retention has passed sinc
 has a timer of its own, `Lifetime.check_ms`, for messages that started later. Leased and delayed messages do not expire:
 they are checked when their lease or delay ends.
 
+From level 12 on, the record also holds the start of the messages' *age*, by which unfinished work is reported. Unlike
+the retention, the age does not restart with a retry. See `first_due_ms`.
+
 Level 7 has no `Lifetime` records. It stores the retention of a delayed message in `Extras.expires_ms` too, where it
 looks like a time to live. See `own_ttl_ms` for how level 8 tells the two apart.
 """
@@ -22,8 +25,18 @@ from collections.abc import Iterator
 from operator import attrgetter
 
 from trimaran.storage import keys, records
-from trimaran.storage.levels import LIFETIMES_LEVEL
-from trimaran.storage.records import DEAD, NO_EXTRAS, DatedLifetime, Lifetime, RetentionStart, Segment
+from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import LIFETIMES_LEVEL, MESSAGE_AGE_LEVEL
+from trimaran.storage.records import (
+    DEAD,
+    NO_EXTRAS,
+    AgedLifetime,
+    Chunk,
+    DatedLifetime,
+    Lifetime,
+    RetentionStart,
+    Segment,
+)
 from trimaran.storage.settings import LIMITS
 from trimaran.storage.work.interfaces import ChunkHandle, Work
 from trimaran.storage.work.segments import isolate
@@ -36,19 +49,27 @@ _END = attrgetter("end")
 # --- the record -------------------------------------------------------------------------------------------------------
 
 
-def read(work: Work, number: int, chunk_id: int) -> DatedLifetime:
+def read(work: Work, number: int, chunk_id: int) -> AgedLifetime:
     """Read the lifetime record of a chunk; an empty one if it has none."""
     found = work.state.get(keys.lifetime_key(number, chunk_id))
-    return DatedLifetime() if found is None else records.decode_lifetime(found)
+    return AgedLifetime() if found is None else records.decode_lifetime(found)
 
 
-def write(work: Work, number: int, chunk_id: int, lifetime: DatedLifetime) -> None:
+def write(work: Work, number: int, chunk_id: int, lifetime: AgedLifetime) -> None:
     """Write the lifetime record of a chunk. An empty one is not stored."""
-    if lifetime.at_ms or lifetime.ttl_ms or lifetime.starts or lifetime.check_ms:
-        record = lifetime if lifetime.at_ms else Lifetime(lifetime.ttl_ms, lifetime.starts, lifetime.check_ms)
-        work.state.put(keys.lifetime_key(number, chunk_id), records.encode(record))
+    if lifetime.first_due_ms or lifetime.at_ms or lifetime.ttl_ms or lifetime.starts or lifetime.check_ms:
+        work.state.put(keys.lifetime_key(number, chunk_id), records.encode(_shortest_form(lifetime)))
     else:
         work.state.delete(keys.lifetime_key(number, chunk_id))
+
+
+def _shortest_form(lifetime: AgedLifetime) -> Lifetime:
+    """Omit the fields of later levels if they are empty, so that earlier levels store the bytes of their releases."""
+    if lifetime.first_due_ms:
+        return lifetime
+    if lifetime.at_ms:
+        return DatedLifetime(lifetime.ttl_ms, lifetime.starts, lifetime.check_ms, lifetime.at_ms, lifetime.due_ms)
+    return Lifetime(lifetime.ttl_ms, lifetime.starts, lifetime.check_ms)
 
 
 def forget(work: Work, number: int, chunk_id: int) -> None:
@@ -61,11 +82,11 @@ def forget(work: Work, number: int, chunk_id: int) -> None:
             work.cancel_timer(check_ms, keys.TIMER_LIFETIME, keys.chunk_subject(number, chunk_id))
 
 
-def piece(lifetime: DatedLifetime, first: int, count: int) -> DatedLifetime:
+def piece(lifetime: AgedLifetime, first: int, count: int) -> AgedLifetime:
     """Return the lifetime record for a part of a chunk that is split off."""
     starts = _clipped(lifetime.starts, first, first + count)
     starts = [RetentionStart(each.first - first, each.end - first, each.at_ms) for each in starts]
-    return DatedLifetime(lifetime.ttl_ms, starts, 0, lifetime.at_ms, lifetime.due_ms)
+    return AgedLifetime(lifetime.ttl_ms, starts, 0, lifetime.at_ms, lifetime.due_ms, lifetime.first_due_ms)
 
 
 def _overlapping(starts: list[RetentionStart], first: int, end: int) -> slice:
@@ -81,8 +102,8 @@ def _clipped(starts: list[RetentionStart], first: int, end: int) -> list[Retenti
     ]
 
 
-def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
-    """Restart the retention of these messages at `at_ms`. Does nothing at level 7."""
+def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int, *, is_retry: bool = False) -> None:
+    """Restart the retention of these messages at `at_ms`, and unless `is_retry`, their age. Does nothing at level 7."""
     work = chunk.work
     number = chunk.queue.number
     if work.level < LIFETIMES_LEVEL or not segments:
@@ -97,7 +118,25 @@ def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int) -> None:
         if old := starts[place]:
             new = _clipped(old, 0, first) + new + _clipped(old, end, chunk.record.count)
         starts[place] = new
+    if not is_retry:
+        restart_age(work, lifetime, at_ms)
     write(work, number, chunk.id, lifetime)
+
+
+# --- the age of messages ----------------------------------------------------------------------------------------------
+
+
+def restart_age(work: Work, lifetime: AgedLifetime, at_ms: int) -> None:
+    """Let the age of a chunk's messages count from `at_ms`. The caller writes the record."""
+    if work.level >= MESSAGE_AGE_LEVEL:
+        lifetime.first_due_ms = at_ms
+
+
+def first_due_ms(state: State, number: int, chunk_id: int, chunk: Chunk) -> int:
+    """Return when the messages of a chunk first became due. If they did so at different times, it is the latest."""
+    found = state.get(keys.lifetime_key(number, chunk_id))
+    recorded_ms = 0 if found is None else records.decode_lifetime(found).first_due_ms
+    return recorded_ms or chunk.sent_ms
 
 
 # --- when messages expire ---------------------------------------------------------------------------------------------

@@ -1,20 +1,50 @@
-"""Counts the messages that a queue has lost to expiry or eviction since its last ack. An ack writes nothing here."""
+"""Counts the messages that a queue has lost to expiry or eviction. An ack writes nothing here.
+
+The record covers one *series* of losses. A series is over when the queue has lost nothing for `WARNING_AGE_MS` and has
+acked as many messages as it lost, or when it has lost nothing for `SERIES_TIMEOUT_MS`. The next loss begins a new one.
+
+At level 11, any ack ends the series.
+"""
 
 from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.levels import CONTINUING_LOSSES_LEVEL, read_level
 from trimaran.storage.records.queues import Losses, Queue, decode_losses
+from trimaran.storage.settings import MINUTE_MS, WARNING_AGE_MS
+
+SERIES_TIMEOUT_MS = 60 * MINUTE_MS
 
 
 def read(state: State, queue: Queue) -> Losses | None:
-    """Return the queue's losses since its last ack, if it has any."""
+    """Return the queue's last series of losses, which may be over, or None if it has none."""
     record = state.get(keys.LOSSES + queue.name.encode())
-    return found if record and (found := decode_losses(record)).acked == queue.counts.acked else None
+    if record is None:
+        return None
+    series = decode_losses(record)
+    if series.acked != queue.counts.acked and read_level(state) < CONTINUING_LOSSES_LEVEL:
+        return None
+    return series
 
 
 def add(state: State, queue: Queue, count: int, now_ms: int) -> None:
     """Record the loss of `count` messages."""
-    before = read(state, queue) or Losses(queue.counts.acked, 0, now_ms, now_ms)
-    after = Losses(before.acked, before.count + count, before.first_ms, now_ms)
-    state.put(keys.LOSSES + queue.name.encode(), records.encode(after))
+    series = read(state, queue)
+    if series and is_over(series, queue.counts.acked, now_ms) and read_level(state) >= CONTINUING_LOSSES_LEVEL:
+        series = None
+    if series is None:
+        series = Losses(queue.counts.acked, 0, now_ms, now_ms)
+    extended = Losses(series.acked, series.count + count, series.first_ms, now_ms)
+    state.put(keys.LOSSES + queue.name.encode(), records.encode(extended))
+
+
+def is_over(series: Losses, acked: int, now_ms: int) -> bool:
+    """Whether a series of losses is over. `acked` is the queue's present count of acks."""
+    quiet_ms = now_ms - series.last_ms
+    return quiet_ms >= (WARNING_AGE_MS if is_mostly_acked(series, acked) else SERIES_TIMEOUT_MS)
+
+
+def is_mostly_acked(series: Losses, acked: int) -> bool:
+    """Whether the queue has acked at least as many messages as it has lost since the series began."""
+    return acked - series.acked >= series.count

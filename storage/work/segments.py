@@ -8,6 +8,7 @@ from operator import attrgetter
 
 import msgspec
 
+from trimaran.storage.limits import HAND_BACK_MS_MAX
 from trimaran.storage.records import DEAD, BlockSlice, Chunk, Segment
 
 _FIRST = attrgetter("first")
@@ -93,6 +94,17 @@ def _merge(segments: list[Segment]) -> None:
 def waits_for_retry(segment: Segment, now_ms: int) -> bool:
     """Whether a nack has delayed the messages beyond `now_ms`."""
     return segment.token <= 0 and segment.due_ms > now_ms and segment.ready_ms > 0
+
+
+def is_scheduled(segment: Segment) -> bool:
+    """Whether delayed messages wait for a time that was chosen for them, so that they are not late.
+
+    They have either never been due, or a consumer has handed them back for longer than `HAND_BACK_MS_MAX`.
+    """
+    if not segment.ready_ms:
+        return True
+    is_handed_back = segment.token == 0  # A failed delivery leaves its token, negated.
+    return is_handed_back and segment.due_ms - segment.ready_ms > HAND_BACK_MS_MAX
 
 
 def isolate(segments: list[Segment], first: int, end: int) -> list[Segment]:

@@ -124,7 +124,7 @@ def scripts() -> list[Script]:
     cases += (_owners, _ready_limits, _combined_sends, _grants_and_trusts)
     cases += (_key_edits, _tracebacks)
     cases += (_all_owners, _appended_ids)
-    cases += (_losses,)
+    cases += (_losses, _ages_and_continuing_losses)
     return [case().script for case in cases]
 
 
@@ -686,6 +686,24 @@ def _losses() -> Writer:
     log.do(Send("q", 2), Receive("q", 1, MINUTE_MS, 1), Send("q", 1))
     log.after(2 * MINUTE_MS)
     log.do(queues.DeleteQueue("q"))
+    return log
+
+
+def _ages_and_continuing_losses() -> Writer:
+    log = Writer("ages through delays and retries, and losses between acks")
+    log.do(RaiseLevel(12))
+    log.queue("q", age_warning_ms=MINUTE_MS)
+    log.send("q", 3, delay_ms=MINUTE_MS)
+    log.after(2 * MINUTE_MS)
+    log.do(Receive("q", 3, MINUTE_MS, 1), Nack("q", [Claim(1, 1, 1)], 2 * MINUTE_MS))
+    log.do(Nack("q", [Claim(1, 2, 1)], 3 * MINUTE_MS, unseen=True), Nack("q", [Claim(1, 3, 1)], DAY_MS))
+    log.do(messages.ChangeMessage("q", 3, delay_ms=0))
+    log.after(4 * MINUTE_MS)
+    log.queue("r", messages_max=1, overflow="drop_oldest")
+    for token, pause_ms in enumerate((MINUTE_MS, 20 * MINUTE_MS, DAY_MS), 2):
+        log.do(Send("r", 1), Send("r", 1), Receive("r", 1, MINUTE_MS, token))
+        log.do(Ack("r", [Claim(token, 2 * token - 2, 1)]))
+        log.after(pause_ms)
     return log
 
 

@@ -100,6 +100,7 @@ STORED = {
     "record: idempotency key": records.IdempotencyRecord,
     "record: lifetime": records.Lifetime,
     "record: dated lifetime": records.DatedLifetime,
+    "record: aged lifetime": records.AgedLifetime,
     "record: calendar": Calendar,
     "meta: clock reference": ClockOffsets,
     "meta: clock reference with evidence": ClockReference,

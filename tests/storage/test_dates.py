@@ -14,7 +14,7 @@ from trimaran.storage.operations.send import Sent
 from trimaran.storage.operations.transactions import Committed
 
 DURATIONS = {
-    "lease_warning_ms",
+    *("age_warning_ms", "lease_warning_ms"),
     *("ageing_ms", "base_ms", "dedup_window_ms", "delay_ms", "delete_unused_after_ms", "every_ms", "history_ms"),
     *("lease_ms", "max_ms", "per_ms", "retention_ms", "timeout_ms", "ttl_ms", "wait_ms", "waited_ms"),
 }

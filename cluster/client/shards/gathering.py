@@ -29,6 +29,7 @@ from trimaran.storage.operations.search import (
     MessagesFound,
     SearchMessages,
     StuckMessages,
+    StuckMessagesWithAges,
     StuckMessagesWithProgress,
     StuckQueue,
 )
@@ -164,9 +165,13 @@ class Gathering(NamedTuple):
             found = page.queues if isinstance(page, StuckMessages) else [StuckQueue(name, None, None) for name in names]
             results.update(zip(names, found, strict=False))
         count = next((at for at, name in enumerate(query.queues) if name not in results), len(query.queues))
-        parts = (page.progress for page in pages if isinstance(page, StuckMessagesWithProgress))
-        progress = {name: each for part in parts for name, each in part.items()}
-        return StuckMessagesWithProgress([results[name] for name in query.queues[:count]], progress)
+        merged = StuckMessagesWithAges([results[name] for name in query.queues[:count]], {}, {})
+        for page in pages:
+            if isinstance(page, StuckMessagesWithProgress):
+                merged.progress.update(page.progress)
+            if isinstance(page, StuckMessagesWithAges):
+                merged.oldest.update(page.oldest)
+        return merged
 
     async def _registrations(self, query: GetRegistration | ListRegistrations) -> Outcome:
         """Shard 0 has the registrations. Their copies in the data shards know when each client was last seen."""

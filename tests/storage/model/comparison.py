@@ -57,6 +57,7 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations, RegistrationList
 from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
+from trimaran.storage.operations.search import FindStuckMessages
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Claim, Settled
 from trimaran.storage.operations.timers import RunTimers, TimersRun
@@ -342,9 +343,8 @@ class ModelComparison(RuleBasedStateMachine):
             for each in queue.filter_indexes
         ]
         check_selected(store, name, self.model)
-        lost = [at_ms for acked, at_ms in queue.losses if acked == queue.counts.acked]
-        expected = Losses(queue.counts.acked, len(lost), lost[0], lost[-1]) if lost else None
-        assert losses.read(store, find_queue(store, name)) == expected
+        assert losses.read(store, find_queue(store, name)) == self.last_series_of_losses(queue)
+        self.compare_ages(store, queue, name)
         if not any(
             message.grouped or message.requeued for message in queue.messages
         ):  # otherwise `oldest_ms` is an estimate
@@ -385,6 +385,24 @@ class ModelComparison(RuleBasedStateMachine):
         assert isinstance(tasks, RedriveTasks)
         expected = [(number, *task.reported()) for number, task in self.model.redrives.of(queue).items()]
         assert [(each.redrive.task, *summary_of(each.redrive)) for each in tasks.tasks] == expected[::-1]
+
+    def last_series_of_losses(self, queue: Queue) -> Losses | None:
+        if not queue.losses:
+            return None
+        acked, first_ms = queue.losses[0]
+        if self.model.level < 12 and acked != queue.counts.acked:
+            return None
+        return Losses(acked, len(queue.losses), first_ms, queue.losses[-1][1])
+
+    def compare_ages(self, store: Store, queue: Queue, name: str) -> None:
+        """A reported age is never too high. It is too low only if another message of its chunk became due later."""
+        if self.model.level < 12:
+            return
+        found, _ = answer(store, FindStuckMessages([name], 0))
+        for reported in found.oldest[name]:
+            (message,) = (each for each in queue.messages if each.message_id == reported.message_id)
+            assert reported.since_ms >= (message.first_due_ms or message.sent_ms)
+            assert reported.since_ms in {message.sent_ms, *self.model.lifetimes.first_dues_ms}
 
     def compare_origins(self, store: Store, queue: Queue, name: str) -> None:
         found = {}

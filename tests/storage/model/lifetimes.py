@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -17,6 +17,8 @@ class Lifetimes:
     """Each method is an event in a message's life. A nack, an extension and the end of a lease change nothing here."""
 
     model: Naive
+    first_dues_ms: set[int] = field(default_factory=set)
+    """Every time at which the age of a message has restarted."""
 
     def is_over(self, queue: Queue, message: Message) -> bool:
         """Whether a ready or dead message has expired."""
@@ -58,6 +60,14 @@ class Lifetimes:
         """A delay has ended, or a redrive was undone: the retention counts from here."""
         if self.model.level >= 8:
             message.start_ms = at_ms
+        is_rescheduled = not message.receipt and message.due_ms - message.ready_ms > 60_000
+        if message.state != "delayed" or not message.ready_ms or is_rescheduled:
+            self.restart_age(message, at_ms)
+
+    def restart_age(self, message: Message, at_ms: int) -> None:
+        if self.model.level >= 12:
+            message.first_due_ms = at_ms
+            self.first_dues_ms.add(at_ms)
 
     def changed(self, queue: Queue, message: Message, old_ttl_ms: int, new_ttl_ms: int) -> None:
         """A PATCH has set the due time, or the time to live (else `new_ttl_ms` is -1)."""
@@ -80,6 +90,7 @@ class Lifetimes:
 
     def redriven(self, queue: Queue, message: Message) -> None:
         """The lifetime starts again."""
+        self.restart_age(message, self.model.now_ms)
         if self.model.level >= 8:
             message.start_ms = self.model.now_ms
             if ttl_ms := self.own_ttl_ms(queue, message):

@@ -540,8 +540,17 @@ class Naive:
         self.remove(queue, message, "moved", why)
         return moved
 
+    def losses_are_over(self, queue: Queue) -> bool:
+        acked_since = queue.counts.acked - queue.losses[0][0]
+        if self.level < 12:
+            return acked_since > 0
+        quiet_minutes = (self.now_ms - queue.losses[-1][1]) / 60_000
+        return quiet_minutes >= 60 or (quiet_minutes >= 15 and acked_since >= len(queue.losses))
+
     def remove(self, queue: Queue, message: Message, what: str, why: str = "") -> None:
         if self.level >= 11 and what in ("expired", "dropped") and message.state != "dead":
+            if queue.losses and self.losses_are_over(queue):
+                queue.losses.clear()
             queue.losses.append((queue.counts.acked, self.now_ms))
         queue.messages.remove(message)
         queue.ended[message.message_id] = (what, self.now_ms, why)
@@ -581,6 +590,7 @@ class Naive:
                 due_ms = operation.at_ms and operation.at_ms - self.calendar.offset_ms
             message.due_ms, message.ready_ms = (due_ms, 0) if due_ms > self.now_ms else (0, self.now_ms)
             self.calendar.delayed(message, operation.at_ms)
+            self.lifetimes.restart_age(message, self.now_ms)
         if is_moved or operation.ttl_ms >= 0:
             self.lifetimes.changed(queue, message, ttl_ms, operation.ttl_ms)
         if operation.priority >= 0:

@@ -33,6 +33,8 @@ class Message:
     """Its own time to live, from level 8 on. It is suspended while `expires_ms` is 0."""
     start_ms: int = 0
     """The start of its retention, if that is later than its send."""
+    first_due_ms: int = 0
+    """From level 12: the start of its age, if that is later than its send."""
     attempts: int = 0
     token: int = 0
     """The token of its current lease; 0 if it is not leased."""
@@ -141,7 +143,7 @@ class Queue:
     purged_ms: int = 0
     activity: Activity = field(default_factory=Activity)
     losses: list[tuple[int, int]] = field(default_factory=list)
-    """For each lost message, the count of acks and the time."""
+    """For each message of the last series of losses, the count of acks and the time."""
     forwards: dict[int, tuple[int, Message, int]] = field(default_factory=dict)
     """Messages that were dead-lettered while a receipt was valid, by id: its token, the dead letter, until when."""
     former_delays: list[tuple[int, int]] = field(default_factory=list)
