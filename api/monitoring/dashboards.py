@@ -17,8 +17,6 @@ JOB = 'job="$job",namespace="$namespace"'
 QUEUE = f'{JOB},queue="$queue"'
 SHARD_0 = f'{JOB},shard=~"|0"'
 READY = f'{JOB},state="ready"'
-OLD_S = 900
-"""The age from which a ready message is shown as a warning. It matches the alert TrimaranQueueOld."""
 
 
 def _panel(legend: str, title: str, description: str, query: str, unit: str = "short", **options: Any) -> Panel:
@@ -90,7 +88,7 @@ def _stats(labels: str) -> list[Panel]:
     dead = _events("given_up", labels) if labels == QUEUE else f"max by (shard) ({_series('given_up_total')})"
     return [
         _stat("Ready", "Messages that wait for a consumer.", _messages(f'{labels},state="ready"')),
-        _stat("Oldest", "How long the oldest ready message has waited.", oldest, "s", warn_from=OLD_S),
+        _stat("Oldest", "How long the oldest ready message has waited.", oldest, "s"),
         _stat("Sent / s", "Messages accepted per second, in the last four minutes.", _per_second_now("sent", labels)),
         _stat("Acked / s", "Messages finished per second, in the last four minutes.", _per_second_now("acked", labels)),
         _stat(

@@ -268,12 +268,8 @@ groups:
       action: "trimaran doctor lists the queues that hold dead letters:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `dead-letters` | query }} {{ .Labels.queue }}{{ end }}"
       runbook: "docs/operate/runbooks.md#trimarangivenupelsewhere"
   - alert: TrimaranQueueOld
-    # Messages are meant to wait in a dead-letter queue, and a blocked group has its own alert.
-    # The last line covers the queues without per-queue metrics. Change both thresholds together.
-    expr: >
-      max by (job, namespace, queue) (trimaran_queue_oldest_seconds) > 900
-      unless on (job, namespace, queue) (trimaran_queue_is_dead_letter_queue or trimaran_queue_blocked_seconds)
-      or max by (job, namespace, queue) (trimaran_problem_seconds{code="queue-waits"}) > 900
+    # The queue's setting `age_warning` decides how long its messages may wait.
+    expr: max by (job, namespace, queue) (trimaran_problem_seconds{code="queue-waits"})
     for: 5m
     labels: {severity: warning}
     annotations:
@@ -342,7 +338,8 @@ groups:
     expr: >
       max by (job, namespace, code, severity) (trimaran_problems{severity!="note",
       code!~"queue-(full|waits)|group-blocked|(message|schedule|push)-failing|push-off|store-full",
-      code!~"lease-old|messages-lost|schedule-skipping|dead-letters|issuer-(unreachable|unknown)|issuers-differ",
+      code!~"lease-old|message-overdue|messages-lost|schedule-skipping|dead-letters",
+      code!~"issuer-(unreachable|unknown)|issuers-differ",
       code!~"certificate|wrong-seal-key|seal-keys-differ|storage-key-missing|seal-key-unreadable|tls-files-unusable|encryption-behind"})
       unless on (job, namespace, code) (
       trimaran_problems{code=~"no-leader|.*-majority|node-(silent|unfit|behind)|shard-.*-(unavailable|replica)"} and on (job, namespace)

@@ -23,7 +23,7 @@ from trimaran.api.native.losses import loss_of
 from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
-from trimaran.storage.levels import PATTERN_KINDS_LEVEL, WORK_WARNINGS_LEVEL
+from trimaran.storage.levels import MESSAGE_AGE_LEVEL, PATTERN_KINDS_LEVEL, WORK_WARNINGS_LEVEL
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -334,6 +334,8 @@ def _settings(settings: QueueSettings, level: int) -> dict[str, Any]:
     out = msgspec.structs.asdict(settings)
     if level < WORK_WARNINGS_LEVEL and settings.loss_warning and not settings.lease_warning_ms:
         del out["lease_warning_ms"], out["loss_warning"]
+    if level < MESSAGE_AGE_LEVEL and not settings.age_warning_ms:
+        del out["age_warning_ms"]
     return out
 
 

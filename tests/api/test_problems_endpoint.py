@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import html
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec import UNSET
 
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
@@ -16,15 +18,17 @@ from tests.api.validated_requests import ask, send
 from tests.waiting import eventually
 from trimaran.api.native.overview import problems, queue_table
 from trimaran.api.native.overview.batches import BATCH_ITEMS
-from trimaran.api.native.overview.problems import BACKLOG_AGE_MS, queue_problems
+from trimaran.api.native.overview.problems import queue_problems
 from trimaran.api.native.overview.queue_table import Queues
 from trimaran.api.native.overview.stuck import StuckWork
+from trimaran.api.push.stored_targets import SLOWED
 from trimaran.cli.main import run
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.operations.queues import ListQueues, QueueInfo
-from trimaran.storage.settings import QueueSettings, Rate
+from trimaran.storage.records.push import Health
+from trimaran.storage.settings import WARNING_AGE_MS, QueueSettings, Rate
 
-NOW_MS = START_MS + BACKLOG_AGE_MS
+NOW_MS = START_MS + WARNING_AGE_MS
 
 
 def queue(name: str, settings: QueueSettings | None = None, **counts: int) -> QueueInfo:
@@ -73,6 +77,20 @@ async def test_queue_problems_are_found(queues: list[QueueInfo], value: list[tup
     assert [each.code for each in found] == [code for code, _ in value]
     assert all(words in each.what for each, (_, words) in zip(found, value, strict=True))
     assert all(each.remedy.endswith(".") and each.queue == queues[-1].queue for each in found)
+
+
+@pytest.mark.parametrize(
+    ("health", "expected"),
+    [
+        (Health("failing", "502"), [("push-failing", UNSET)]),
+        (Health("active", SLOWED), [("queue-waits", True), ("push-slowed", UNSET)]),
+    ],
+)
+def test_backlog_of_a_push_target_is_reported_once(health: Health, expected: list[tuple[str, object]]) -> None:
+    target = SimpleNamespace(queue="a", health=health)
+    found = problems.problems_of(Queues([queue("a", ready=3, oldest_ms=1)]), "a", NOW_MS, StuckWork(), [target])
+    assert [(each.code, each.strict_only) for each in map(problems.problem_out, found)] == expected
+    assert "push target" in found[0].what
 
 
 @pytest.mark.parametrize(

@@ -92,6 +92,7 @@ async def slow_consumer(tab: Tab, stage: Stage) -> None:
     await tab.click("Show the consumers", "images: 1 is leased, and its consumers do not keep up")
     assert THIS_PROCESS in await tab.text()
     consume_all(stage, "images")
+    stage.held.pop("images")[0].ack()
 
 
 async def backlog_in_last_queue(tab: Tab, stage: Stage) -> None:
@@ -104,6 +105,9 @@ async def everything_expires(tab: Tab, stage: Stage) -> None:
     await tab.click("Show the consumers", "login-codes has lost")
     assert "No consumer holds a message" in await tab.text()
     consume_all(stage, "login-codes")
+    stage.may_send_invoices.set()
+    stage.step(60 * 60)  # An ack alone does not show that the losses have ended.
+    stage.wait_for("billing", backlog=0)
 
 
 @pytest.mark.extended

@@ -31,6 +31,7 @@ _EVENTS = 'trimaran_queue_events_total{{job="trimaran",instance="{}",queue="orde
 _REFUSALS = 'trimaran_http_refusals_total{{job="trimaran",instance="a",gateway="g",problem="{}"}}'
 _PROBLEMS = 'trimaran_problems{{job="trimaran",instance="a",code="{}",severity="{}"}}'
 _OLDEST = 'trimaran_queue_oldest_seconds{{job="trimaran",instance="{}",queue="orders"}}'
+_BACKLOG = 'trimaran_problem_seconds{{job="trimaran",instance="{}",code="queue-waits",queue="orders"}}'
 _REQUESTS = 'trimaran_http_requests_total{{job="trimaran",instance="a",gateway="g",route="r",status="{}"}}'
 
 _STUCK = '{}{{job="trimaran",instance="{}",{}}}'
@@ -83,7 +84,7 @@ SCENARIOS = (
         "1m",
         {
             _NAMED.format("lease-old", "orders"): "1000+60x90",
-            _OLDEST.format("a"): "0+60x90",
+            _BACKLOG.format("a"): "_x15 960+60x75",
             _NAMED.format("dead-letters", "dead"): "_x5 0+60x85",
             _EVENTS.format("a"): "0x4 1x85",
             _STUCK.format("trimaran_queue_dead_letter_target", "a", 'queue="orders",target="dead"'): "1x90",
@@ -215,7 +216,7 @@ SCENARIOS = (
         "a group is blocked and a message fails, briefly and then across a leader change; a schedule recovers",
         "1m",
         {
-            _OLDEST.format("a"): "0x19 900+60x40",
+            _BACKLOG.format("b"): "_x46 2460+60x14",
             _STUCK.format("trimaran_queue_blocked_seconds", "a", 'queue="orders"'): "901 stale _x18 901+60x9 stale",
             _STUCK.format("trimaran_queue_blocked_seconds", "b", 'queue="orders"'): "_x30 1501+60x15 stale",
             _STUCK.format("trimaran_queue_message_failures", "a", 'queue="orders"'): "10x2 stale _x16 10+5x9 stale",
@@ -267,12 +268,9 @@ SCENARIOS = (
         {("20m", "TrimaranGivenUp"): [], ("20m", "TrimaranGivenUpElsewhere"): [{}]},
     ),
     Scenario(
-        "old messages in a dead-letter queue are no backlog",
+        "old messages that the server does not report are no backlog",
         "1m",
-        {
-            _OLDEST.format("a"): "0+60x60",
-            _STUCK.format("trimaran_queue_is_dead_letter_queue", "a", 'queue="orders"'): "1x60",
-        },
+        {_OLDEST.format("a"): "0+60x60"},
         {("50m", "TrimaranQueueOld"): []},
     ),
     Scenario(
@@ -471,11 +469,11 @@ SCENARIOS = (
         {("50m", "TrimaranGivenUpElsewhere"): [], ("70m", "TrimaranGivenUpElsewhere"): [{}]},
     ),
     Scenario(
-        "consumers pause for ten minutes; later they stop, and leadership changes meanwhile",
+        "a backlog is old for a moment; later the consumers stop, and leadership changes meanwhile",
         "1m",
         {
-            _OLDEST.format("a"): "0x10 0+60x10 0x10 0+60x18 _x60",
-            _OLDEST.format("b"): "_x50 1140+60x60",
+            _BACKLOG.format("a"): "_x22 960+60x2 stale _x22 960+60x1 stale",
+            _BACKLOG.format("b"): "_x50 1080+60x60",
         },
         {("25m", "TrimaranQueueOld"): [], ("54m", "TrimaranQueueOld"): [QUEUE]},
     ),

@@ -19,9 +19,8 @@ from tests.api.push_endpoint import pushing, report
 from tests.api.validated_requests import ask, receipts, send
 from tests.deploy.test_alerts import ALERTS
 from tests.shards.offline import sharded_gateway
-from trimaran.api.monitoring.dashboards import DASHBOARDS, OLD_S, ONE_QUEUE, OVERVIEW
+from trimaran.api.monitoring.dashboards import DASHBOARDS, ONE_QUEUE, OVERVIEW
 from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
-from trimaran.api.native.overview.problems import BACKLOG_AGE_MS
 from trimaran.api.native.overview.stuck import FAILURES_MIN
 from trimaran.cli.main import run
 from trimaran.storage.operations.backup import RecordBackup
@@ -168,11 +167,6 @@ def test_dashboard_counts_a_pending_pod_as_down_and_ignores_other_namespaces(tmp
         series |= {f"up{{{labels}}}": "1x5", f"trimaran_ready{{{labels}}}": "1x5"}
         series[f'trimaran_peer_connected{{{labels},peer="{peer}"}}'] = "0x5" if peer == "c" else "1x5"
     evaluate(tmp_path, series, [(query_of(OVERVIEW, "Nodes down"), "5m", 1)])
-
-
-def test_dashboard_alert_and_doctor_share_the_message_age_threshold() -> None:
-    assert OLD_S * 1000 == BACKLOG_AGE_MS
-    assert f"(trimaran_queue_oldest_seconds) > {OLD_S} " in ALERTS["TrimaranQueueOld"]["expr"]
 
 
 def test_dashboard_export_can_be_provisioned(tmp_path: Path) -> None:

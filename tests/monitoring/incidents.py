@@ -9,11 +9,12 @@ Each function starts an incident and returns its queue's name. It is reported af
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,7 @@ import pytest
 
 from tests.waiting import eventually_blocking
 from trimaran.client.background import in_background
-from trimaran.tasks import App
+from trimaran.tasks import App, RetryLater, current_task
 from trimaran.testing import InMemoryCluster, TestClient
 
 STEP_S = 60
@@ -36,6 +37,8 @@ class Stage:
         self.app = app or self._default_app()
         self.elapsed_s = 0.0
         self.every_step: list[Callable[[], object]] = []
+        self.exits = ExitStack()
+        """What to close before the node stops."""
         self.held: dict[str, Any] = {}
         """By queue, the messages whose consumers keep extending their leases."""
         self.repaired = threading.Event()
@@ -69,6 +72,23 @@ class Stage:
         def render_report() -> str:
             return "report" if self.repaired.is_set() else Path("templates/report.html").read_text()
 
+        @app.task(name="charge_when_open", queue="bank")
+        async def charge_when_open(opens_s: float) -> None:
+            if self.elapsed_s < opens_s:
+                raise RetryLater(600, "the bank is closed")
+
+        async def notify(failures: int) -> None:
+            if current_task().attempt <= failures:
+                raise ConnectionError("the server refused the connection")
+
+        app.task(name="notify", queue="crm", attempts=12, backoff=30)(notify)
+        app.task(name="notify_shop", queue="shop", attempts=12, backoff=30)(notify)
+
+        @app.task(name="encode_video", queue="videos", timeout=7200)
+        async def encode_video(ends_s: float) -> None:
+            while self.elapsed_s < ends_s and not self.repaired.is_set():  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+
         return app
 
     def step(self, seconds: float) -> None:
@@ -76,14 +96,35 @@ class Stage:
         in_background(self.client.node.shard.advance_time(seconds, [*self.app.queue_names, *self.held]))
         self.elapsed_s += seconds
 
-    def advance(self, seconds: int) -> None:
-        """Advance the time by one minute after another, while the incidents continue."""
-        for _ in range(seconds // STEP_S):
-            self.step(STEP_S)
-            for action in self.every_step:
+    def advance(self, seconds: int, step_s: int = STEP_S) -> None:
+        """Advance the time by one step after another, while the incidents continue."""
+        for _ in range(seconds // step_s):
+            self.step(step_s)
+            for action in list(self.every_step):
                 action()
             if self.may_send_invoices.is_set():
                 self.wait_for("billing", backlog=0)
+            for queue in {"bank", "crm", "shop"} & set(self.app.queue_names):
+                self.wait_for(queue, backlog=0)
+
+    def every(self, seconds: int, action: Callable[[], object]) -> None:
+        """Run an action after the first step that ends a period of this length, and so on."""
+        next_s = self.elapsed_s + seconds
+
+        def run_if_due() -> None:
+            nonlocal next_s
+            if self.elapsed_s >= next_s:
+                next_s += seconds
+                action()
+
+        self.every_step.append(run_if_due)
+
+    def after_next_step(self, action: Callable[[], object]) -> None:
+        def run_once() -> None:
+            self.every_step.remove(run_once)
+            action()
+
+        self.every_step.append(run_once)
 
     def wait_for(self, queue: str, **counts: int) -> None:
         eventually_blocking(lambda: counts.items() <= self.client.queue(queue).info().items())
@@ -112,8 +153,10 @@ def staging(app: App | None = None) -> Iterator[Stage]:
         patch.setattr("trimaran.api.native.overview.queue_table.SLOW_S", 60)
         patch.setattr("trimaran.api.native.overview.stuck.WAIT_S", 60)
         try:
-            yield stage
+            with stage.exits:
+                yield stage
         finally:
+            stage.repaired.set()
             stage.may_send_invoices.set()
 
 
@@ -149,6 +192,62 @@ def everything_expires(stage: Stage) -> str:
     queue = stage.client.queue("login-codes").create(retention=300)
     stage.every_step.append(lambda: queue.send_batch([{"code": number} for number in range(12)]))
     return queue.name
+
+
+def most_messages_expire(stage: Stage) -> str:
+    queue = stage.client.queue("sms-codes").create(retention=300)
+
+    def send_and_ack_a_few() -> None:
+        queue.send_batch(list(range(12)))
+        queue.receive_batch(max_messages=1)[0].ack()
+
+    stage.every_step.append(send_and_ack_a_few)
+    return queue.name
+
+
+def some_messages_keep_being_dropped(stage: Stage) -> str:
+    queue = stage.client.queue("readings").create(messages_max=9, overflow="drop_oldest")
+
+    def send_and_ack_most() -> None:
+        for number in range(10):
+            queue.send(number)
+        for message in queue.receive_batch(max_messages=10):
+            message.ack()
+
+    stage.every_step.append(send_and_ack_most)
+    return queue.name
+
+
+def every_attempt_fails(stage: Stage) -> str:
+    stage.app.tasks["notify_shop"].enqueue(12)
+    return "shop"
+
+
+def no_worker_knows_the_task(stage: Stage) -> str:
+    """As a worker does, the consumer hands the job back with a short delay."""
+    queue = stage.client.queue("thumbnails").create()
+    queue.send({"task": "added_in_the_next_release", "arguments": {}})
+
+    def hand_back() -> None:
+        for message in queue.receive_batch(wait=0):
+            message.release("unknown task", delay=30)
+
+    stage.every_step.append(hand_back)
+    return queue.name
+
+
+def consumer_crashes_on_a_message(stage: Stage) -> str:
+    """The message is always leased when it is inspected, but never for long."""
+    queue = stage.client.queue("scans").create(attempts_max=50)
+    queue.send("too large")
+    stage.every_step.append(lambda: stage.client.request("POST", "/v1/queues/scans/receive", {}))
+    return queue.name
+
+
+def nightly_queue_was_not_drained(stage: Stage) -> str:
+    """Here a night is ten minutes. The setting also shows that a queue which deletes itself holds work."""
+    stage.client.queue("statements").create(age_warning=600, delete_unused_after=86_400).send("statement")
+    return "statements"
 
 
 def backlog_in_last_queue(stage: Stage, earlier: int = 509) -> str:

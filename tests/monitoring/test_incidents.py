@@ -1,4 +1,4 @@
-"""Every incident and every warning of `doctor` raises an alert of the shipped rules, as promtool evaluates them."""
+"""Every incident is reported and raises an alert of the shipped rules, and no healthy pattern does."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import ast
 import importlib
 import subprocess
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 import yaml
@@ -17,10 +17,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests import programs
 from tests.deploy.test_alerts import ALERTS, ROOT, RULES
 from tests.deploy.test_dashboards import filled, query_of
-from tests.monitoring import incidents
+from tests.monitoring import healthy, incidents
 from trimaran.api.monitoring.dashboards import OVERVIEW
 
-pytestmark = pytest.mark.needs("promtool")
 FIRING = 'ALERTS{alertstate="firing"}'
 
 
@@ -44,57 +43,142 @@ def check(directory: Path, step: str, measured: dict[str, str], checks: list[Any
     assert done.returncode == 0, done.stderr + done.stdout
 
 
-@pytest.mark.parametrize("exported", [10, pytest.param(500, marks=pytest.mark.extended)])
-def test_incidents_are_diagnosed_and_raise_their_alerts(tmp_path, monkeypatch, exported):
-    monkeypatch.setattr("trimaran.api.monitoring.metrics.scrape.QUEUES_MAX", exported)
-    scrapes = 13
-    values = defaultdict(lambda: ["stale"] * scrapes)
+class Case(NamedTuple):
+    """`codes` are the warnings about the case's queue, and `alerts` the names of its alerts, each with any code."""
+
+    start: Callable[[incidents.Stage], str]
+    codes: str = ""
+    alerts: str = ""
+
+
+CASES = (
+    Case(incidents.failed_workflow, "dead-letters", "WorkUnfinished:dead-letters"),
+    Case(
+        incidents.hung_periodic_task,
+        "lease-old schedule-skipping",
+        "WorkUnfinished:lease-old WorkUnfinished:schedule-skipping",
+    ),
+    Case(incidents.hung_consumer, "lease-old queue-waits", "QueueOld"),
+    Case(incidents.slow_consumer, "queue-waits", "QueueOld"),
+    Case(incidents.nightly_queue_was_not_drained, "queue-waits", "QueueOld"),
+    Case(incidents.poison_message, "message-failing", "MessageFailing"),
+    Case(incidents.consumer_crashes_on_a_message, "message-overdue", "WorkUnfinished:message-overdue"),
+    Case(incidents.every_attempt_fails, "message-overdue", "WorkUnfinished:message-overdue"),
+    Case(incidents.no_worker_knows_the_task, "message-overdue", "WorkUnfinished:message-overdue"),
+    Case(incidents.everything_expires, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.most_messages_expire, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(incidents.some_messages_keep_being_dropped, "messages-lost", "WorkUnfinished:messages-lost"),
+    Case(healthy.celery_with_unread_results),
+    Case(healthy.replies_for_a_client_that_left),
+    Case(healthy.queue_that_is_drained_at_night),
+    Case(healthy.fifo_group_that_waits_for_the_night),
+    Case(healthy.newsletter_at_its_rate),
+    Case(healthy.task_that_waits_for_the_bank_to_open),
+    Case(healthy.task_that_succeeds_at_its_third_attempt),
+    Case(healthy.task_within_its_long_timeout),
+    Case(healthy.job_within_its_long_lease),
+    Case(healthy.reminders_for_later),
+    Case(healthy.samples_that_may_expire),
+    Case(healthy.requests_of_which_a_few_time_out),
+    Case(healthy.queues_of_the_definitions_files),
+)
+STEP_MINUTES = 2
+STEPS = 15
+
+
+class Recording:
+    """The scrapes of a stage, as input series for promtool."""
+
+    def __init__(self, steps: int) -> None:
+        self._values = defaultdict(lambda: ["stale"] * steps)
+        self._step = 0
+
+    def add(self, scrape: str) -> None:
+        for family in text_string_to_metric_families(scrape):
+            for each in family.samples:
+                name = series(each.name, job="trimaran", instance="a", **each.labels)
+                self._values[name][self._step] = f"{each.value:f}"
+        self._step += 1
+
+    @property
+    def series(self) -> dict[str, str]:
+        return {name: " ".join(values) for name, values in self._values.items()}
+
+
+def test_incidents_are_reported_and_healthy_patterns_are_not():
     with incidents.staging() as stage:
-        incidents.failed_workflow(stage)
-        incidents.hung_periodic_task(stage)
-        incidents.backlog_in_last_queue(stage, exported + 2)
-        for start in (
-            incidents.hung_consumer,
-            incidents.slow_consumer,
-            incidents.everything_expires,
-            incidents.poison_message,
-        ):
-            start(stage)
-        for step in range(scrapes):
-            stage.advance(120)
-            if step == 5:
-                incidents.failed_tasks(stage)
+        expected = {(queue, code) for case in CASES for queue in [case.start(stage)] for code in case.codes.split()}
+        for _ in range(STEPS):
+            stage.advance(60 * STEP_MINUTES, 60 * STEP_MINUTES)
+            assert {queue for queue, _ in stage.problems()} <= {queue for queue, _ in expected}
+        problems = stage.problems()
+    assert problems.keys() == expected
+    for queue, code, words in (
+        ("orders", "queue-waits", "all its leases are old"),
+        ("orders", "queue-waits", "restart it"),
+        ("images", "queue-waits", "Start more consumers"),
+        ("statements", "queue-waits", "trimaran queues set statements age_warning="),
+        ("scans", "message-overdue", "it has failed 14 times, and is now held by"),
+        ("shop", "message-overdue", "times, and is delayed until"),
+        ("shop", "message-overdue", "trimaran queues retry-now shop"),
+        ("thumbnails", "message-overdue", "a consumer has handed it back"),
+        ("login-codes", "messages-lost", "none was acked"),
+        ("readings", "messages-lost", "lost 15 of its messages to expiry or overflow, and 135 were acked"),
+    ):
+        assert words in f"{problems[queue, code]['what']} {problems[queue, code]['remedy']}"
+    # A worker with Celery's early acks would run a released message twice.
+    assert not any("message release" in str(problem) for problem in problems.values())
+
+
+@pytest.mark.needs("promtool")
+@pytest.mark.parametrize("exported", [10, pytest.param(500, marks=pytest.mark.extended)])
+def test_incidents_raise_their_alerts_and_healthy_patterns_raise_none(tmp_path, monkeypatch, exported):
+    """Only the first `exported` queues have metrics of their own."""
+    monkeypatch.setattr("trimaran.api.monitoring.metrics.scrape.QUEUES_MAX", exported + 40)
+    recording = Recording(STEPS)
+    with incidents.staging() as stage:
+        alerts = [(queue, alert) for case in CASES for queue in [case.start(stage)] for alert in case.alerts.split()]
+        alerts.append((incidents.backlog_in_last_queue(stage, exported + 2), "QueueOld"))
+        for step in range(STEPS):
+            stage.advance(60 * STEP_MINUTES, 60 * STEP_MINUTES)
+            if step == 5:  # The rule for new dead letters needs earlier scrapes without them.
+                alerts.append((incidents.failed_tasks(stage), "GivenUp"))
             # The series of the empty queues would only cost time.
             text = "\n".join(line for line in stage.scrape().splitlines() if '"tenant-' not in line)
-            for family in text_string_to_metric_families(text):
-                for each in family.samples:
-                    values[series(each.name, job="trimaran", instance="a", **each.labels)][step] = f"{each.value:f}"
-        problems = stage.problems()
+            recording.add(text)
         ready = sum(each["ready"] for each in stage.client.request("GET", "/v1/queues")["queues"])
     assert 'trimaran_queue_oldest_seconds{queue="webhooks"}' not in text
-    assert "trimaran message release orders 1" in problems["orders", "queue-waits"]["remedy"]
-    assert problems["orders", "queue-waits"]["command"] == "trimaran consumers live orders"
-    assert "Start more consumers" in problems["images", "queue-waits"]["remedy"]
-    schedule = problems["billing", "schedule-skipping"]["schedule"]
-    alerts = [
-        ("QueueOld", "orders", "", ""),
-        ("QueueOld", "images", "", ""),
-        ("QueueOld", "webhooks", "", ""),
-        ("MessageFailing", "imports", "", ""),
-        ("GivenUp", "payments", "", ""),
-        ("WorkUnfinished", "reports", "dead-letters", ""),
-        ("WorkUnfinished", "login-codes", "messages-lost", ""),
-        ("WorkUnfinished", "billing", "lease-old", ""),
-        ("WorkUnfinished", "billing", "schedule-skipping", schedule),
-    ]
-    firing = {series("", alertname=f"Trimaran{a}", queue=q, code=c, schedule=s): 1 for a, q, c, s in alerts}
+    firing = {}
+    for queue, alert in alerts:
+        name, _, code = alert.partition(":")
+        firing[series("", alertname=f"Trimaran{name}", queue=queue, code=code)] = 1
+    minute = STEP_MINUTES * (STEPS - 1)
     checks = [
-        expect(f"count by (alertname, queue, code, schedule) ({FIRING})", 24, firing),
-        expect(filled(query_of(OVERVIEW, "Ready")), 24, {'{state="ready"}': ready}),
-        expect(f"topk(1, {filled(query_of(OVERVIEW, 'Longest queues'))})", 24, {'{queue="webhooks"}': 1000}),
-        expect('count(trimaran_top_lease_seconds{queue=~"orders|billing"} > 1500)', 24, {"{}": 2}),
+        expect(f"count by (alertname, queue, code) ({FIRING})", minute, firing),
+        expect(filled(query_of(OVERVIEW, "Ready")), minute, {'{state="ready"}': ready}),
+        expect(f"topk(1, {filled(query_of(OVERVIEW, 'Longest queues'))})", minute, {'{queue="webhooks"}': 1000}),
+        expect('count(trimaran_top_lease_seconds{queue=~"orders|billing"} > 1500)', minute, {"{}": 2}),
     ]
-    check(tmp_path, "2m", {name: " ".join(each) for name, each in values.items()}, checks)
+    check(tmp_path, f"{STEP_MINUTES}m", recording.series, checks)
+
+
+@pytest.mark.needs("promtool")
+@pytest.mark.extended
+def test_healthy_patterns_are_silent_for_a_day(tmp_path):
+    steps = 24 * 12
+    recording = Recording(steps)
+    with incidents.staging() as stage:
+        for case in CASES:
+            if not case.codes:
+                case.start(stage)
+        for _ in range(steps):
+            stage.advance(300, 300)
+            assert not stage.problems(), f"after {stage.elapsed_s / 60} minutes"
+            recording.add(stage.scrape())
+        for queue, acked in (("bank", 1), ("videos", 1), ("reminders", 2), ("newsletter", 90)):
+            assert stage.client.queue(queue).info()["counts"]["acked"] == acked
+    checks = [expect("max_over_time(ALERTS[1d])", 5 * (steps - 1), {})]
+    check(tmp_path, "5m", recording.series, checks)
 
 
 # --- every code -------------------------------------------------------------------------------------------------------
@@ -131,6 +215,7 @@ def warnings_in_the_source() -> Iterator[tuple[str, str]]:
                 yield "".join("1" if isinstance(part, ast.FormattedValue) else part.value for part in parts), subject
 
 
+@pytest.mark.needs("promtool")
 def test_every_warning_of_doctor_raises_exactly_one_alert_with_its_subject(tmp_path):
     codes = dict(warnings_in_the_source())
     assert {"lease-old": "queue", "wrong-seal-key": "", "shard-1-replica": ""}.items() <= codes.items()

@@ -126,3 +126,35 @@ def test_overflow_during_the_first_job_is_not_reported(stage):
     for number in range(3):
         queue.send(number)
     assert (queue.info()["counts"]["dropped"], stage.problems()) == (2, {})
+
+
+def lose_and_ack(queue, *, lost, acked):
+    """`queue` holds one message, and drops the oldest."""
+    for number in range(lost + 1):
+        queue.send(number)
+    for number in range(acked):
+        queue.receive_batch()[0].ack()
+        queue.send(number)
+    queue.receive_batch()[0].ack()
+
+
+@pytest.mark.parametrize(
+    ("losses_at", "lost", "acked", "reported_at"),
+    [
+        pytest.param([0], 1, 1, [], id="one loss"),
+        pytest.param([0, 10], 1, 1, [], id="losses for ten minutes"),
+        pytest.param([0, 20, 40], 1, 1, [], id="rare losses"),
+        pytest.param([0, 10, 20], 1, 5, [20, 30], id="losses that continue among many acks"),
+        pytest.param([0], 5, 1, [20, 30, 40, 50], id="one burst with few acks"),
+    ],
+)
+def test_losses_are_reported_if_they_continue_or_outnumber_the_acks(stage, losses_at, lost, acked, reported_at):
+    queue = stage.client.queue("q").create(messages_max=1, overflow="drop_oldest")
+    reported = []
+    for minute in range(0, 80, 10):
+        if minute in losses_at:
+            lose_and_ack(queue, lost=lost, acked=acked)
+        if ("q", "messages-lost") in stage.problems():
+            reported.append(minute)
+        stage.step(10 * MINUTE)
+    assert reported == reported_at

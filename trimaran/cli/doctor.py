@@ -11,7 +11,7 @@ from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import Exit, print_json, print_line, printable
 
-Strict = Annotated[bool, Parameter(help="Also exit with 1 for old leases, skipping schedules and lost messages.")]
+Strict = Annotated[bool, Parameter(help="Also exit with 1 for unfinished or lost work that may be intended.")]
 
 
 def doctor(*, strict: Strict = False, url: Url = DEFAULT_URL, json: Json = False) -> int:

@@ -75,6 +75,7 @@ class Settings(TypedDict, total=False):
     delete_unused_after: Duration
     paused: bool
     count_only_ready: bool
+    age_warning: Duration
     lease_warning: Duration
     loss_warning: bool
 
@@ -95,7 +96,8 @@ class PushOptions(TypedDict, total=False):
 
 
 DURATIONS = frozenset(
-    {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after", "lease_warning"}
+    {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after"}
+    | {"age_warning", "lease_warning"}
 )
 """The settings that are durations. The HTTP API takes them in milliseconds, with the suffix `_ms`."""
 

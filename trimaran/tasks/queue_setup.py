@@ -25,7 +25,7 @@ DEFAULT_QUEUE_SETTINGS: Settings = {
 }
 """Default settings for new task queues. They stop a task that always fails from being retried forever."""
 DEFAULT_LEASE_WARNING_S = 15 * 60
-"""After this time, the cluster reports an attempt as hung, unless the queue has a `lease_warning`."""
+"""After this time, the cluster reports an attempt as hung, unless the queue's settings allow more."""
 LEASE_WARNING_MARGIN_S = 60
 log = logging.getLogger("trimaran")
 

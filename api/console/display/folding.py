@@ -23,6 +23,7 @@ _TITLES = {
     "no-dead-letter-queue": ("queues name a dead-letter queue that does not exist", ""),
     "group-blocked": ("queues have a blocked FIFO group", ""),
     "message-failing": ("queues have a message that keeps failing", ""),
+    "message-overdue": ("queues have a message that does not finish", ""),
     "lease-old": ("queues have an old lease", ""),
     "messages-lost": ("queues are losing messages", ""),
     "schedule-skipping": ("schedules skip their runs", "/console/schedules"),

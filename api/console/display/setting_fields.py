@@ -56,7 +56,11 @@ GROUPS = {
         "dedup_scope": "Scope",
         "dedup_max": "Maximum ids",
     },
-    "Warnings": {"lease_warning_ms": "Report leases older than", "loss_warning": "Report lost messages"},
+    "Warnings": {
+        "age_warning_ms": "Report unfinished messages after",
+        "lease_warning_ms": "Report a single delivery after",
+        "loss_warning": "Report lost messages",
+    },
     "Labels": {"tags": "Tags", "sqs": "SQS attributes"},
 }
 """The label of each setting, by section. A test checks that no setting is missing."""

@@ -10,7 +10,7 @@ import asyncio
 import re
 import time
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
 from typing import Annotated
@@ -25,11 +25,12 @@ from trimaran.api.gateway.context import CLIENT, CONTEXT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.overview.advice import SlowedBacklog, StuckFinding, backlog
 from trimaran.api.native.overview.backups import backup_problems, read_backup_status
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.native.overview.queue_table import Queues, visible_queues
-from trimaran.api.native.overview.stuck import STRICT_ONLY, StuckFinding, StuckWork, visible_stuck_work
+from trimaran.api.native.overview.stuck import StuckWork, has_old_backlog, visible_stuck_work
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
@@ -39,10 +40,9 @@ from trimaran.storage.operations.backup import BackupStatus
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
-from trimaran.storage.settings import MINUTE_MS
 
-BACKLOG_AGE_MS = 15 * MINUTE_MS
-"""How long a message may be ready before that is reported. The alert TrimaranQueueOld uses the same threshold."""
+STRICT_ONLY = ("lease-old", "message-overdue", "messages-lost", "schedule-skipping")
+"""The codes of warnings about work that may be intended."""
 CHECK_INTERVAL_S = 1.0
 """The interval between background checks, and so the precision of a problem's start time."""
 PER_CODE_MAX = 10
@@ -98,18 +98,35 @@ def _held(queue: QueueInfo) -> int:
     return queue.ready + queue.leased + queue.delayed
 
 
-def problems_of(queues: Queues, name: str, now_ms: int, stuck: StuckWork) -> list[Finding]:
-    """Return all problems of one queue. `stuck` must cover only that queue."""
+def problems_of(
+    queues: Queues, name: str, now_ms: int, stuck: StuckWork, targets: Sequence[PushTarget] = ()
+) -> list[Finding]:
+    """Return all problems of one queue. `stuck` and `targets` must cover only that queue."""
     own = [queues.by_name[name]] if name in queues.by_name else []
-    backlogs = [_backlog(queue, stuck.hung) for queue in _overdue(queues, own, now_ms, stuck.blocking)]
-    return sort_by_severity([*backlogs, *_other_problems(queues, own), *stuck.findings(queues.sources)])
+    of_targets = list(target_problems(targets))
+    failing = _with_failing_target(of_targets)
+    related = _related_findings(stuck, of_targets)
+    overdue = _overdue(queues, own, now_ms, {*stuck.blocking, *failing})
+    backlogs = [backlog(queue, related.get(name)) for queue in overdue]
+    others = _other_problems(queues, own)
+    return sort_by_severity([*of_targets, *backlogs, *others, *stuck.findings(queues.sources, failing)])
+
+
+def _with_failing_target(of_targets: list[Finding]) -> set[str]:
+    """Return the queues whose push target fails. That finding replaces those about their old messages."""
+    return {each.queue for each in of_targets if each.code == "push-failing"}
+
+
+def _related_findings(stuck: StuckWork, of_targets: list[Finding]) -> dict[str, Finding]:
+    """Return, by queue, the finding that would explain a backlog."""
+    return stuck.hung | {each.queue: each for each in of_targets if each.code == "push-slowed"}
 
 
 async def queue_problems(
     queues: Queues,
     now_ms: int,
     blocked: Container[str] = (),
-    hung: Mapping[str, Finding] = {},
+    related: Mapping[str, Finding] = {},
     limit: int = PER_CODE_MAX,
 ) -> tuple[list[Finding], int]:
     """Find the queues that are full, have an old backlog, or hold dead letters.
@@ -124,7 +141,7 @@ async def queue_problems(
             worst = sorted(worst + overdue, key=attrgetter("oldest_ms"))[:limit]
             count = count + len(overdue)
     others = [found async for batch in in_batches(await _suspects(queues)) for found in _other_problems(queues, batch)]
-    return [_backlog(queue, hung) for queue in worst] + others, count - len(worst)
+    return [backlog(queue, related.get(queue.queue)) for queue in worst] + others, count - len(worst)
 
 
 def _overdue(queues: Queues, batch: list[QueueInfo], now_ms: int, blocked: Container[str]) -> list[QueueInfo]:
@@ -132,8 +149,7 @@ def _overdue(queues: Queues, batch: list[QueueInfo], now_ms: int, blocked: Conta
 
     Dead-letter queues are exempt, and so are the `blocked` queues, which get a more specific finding.
     """
-    before_ms = now_ms - BACKLOG_AGE_MS
-    old = (queue for queue in batch if 0 < queue.oldest_ms < before_ms)
+    old = (queue for queue in batch if has_old_backlog(queue, now_ms))
     return [queue for queue in old if queue.queue not in queues.sources and queue.queue not in blocked]
 
 
@@ -172,43 +188,6 @@ def _full(queue: QueueInfo, held: int) -> str:
     return "bytes_max" if 0 < settings.bytes_max <= queue.bytes else ""
 
 
-def _backlog(queue: QueueInfo, hung: Mapping[str, Finding]) -> Finding:
-    name = queue.queue
-    cause, remedy, command = _backlog_advice(queue, hung.get(name))
-    what = f"{queue.ready:,} {_messages(queue.ready)} waiting in {name}: {cause}"
-    return Finding("queue-waits", "warning", what, remedy, command, queue=name, since_ms=queue.oldest_ms)
-
-
-def _backlog_advice(queue: QueueInfo, hung: Finding | None) -> tuple[str, str, str]:
-    """Return the likely cause of a backlog, a remedy and a command. More consumers do not help against a limit."""
-    settings = queue.settings
-    change = f"trimaran queues set {queue.queue}"
-    explain = f"trimaran message list {queue.queue}"
-    if settings.paused:
-        return "it is paused", "Resume it when its consumers may continue.", f"trimaran queues resume {queue.queue}"
-    if hung and queue.leased:
-        return "all its leases are old, so its consumers may hang", hung.remedy, hung.command
-    if 0 < settings.concurrency_max <= queue.leased:
-        cause = f"its concurrency_max of {settings.concurrency_max:,} is reached"
-        return cause, "Raise the limit, or process messages faster.", f"{change} concurrency_max=…"
-    limits = [name for name in ("rate", "group_rate") if getattr(settings, name)]
-    if queue.leased:
-        limits += [name for name in ("group_concurrency_max", "single_active", "fifo") if getattr(settings, name)]
-    if limits:
-        cause = f"{_count_leased(queue)}, and its settings limit deliveries ({', '.join(limits)})"
-        remedy = "Run trimaran message why on the first ready message. If it names no limit, start more consumers."
-        return cause, remedy, explain
-    if queue.leased:
-        cause = f"{_count_leased(queue)}, and its consumers do not keep up"
-        return cause, "Start more consumers, or have them receive and ack in batches.", ""
-    remedy = "Start its consumers. If they are running, check their filters, and run trimaran message why on a message."
-    return "no consumer is receiving", remedy, explain
-
-
-def _count_leased(queue: QueueInfo) -> str:
-    return f"{queue.leased:,} {'is' if queue.leased == 1 else 'are'} leased"
-
-
 def _dead_letter_finding(queue: str, what: str, since_ms: int = 0) -> Finding:
     remedy = "Check the reasons, fix the cause, and then redrive the messages."
     return Finding("dead-letters", "warning", what, remedy, f"trimaran redrive reasons {queue}", "", queue, since_ms)
@@ -216,10 +195,6 @@ def _dead_letter_finding(queue: str, what: str, since_ms: int = 0) -> Finding:
 
 def _dead_letters(count: int) -> str:
     return "1 dead letter" if count == 1 else f"{count:,} dead letters"
-
-
-def _messages(count: int) -> str:
-    return "message is" if count == 1 else "messages are"
 
 
 def _names(names: list[str]) -> str:
@@ -302,10 +277,11 @@ async def find_problems(request: web.Request, limit: int) -> Problems:
     problems.add(list(allow_list_problems(request.config_dict[CLIENT], has_targets=bool(targets))))
     problems.add(check_against_targets(request.config_dict[CONTEXT].seal_file, targets))
     problems.push_targets = targets
-    failing = list(target_problems(targets))
-    blocked = {*stuck.blocking, *(each.queue for each in failing)}
-    found, more_waiting = await queue_problems(queues, now_ms, blocked, stuck.hung, limit)
-    async for batch in in_batches(chain(found, failing, stuck.findings(queues.sources))):
+    of_targets = list(target_problems(targets))
+    failing = _with_failing_target(of_targets)
+    related = _related_findings(stuck, of_targets)
+    found, more_waiting = await queue_problems(queues, now_ms, {*stuck.blocking, *failing}, related, limit)
+    async for batch in in_batches(chain(found, of_targets, stuck.findings(queues.sources, failing))):
         problems.add(batch)
     if more_waiting:
         problems.counts["queue-waits", "warning"] += more_waiting
@@ -326,6 +302,11 @@ async def track_start_times(client: ShardRouter) -> None:
         await asyncio.sleep(CHECK_INTERVAL_S)
 
 
+def _is_strict_only(found: Finding) -> bool:
+    """Whether only `doctor --strict` fails for a finding. Earlier releases exited with 0 in these cases."""
+    return found.code in STRICT_ONLY or isinstance(found, SlowedBacklog)
+
+
 def problem_out(found: Finding) -> ProblemFoundOut:
     """Convert a finding to its HTTP representation."""
     since = timestamp(found.since_ms) if found.since_ms else UNSET
@@ -341,7 +322,7 @@ def problem_out(found: Finding) -> ProblemFoundOut:
         queue=found.queue or UNSET,
         message_id=message_id or UNSET,
         schedule=schedule or UNSET,
-        strict_only=found.code in STRICT_ONLY or UNSET,
+        strict_only=_is_strict_only(found) or UNSET,
     )
 
 
@@ -351,7 +332,7 @@ async def get_problems(request: web.Request) -> web.Response:
     worst = problems.worst
     if re.match(r"trimaran-python/0\.[1-4]\.", request.headers.get("User-Agent", "")):
         # The `doctor` of these releases ignores `strict_only`, and keeps its exit code only for a note.
-        worst = sort_by_severity(replace(each, severity="note") if each.code in STRICT_ONLY else each for each in worst)
+        worst = sort_by_severity(replace(each, severity="note") if _is_strict_only(each) else each for each in worst)
     return respond(request, ProblemsOut([problem_out(found) for found in worst], problems.more))
 
 

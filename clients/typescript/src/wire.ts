@@ -247,6 +247,7 @@ export interface components {
       count_only_ready?: boolean;
       lease_warning_ms?: number;
       loss_warning?: boolean;
+      age_warning_ms?: number;
     };
     TemporaryKey: {
       id: string;
