@@ -1,4 +1,9 @@
-"""Collects the changes requested through any API for the audit log (`cluster.audit`)."""
+"""Collects the changes made through any API for the audit log (`cluster.audit`).
+
+A request that is known to have changed nothing leaves no record, unless its key lacked a right. `track` notes the
+effect of each command. A route that has an effect without a `Submitter` is recorded unless it is refused or calls
+`note_no_change`; if it can be refused after that effect, it calls `keep_record`.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +18,14 @@ import msgspec
 from aiohttp import web
 
 from trimaran.api.access.audit_details import describe_change, read_old_values
+from trimaran.api.access.audit_effects import has_changed, is_redundant
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.input.secret_values import hide_secrets
 from trimaran.cluster.audit import ChangeRecord, Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.entry import Management, Operation
-from trimaran.storage.operations.refusals import Refused
 
 FLUSH_INTERVAL_S = 0.5
 """How long records are buffered. Identical records are merged, so that repeated requests cannot fill the log."""
@@ -47,6 +53,8 @@ class Change(NamedTuple):
     part: str = ""
     """The part of the resource that is changed, such as a message id. A merged record lists the parts."""
     details: tuple[Detail, ...] = ()
+    needs_record: bool | None = None
+    """None until something is known about the request's effect. It is then recorded too."""
 
 
 CHANGE = web.RequestKey("change", Change)
@@ -56,8 +64,11 @@ def changed_by(operation: Operation) -> str | None:
     """Return the name of the resource that an operation changes; None if it only sends, receives or settles
     messages.
     """
-    if type(operation) not in _CHANGES:
-        return None
+    return resource_of(operation) if type(operation) in _CHANGES else None
+
+
+def resource_of(operation: Operation) -> str:
+    """Return the name of the resource that an operation reads or changes; empty if it has none."""
     names = (getattr(operation, name, "") for name in ("queue", "topic", "schedule", "id"))
     return next((name for name in names if name), "")
 
@@ -68,13 +79,43 @@ def add_details(request: web.Request, *details: Detail) -> None:
         request[CHANGE] = change._replace(details=(*change.details, *details))
 
 
-async def with_details(request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]) -> _Reply:
-    """Call `execute`, which submits `operation`, and record the values that it has changed."""
-    old = await read_old_values(request.app[AUDIT].client, operation)
-    reply = await execute()
-    if not isinstance(reply.outcome, Refused):
+def keep_record(request: web.Request) -> None:
+    """Record an audited request, whatever else it does."""
+    if (change := request.get(CHANGE)) is not None:
+        request[CHANGE] = change._replace(needs_record=True)
+
+
+def note_no_change(request: web.Request) -> None:
+    """Leave no record of an audited request, unless an earlier or a later step of it needs one."""
+    if (change := request.get(CHANGE)) is not None and change.needs_record is None:
+        request[CHANGE] = change._replace(needs_record=False)
+
+
+async def track(request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]) -> _Reply:
+    """Call `execute`, which submits the command `operation`, and note its effect.
+
+    The record gets the values of the request's first change. Later ones follow from it, and may be thousands.
+    """
+    client = request.app[AUDIT].client
+    old = await read_old_values(client, operation)
+    was_redundant = await is_redundant(client, request.app[KEYS].seal_file, operation)
+    try:
+        reply = await execute()
+    except BaseException as error:  # includes the cancellation when the client disconnects
+        if not is_not_done(error):
+            keep_record(request)
+        raise
+    if not has_changed(operation, reply.outcome, was_redundant=was_redundant):
+        note_no_change(request)
+    elif not request[CHANGE].needs_record:
         add_details(request, *describe_change(operation, old, reply.outcome))
+        keep_record(request)
     return reply
+
+
+def is_not_done(error: BaseException) -> bool:
+    """Whether an error proves that the operation which raised it had no effect."""
+    return isinstance(error, ClusterError) and error.outcome == "not_done"
 
 
 class Audit:
@@ -90,9 +131,9 @@ class Audit:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def record(self, request: web.BaseRequest, status: int, refusal: str = "") -> None:
-        """Record the outcome of a request, if it asked for a change."""
+        """Record the outcome of a request, if it is audited and needs a record."""
         change = request.get(CHANGE)
-        if change is None:
+        if change is None or change.needs_record is False:
             return
         second_ms = int(time.time()) * 1000  # identical records within one second are merged
         if refusal:  # such as that of trimaran keys revoke ID:SECRET

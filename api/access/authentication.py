@@ -16,7 +16,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from trimaran.api.access import sigv4
-from trimaran.api.access.audit import AUDIT, CHANGE, Change
+from trimaran.api.access.audit import AUDIT, CHANGE, Change, is_not_done, keep_record, note_no_change
 from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_from_browser, is_local, is_on_this_machine
 from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.declarations import DECLARING_ROUTES
@@ -73,7 +73,7 @@ def authentication_middleware(rights: Mapping[tuple[str, str], Right]) -> Middle
 async def authorize_and_handle(request: web.Request, right: Right, handler: Handler) -> web.StreamResponse:
     """Run the handler for an authenticated request, if its key has the right that the route needs.
 
-    Requests for changes are recorded in the audit log. Raises `Problem` and `ClusterError`.
+    Changes and missing rights are recorded in the audit log. Raises `Problem` and `ClusterError`.
     """
     if right not in AUDITED_RIGHTS or request.method in READ_METHODS or _only_checks(request):
         _check_route(request, right)
@@ -93,10 +93,16 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
     except Problem as problem:
         status = problem.status
         refusal = problem.slug
+        if status in (401, 403):
+            keep_record(request)
+        elif status < 500 or problem.document.get("outcome") == "not_done":
+            note_no_change(request)
         raise
-    except ClusterError:
+    except ClusterError as error:
         status = 503
         refusal = "cluster-trouble"
+        if is_not_done(error):
+            note_no_change(request)
         raise
     except Exception:
         status = 500

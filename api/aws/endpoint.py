@@ -20,7 +20,7 @@ from aiohttp import web
 from multidict import MultiMapping
 
 from trimaran.api.access import sigv4
-from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by
+from trimaran.api.access.audit import AUDIT, CHANGE, Change, changed_by, keep_record, resource_of
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.cross_site import first_value
 from trimaran.api.access.key_cache import KEYS
@@ -50,7 +50,7 @@ from trimaran.api.gateway.tracing import X_RAY_ATTRIBUTE, X_RAY_HEADER, w3c_trac
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES, is_slow_to_decode
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.memory_budget import Reservation, check_capacity, reservation_of
-from trimaran.api.http.meter import PROBLEM, UNROUTED, measure
+from trimaran.api.http.meter import ABANDONED, PROBLEM, UNROUTED, measure
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS
 from trimaran.api.openapi.route import Route
@@ -69,6 +69,17 @@ _INVOCATION = "amz-sdk-invocation-id"
 _PHP_INVOCATION = "aws-sdk-invocation-id"
 """The header in which AWS SDKs send the same id with every retry of a call."""
 _DOTNET = "aws-sdk-dotnet"
+_AUDITED_ACTIONS = frozenset(
+    (
+        *("CreateQueue", "DeleteQueue", "PurgeQueue", "SetQueueAttributes", "TagQueue", "UntagQueue"),
+        *("AddPermission", "RemovePermission", "StartMessageMoveTask", "CancelMessageMoveTask"),
+        *("CreateTopic", "DeleteTopic", "SetTopicAttributes", "TagResource", "UntagResource"),
+        *("Subscribe", "Unsubscribe", "SetSubscriptionAttributes", "ConfirmSubscription", "PutDataProtectionPolicy"),
+    )
+)
+"""The actions that may change a resource."""
+_MISSING_RIGHT = ("AccessDeniedException", "AuthorizationErrorException", "InvalidClientTokenIdException")
+"""The errors for a key that lacks a right. Their status does not identify them: AWS also uses 403 for limits."""
 _log = structlog.get_logger()
 
 
@@ -132,15 +143,28 @@ async def _handle(request: web.Request) -> web.Response:
         else:
             params = dialect.read(action, content)
         request[GRANT] = sender.grant
+        if action in _AUDITED_ACTIONS:
+            request[CHANGE] = _change(request, sender.grant)
         invocation = read_invocation(request.headers, body, "".join(request.raw_path.partition("?")[1:]))
         reservation = reservation_of(request)
         call = call_factory(request, sender.grant, dialect.service.name, action)(reservation, invocation, request)
         rendered = await execute(call, reservation, dialect, action, params, request_id)
         response = web.Response(status=rendered.status, body=rendered.body, headers=rendered.headers)
+    except asyncio.CancelledError:
+        request.app[AUDIT].record(request, ABANDONED)
+        raise
     except Exception as error:
         response = error_response(error, dialect, request_id)
+        if response[PROBLEM] in _MISSING_RIGHT:
+            keep_record(request)
     request.app[AUDIT].record(request, response.status, response.get(PROBLEM, ""))
     return response
+
+
+def _change(request: web.Request, grant: Grant) -> Change:
+    """Begin the audit record of an action. It is needed only once a command has an effect."""
+    note = request.app[KEYS].note_of(grant.owner)
+    return Change(grant.owner, note, grant.holder_name, request[ACTION], "", needs_record=False)
 
 
 async def execute(
@@ -273,10 +297,9 @@ def call_factory(request: web.Request, grant: Grant, service: str, action: str) 
         is_for_dotnet=_is_from_dotnet(request) and not settings.sns_certificate_url_for_dotnet,
         url_token=request.query["Token"] if grant is ANONYMOUS.grant else "",
     )
-    change = Change(grant.owner, app[KEYS].note_of(grant.owner), grant.holder_name, f"{service.upper()} {action}", "")
 
     def new_call(reservation: Reservation, invocation: Invocation, audited: web.Request | None = None) -> Call:
-        submit_through = partial(_submit, app, reservation, audited, change)
+        submit_through = partial(_submit, app, reservation, audited)
         submit = submit_through(submitter)
         return for_caller(
             submit=submit,
@@ -294,7 +317,7 @@ def _is_from_dotnet(request: web.Request) -> bool:
 
 
 def _submit(
-    app: web.Application, reservation: Reservation, audited: web.Request | None, change: Change, submitter: Submitter
+    app: web.Application, reservation: Reservation, audited: web.Request | None, submitter: Submitter
 ) -> Submit:
     """Build the function that submits a request's operations. Only a request that may change resources is `audited`."""
 
@@ -304,11 +327,14 @@ def _submit(
         if isinstance(operation, Receive):
             check_capacity(reservation)
             return app[DRAIN].poll(operation, lambda each: submitter.submit(reservation, each, b"", idempotency_key))
-        if (target := changed_by(operation)) is None:
+        target = changed_by(operation)
+        if audited is None or (change := audited.get(CHANGE)) is None:
+            assert target is None, "an action that changes a resource is in _AUDITED_ACTIONS, and not on the hot path"
             return submitter.submit(reservation, operation, block, idempotency_key)
-        assert audited is not None, "the hot path serves no action that changes a resource"
-        audited[CHANGE] = change._replace(on=target)
-        return submitter.submit(reservation, operation, block, idempotency_key, audited=audited)
+        if not change.needs_record:  # a key may already be refused at the query that precedes the change
+            audited[CHANGE] = change._replace(on=target or change.on or resource_of(operation))
+        tracked = None if target is None else audited
+        return submitter.submit(reservation, operation, block, idempotency_key, audited=tracked)
 
     return submit
 

@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 from aiohttp import web
 
-from trimaran.api.access.audit import CHANGE, with_details
+from trimaran.api.access.audit import note_no_change, track
 from trimaran.api.access.declarations import DECLARATIONS
 from trimaran.api.access.key_cache import KEYS, UnknownKeysError
 from trimaran.api.access.rights import AccessErrors, Grant
@@ -130,7 +130,7 @@ class Submitter:
         """Authorize and submit an operation. Raises the errors of `authorize`, and `Problem` if memory is short.
 
         as_error: converts a refusal to the exception that is raised. Without it, a refusal is returned.
-        audited: the request whose audit record gets the values that the operation changes.
+        audited: the request whose audit record depends on the operation's effect.
         """
         assert not block or operation.traits.message_count, "an operation with a block needs the trait message_count"
         if type(operation) in DECLARATIONS and (need := self._grant.missing(operation)) is not None:
@@ -140,7 +140,22 @@ class Submitter:
             operation = _ending_by(operation, access_key.temporary.expires_s)
         if audited is None:
             return self._execute(reservation, operation, block, key, as_error)
-        return with_details(audited, operation, partial(self._execute, reservation, operation, block, key, as_error))
+        return self._execute_audited(reservation, operation, block, key, as_error, audited)
+
+    async def _execute_audited(
+        self,
+        reservation: Reservation,
+        operation: Operation,
+        block: bytes,
+        key: IdempotencyKey | None,
+        as_error: Callable[[Refused], Exception] | None,
+        audited: web.Request,
+    ) -> Reply[Any]:
+        """Raise a refusal only after `track`, for which an exception means an unknown outcome."""
+        reply = await track(audited, operation, partial(self._execute, reservation, operation, block, key, None))
+        if isinstance(reply.outcome, Refused) and as_error is not None:
+            raise as_error(reply.outcome)
+        return reply
 
     async def _declare(
         self,
@@ -160,7 +175,7 @@ class Submitter:
         if outcome is None:
             raise self._grant.error or self._errors.forbidden(self._grant, missing)
         if audited is not None:
-            audited.pop(CHANGE, None)
+            note_no_change(audited)
         if isinstance(outcome, Refused) and as_error is not None:
             raise as_error(outcome)
         return Reply(outcome, memoryview(b""))

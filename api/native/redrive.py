@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.audit import CHANGE
+from trimaran.api.access.audit import note_no_change
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Id, Time, describe, ref
@@ -267,7 +267,7 @@ async def start_redrive(request: web.Request) -> web.Response:
     wanted = _filter(request, params.filter)
     rate = _checked_rate(params.rate)
     if params.dry_run:
-        request.pop(CHANGE, None)  # a dry run changes nothing, so it is not audited
+        note_no_change(request)
         if params.last_id is not None:
             raise invalid("$.last_id", "cannot be combined with dry_run", "Omit one of them.")
         if not 0 <= params.after <= MESSAGE_ID_MAX:

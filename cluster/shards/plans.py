@@ -272,18 +272,18 @@ async def _idle_map(router: ShardRouter) -> ShardMap:
     return shard_map
 
 
-async def start_plan(router: ShardRouter, version: int, planned: Sequence[Task], drained: Sequence[str]) -> None:
-    """Hand a plan to the controller. Repeating the call is harmless. Raises `ChangeError` and `ClusterError`."""
+async def start_plan(router: ShardRouter, version: int, planned: Sequence[Task], drained: Sequence[str]) -> bool:
+    """Hand a plan to the controller. Returns False if it already runs. Raises `ChangeError` and `ClusterError`."""
     current = await router.read_map(timeout_ms=TIMEOUT_MS)
     if current.version > version and _is_running(current, planned):
-        return
+        return False
     shard_map = await _idle_map(router)
     if shard_map.version == version:
         await check_plan(router, shard_map, planned)
         members = {node.name for node in router.status().nodes}
         all_drained = tuple(sorted({*shard_map.drained, *drained} & members))
         if await put_map(router, replace(shard_map, planned=tuple(planned), failure="", drained=all_drained)):
-            return
+            return True
     raise ChangeError("busy", "The shards have changed since this plan was made", "Make a new plan.")
 
 
@@ -296,16 +296,18 @@ def _is_running(shard_map: ShardMap, planned: Sequence[Task]) -> bool:
     return all(Step(task.shard, task.patterns, task.target) in shard_map.steps for task in done)
 
 
-async def cancel_plan(router: ShardRouter, version: int | None = None) -> None:
+async def cancel_plan(router: ShardRouter, version: int | None = None) -> bool:
     """Drop the planned tasks, and undo the current one unless it has been decided. Raises `ClusterError`.
 
-    With a `version`, raises `ChangeError` if the map has another.
+    Returns False if there is nothing to cancel. With a `version`, raises `ChangeError` if the map has another.
     """
     shard_map = await router.read_map(timeout_ms=TIMEOUT_MS)
     while version in (None, shard_map.version):
         is_cancellable = shard_map.planned or (shard_map.change is not None and shard_map.change.phase == "copying")
-        if not is_cancellable or await put_map(router, tasks.cancelled(shard_map, CANCELLED)):
-            return
+        if not is_cancellable:
+            return False
+        if await put_map(router, tasks.cancelled(shard_map, CANCELLED)):
+            return True
         shard_map = router.shard_map
     detail = f"Nothing was cancelled, because the shard map has version {shard_map.version}, not {version}"
     raise ChangeError("busy", detail, "See the current state with: trimaran shards cancel --dry-run.")

@@ -226,8 +226,9 @@ async def test_route_is_limited_for_unconfirmed_keys(node, error, expected):
     ("error", "outcome"),
     [
         (None, (201, "")),
-        (Problem(409, "busy", "", ""), (409, "busy")),
-        (DOWN, (503, "cluster-trouble")),
+        (Problem(403, "forbidden", "", ""), (403, "forbidden")),
+        (Problem(401, "unauthorized", "", ""), (401, "unauthorized")),
+        (ClusterError("unknown", "the leader fell silent"), (503, "cluster-trouble")),
         (KeyError(), (500, "unexpected")),
     ],
 )

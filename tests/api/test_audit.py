@@ -1,4 +1,4 @@
-"""The audit log records changes and refusals from every API, and no message traffic."""
+"""The audit log records changes and missing rights from every API, and no message traffic."""
 
 from __future__ import annotations
 
@@ -26,9 +26,11 @@ async def changes(node: Gateway, **headers: str) -> list[tuple[Any, ...]]:
 
 
 async def test_audit_hides_a_secret_that_was_given_as_a_name() -> None:
-    async with gateway() as node:
-        await ask(node, "DELETE", f"/v1/keys/{ADMIN}:{'aB3' * 13}x")
-        assert [on for _, _, on, _ in await changes(node)] == [f"{ADMIN}:****"]
+    async with keyed_gateway() as node:
+        make_key(node, ADMIN, "secret", "admin")
+        make_key(node, SHOP, "secret", "producer")
+        await ask(node, "DELETE", f"/v1/keys/{ADMIN}:{'aB3' * 13}x", Authorization=basic(SHOP, "secret"))
+        assert [on for _, _, on, _ in await changes(node, Authorization=basic(ADMIN, "secret"))] == [f"{ADMIN}:****"]
 
 
 async def test_audit_records_changes_but_not_message_traffic() -> None:
@@ -43,17 +45,9 @@ async def test_audit_records_changes_but_not_message_traffic() -> None:
         assert await changes(node) == [
             ("", "put queue", "jobs", ""),
             ("", "cancel message", "jobs/2", ""),
-            ("", "delete queue", "none", "queue-not-found"),
         ]
         (first, *_) = (await ask(node, "GET", "/v1/audit?limit=1"))["changes"]
-        assert (first["address"], first["status"], first["node"]) == ("127.0.0.1", 404, "n1")
-
-
-async def test_audit_records_changes_of_the_shards_but_not_plans() -> None:
-    async with gateway() as node:
-        assert (await ask(node, "POST", "/v1/shards/plan", {"kind": "none"})).status == 400
-        assert (await ask(node, "DELETE", "/v1/shards/change")).status == 200
-        assert await changes(node) == [("", "cancel shard change", "", "")]
+        assert (first["address"], first["status"], first["node"]) == ("127.0.0.1", 204, "n1")
 
 
 async def test_audit_records_the_key_and_the_refusal_and_needs_admin() -> None:
@@ -85,10 +79,13 @@ async def test_audit_covers_sqs_and_the_console() -> None:
 
 async def test_audit_merges_identical_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.api.access.audit.time.time", lambda: 1_700_000_000.0)
+    monkeypatch.setattr("trimaran.api.access.audit.FLUSH_INTERVAL_S", 60)
     async with gateway() as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await send(node, "jobs", *"abcde")
         for number in range(1, 6):
             await ask(node, "DELETE", f"/v1/queues/jobs/messages/{number}")
-        (reported,) = (await ask(node, "GET", "/v1/audit"))["changes"]
+        reported, _ = (await ask(node, "GET", "/v1/audit"))["changes"]
         assert (reported["on"], reported["times"]) == ("jobs", 5)
 
 

@@ -27,7 +27,7 @@ from trimaran.api.http.problem import Problem, invalid, refused
 from trimaran.api.push.sender import SENDER
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.limits import TOPIC_LABELS_BYTES_MAX
-from trimaran.storage.operations.entry import Operation
+from trimaran.storage.operations.entry import Operation, is_query
 from trimaran.storage.operations.refusals import LABELS_LIMIT, Refused
 from trimaran.storage.operations.topics import PutTopic
 
@@ -68,7 +68,8 @@ async def apply_labels(request: web.Request, put: PutTopic) -> None:
     def submit(
         operation: Operation, block: bytes = b"", idempotency_key: IdempotencyKey | None = None
     ) -> Awaitable[Reply[Any]]:
-        return submitter.submit(reservation_of(request), operation, block, idempotency_key)
+        audited = None if is_query(operation) else request
+        return submitter.submit(reservation_of(request), operation, block, idempotency_key, audited=audited)
 
     app = request.config_dict
     services = app[CONTEXT], app[SENDER], app[SUBSCRIPTION_NAMES]

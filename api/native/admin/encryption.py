@@ -11,6 +11,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from trimaran.api.access.audit import keep_record
 from trimaran.api.access.sealing import SealError
 from trimaran.api.gateway.context import CLIENT, CONTEXT
 from trimaran.api.gateway.submit import submit
@@ -133,6 +134,7 @@ async def retire_old_keys(request: web.Request) -> web.Response:
     use = next(each for each in key_uses(context.router) if each.kind == params.kind)
     _check_complete(use, params.key_id)
     rotation = KeyRotation(context.router, context.seal_file, context.timeout_ms)
+    keep_record(request)  # the request may be refused after it has recorded keys and resealed secrets
     await rotation.record(use)
     if use.kind == "seal":
         own = use.nodes.get(context.router.node) or NodeKeys()

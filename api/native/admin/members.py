@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.audit import add_details
+from trimaran.api.access.audit import add_details, note_no_change
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
@@ -82,7 +82,9 @@ async def _change(
     except ChangeRefusedError as refused:
         status, title, remedy = MEMBERSHIP_REFUSALS[refused.code]
         raise Problem(status, refused.code.replace("_", "-"), title, f"{refused.detail}.", remedy=remedy) from None
-    if old or address:
+    if old == address:
+        note_no_change(request)
+    elif old or address:
         add_details(request, Detail("address", old, address or None))
     return respond(request, MemberOut(name, address or UNSET))
 

@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from trimaran.api.access.audit import keep_record, note_no_change
 from trimaran.api.gateway.submit import router_of, submit
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
@@ -73,6 +74,8 @@ async def raise_level(request: web.Request) -> web.Response:
     if wanted > level:
         outcome = (await submit(request, RaiseLevel(wanted), keyed=False, as_problem=as_problem)).outcome
         level = outcome.level
+    else:
+        note_no_change(request)
     if wanted < level:
         detail = f"The cluster is at level {level}."
         remedy = "To go back, restore copies of the data directories."
@@ -102,6 +105,7 @@ async def start_resync(request: web.Request) -> web.Response:
     _check_resync(status, shard, source)
     nodes = [node.name for node in status.nodes if node.name != source]
     replicas = {node_of(name): name for name in router.layout.group(shard) if shard and shard_of(name) == shard}
+    keep_record(request)  # it may fail after some nodes have begun
     await router.client_of(shard).resync(
         [replicas.get(node, node) for node in nodes],
         replicas.get(source, source),

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from aiohttp import web
 
-from trimaran.api.access.audit import CHANGE, add_details
+from trimaran.api.access.audit import add_details, note_no_change
 from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.problem import Problem, refused
 from trimaran.api.http.request import SETTINGS, integer, read, respond
@@ -85,7 +85,7 @@ async def get_families(request: web.Request) -> web.Response:
 
 async def plan_shard_change(request: web.Request) -> web.Response:
     """Plan a change of the shards, and check that it is possible. This changes nothing."""
-    request.pop(CHANGE, None)  # a plan changes nothing, so it is not audited
+    note_no_change(request)
     body = await read(request, GoalIn)
     patterns = tuple(body.patterns)
     nodes = tuple(body.nodes)
@@ -105,7 +105,8 @@ async def start_shard_change(request: web.Request) -> web.Response:
     body = await read(request, ShardTasksIn)
     tasks = [task.to_task() for task in body.tasks]
     with _changing(request) as router:
-        await start_plan(router, body.version, tasks, body.drained)
+        if not await start_plan(router, body.version, tasks, body.drained):
+            note_no_change(request)
     add_details(request, *(Detail("task", None, describe_task(task)) for task in tasks[:AUDITED_TASKS_MAX]))
     return respond(request, describe_change(router))
 
@@ -122,7 +123,8 @@ async def cancel_shard_change(request: web.Request) -> web.Response:
     router = router_of(request)
     version = integer(request, "version", 0, 0, VERSION_MAX) if "version" in request.query else None
     try:
-        await cancel_plan(router, version)
+        if not await cancel_plan(router, version):
+            note_no_change(request)
     except ChangeError as error:
         raise _problem(error) from None
     return respond(request, describe_change(router))
