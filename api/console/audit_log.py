@@ -2,18 +2,33 @@
 
 from __future__ import annotations
 
+from urllib.parse import urlencode
+
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
+from trimaran.api.native.overview.audit_search import AuditFilter
 from trimaran.api.responses import AuditOut
+from trimaran.cluster.audit import KEPT
 
-SHOWN_MAX = 200
+PAGE_SIZE = 100
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show the latest changes from all nodes."""
-    found = await visit.get("/v1/audit", returns=AuditOut, limit=SHOWN_MAX)
-    return await visit.render("audit_log.html", changes=found["changes"], silent=found["silent"])
+    """Show a page of the matching changes from all nodes."""
+    query = visit.request.query
+    filters = {name: text for name in AuditFilter._fields if (text := query.get(name, "").strip())}
+    start = {"start": query["start"]} if query.get("start") else {}
+    found = await visit.get("/v1/audit", returns=AuditOut, limit=PAGE_SIZE, **filters, **start)
+    return await visit.render(
+        "audit_log.html",
+        changes=found["changes"],
+        silent=found["silent"],
+        filters=filters,
+        is_first_page=not start,
+        next_page=urlencode(filters | {"start": found["next"]}) if "next" in found else "",
+        kept=KEPT,
+    )
 
 
 PAGES = (Page("/console/changes", show),)

@@ -371,16 +371,14 @@ class ControlClient:
         await self._request(lambda number: AuditRequest(number, records, 0), timeout_ms)
 
     async def audit_records(self, limit: int, *, timeout_ms: int) -> tuple[list[ChangeRecord], list[str]]:
-        """Return the latest audit records of all nodes, newest first, and the names of the nodes that did not
-        respond.
-        """
+        """Return each node's latest `limit` audit records, newest first, and the nodes that did not respond."""
         links = {member.name: self.links.of(member.name) for member in self.links.members}
         links[self._node] = self.links.own
         replicas = {name: link.connection if link else None for name, link in links.items()}
         found = await self._request_all(lambda number: AuditRequest(number, [], limit), timeout_ms, replicas)
         records = [record for each in found.values() if isinstance(each, AuditResponse) for record in each.records]
         unreachable = [name for name, each in found.items() if each is None]
-        return sorted(records, key=lambda record: -record.at_ms)[:limit], unreachable
+        return records, unreachable
 
     async def read_local(self, query: Returns[OutcomeT], *, timeout_ms: int) -> LocalReadResponse[OutcomeT | Refused]:
         """Answer `query` from the local replica's applied state, however stale. Raises `ClusterError`."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
+from urllib.parse import urlencode
 
 from cyclopts import Parameter, validators
 
@@ -11,34 +12,65 @@ from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import print_json, print_stderr, print_table
 
+PAGE_MAX = 1000
+
 
 def audit(
     *,
     max_: Annotated[
-        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1, lte=1000), help="Maximum entries.")
+        int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Maximum entries.")
     ] = 50,
+    contains: Annotated[str | None, Parameter(help="Only entries with this text in any field.")] = None,
+    key: Annotated[str | None, Parameter(help="Only entries with this text in the key's id, note or holder.")] = None,
+    action: Annotated[str | None, Parameter(help="Only entries with this text in the action.")] = None,
+    resource: Annotated[str | None, Parameter(help="Only entries with this text in the resource's name.")] = None,
+    outcome: Annotated[
+        Literal["done", "refused", "unknown"] | None, Parameter(help="Only entries with this result.")
+    ] = None,
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> None:
-    """Show the audit log: administrative changes and rejected attempts, newest first.
+    """Show the audit log: administrative changes and attempts without the right, newest first.
 
     Each node logs the requests that it served, and all reachable nodes are queried. Message traffic is not logged.
 
     ```
     trimaran audit
-    trimaran audit --json | jq '.changes[] | select(.refusal != "")'
+    trimaran audit --action purge --resource orders
+    trimaran audit --outcome refused --json
     ```
     """
-    response = Client(url).request("GET", f"/v1/audit?limit={max_}", returns=AuditOut)
+    given = {"contains": contains, "key": key, "action": action, "resource": resource, "outcome": outcome}
+    filters = {name: text for name, text in given.items() if text}
+    response = _read(Client(url), filters, max_)
     if json:
         print_json(response)
     else:
-        empty = "The audit log is empty."
+        empty = "No entry matches." if filters else "The audit log is empty."
         print_table(
             ("time", "access key", "source", "action", "result", "details"), map(_row, response["changes"]), empty=empty
         )
     for name in response["silent"]:
         print_stderr(f"trimaran: {name} did not respond, so its entries are missing")
+    if filters and any("outcome" not in change for change in response["changes"]):
+        print_stderr("trimaran: the entries are not filtered, because this node runs an older release; upgrade it")
+
+
+def _read(client: Client, filters: dict[str, str], count: int) -> AuditOut:
+    """Read pages until they have `count` entries, and join them."""
+    changes: list[AuditedChangeOut] = []
+    silent: set[str] = set()
+    start: dict[str, str] = {}
+    while True:
+        query = urlencode({"limit": min(count - len(changes), PAGE_MAX), **filters, **start})
+        page = client.request("GET", f"/v1/audit?{query}", returns=AuditOut)
+        changes += page["changes"]
+        silent.update(page["silent"])
+        if "next" not in page or len(changes) >= count:
+            page["changes"] = changes
+            page["silent"] = sorted(silent)
+            return page
+        start = {"start": page["next"]}
 
 
 def _row(change: AuditedChangeOut) -> list[str]:
@@ -49,7 +81,8 @@ def _row(change: AuditedChangeOut) -> list[str]:
     if change.get("holder"):
         key = f"{change['holder']} with {key}"
     details = "; ".join(map(_detail, change.get("details", ())))
-    return [when, key, where, f"{change['what']} {change['on']}{times}", change["refusal"] or "done", details]
+    result = change["refusal"] or change.get("outcome", "done")
+    return [when, key, where, f"{change['what']} {change['on']}{times}", result, details]
 
 
 def _detail(detail: DetailOut) -> str:

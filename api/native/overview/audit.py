@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, get_args
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.audit import AUDIT, TIMEOUT_MS
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import Count, Time, describe
-from trimaran.api.http.request import integer, respond
+from trimaran.api.http.request import choice, integer, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.overview.audit_search import AuditFilter, AuditOutcome, Cursor, find_page, outcome_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.audit import KEPT, ChangeRecord
 from trimaran.storage.rights import Right
@@ -41,6 +43,7 @@ class AuditedChangeOut(msgspec.Struct):
     key_note: Annotated[str, describe("The note of the access key.")]
     details: Annotated[list[DetailOut], describe("What changed. It never includes secrets or message bodies.")]
     holder: Annotated[str, describe("The person or workload, as ISSUER:NAME, if the key was temporary; else empty.")]
+    outcome: Annotated[AuditOutcome, describe("Unknown if the client disconnected, or the status is 500 or above.")]
 
 
 class AuditOut(msgspec.Struct):
@@ -48,23 +51,53 @@ class AuditOut(msgspec.Struct):
 
     changes: list[AuditedChangeOut]
     silent: Annotated[list[str], describe("Nodes that did not respond. Their entries are missing.")]
+    next: Annotated[str, describe("The `start` of the next page; absent on the last.")] | UnsetType = UNSET
 
 
-def _change(record: ChangeRecord, current_note: str) -> AuditedChangeOut:
+def _change(record: ChangeRecord) -> AuditedChangeOut:
     fields = (record.key, record.address, record.what, record.on, record.status, record.refusal, record.times)
     details = [DetailOut(each.name, each.old, each.new) for each in record.details]
-    note = record.key_note or current_note
-    return AuditedChangeOut(timestamp(record.at_ms), *fields, record.node, note, details, record.holder)
+    return AuditedChangeOut(
+        timestamp(record.at_ms), *fields, record.node, record.key_note, details, record.holder, outcome_of(record)
+    )
+
+
+def _with_note(request: web.Request, record: ChangeRecord) -> ChangeRecord:
+    """Add the key's current note to a record that has none."""
+    note = record.key_note or request.app[KEYS].note_of(record.key)
+    return record if note == record.key_note else msgspec.structs.replace(record, key_note=note)
 
 
 async def list_changes(request: web.Request) -> web.Response:
-    """List the latest requested changes from all nodes."""
+    """List the latest changes from all nodes. A text filter matches any part of its fields, in any case."""
     limit = integer(request, "limit", 100, 1, KEPT)
+    outcome = choice(request, "outcome", *_OUTCOMES)
+    wanted = AuditFilter(
+        contains=request.query.get("contains", ""),
+        key=request.query.get("key", ""),
+        action=request.query.get("action", ""),
+        resource=request.query.get("resource", ""),
+        outcome="" if outcome == "any" else outcome,
+    )
+    start = Cursor.parse(text) if (text := request.query.get("start")) else None
     await request.app[AUDIT].flush()
-    records, silent = await request.app[CLIENT].shard_0.audit_records(limit, timeout_ms=TIMEOUT_MS)
-    changes = [_change(record, request.app[KEYS].note_of(record.key)) for record in records]
-    return respond(request, AuditOut(changes, silent))
+    records, silent = await request.app[CLIENT].shard_0.audit_records(KEPT, timeout_ms=TIMEOUT_MS)
+    page = find_page([_with_note(request, record) for record in records], wanted, start, limit)
+    changes = [_change(record) for record in page.records]
+    return respond(request, AuditOut(changes, silent, UNSET if page.next is None else str(page.next)))
 
 
-_LIMIT = in_query("limit", {"type": "integer", "minimum": 1, "maximum": KEPT, "default": 100})
-ROUTES = (Route("GET", "/v1/audit", list_changes, Right.INSPECT, None, {200: AuditOut}, [_LIMIT]),)
+_OUTCOMES = ("any", *get_args(AuditOutcome))
+_TEXT_FILTERS = {
+    "contains": "Text in any field, including the details.",
+    "key": "Text in the access key's id, note or holder.",
+    "action": "Text in `what`. Spaces are ignored, so `purge queue` also finds `SQS PurgeQueue`.",
+    "resource": "Text in `on`.",
+}
+_PARAMETERS = [
+    in_query("limit", {"type": "integer", "minimum": 1, "maximum": KEPT, "default": 100}),
+    in_query("start", {"type": "string"}, "The previous page's `next`."),
+    *(in_query(name, {"type": "string"}, description) for name, description in _TEXT_FILTERS.items()),
+    in_query("outcome", {"type": "string", "enum": [*_OUTCOMES], "default": "any"}),
+]
+ROUTES = (Route("GET", "/v1/audit", list_changes, Right.INSPECT, None, {200: AuditOut}, _PARAMETERS),)

@@ -1,0 +1,121 @@
+"""Filters and pages the audit records of all nodes."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Sequence
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from trimaran.api.http.meter import ABANDONED
+from trimaran.api.http.problem import invalid
+from trimaran.cluster.audit import ChangeRecord
+
+AuditOutcome = Literal["done", "refused", "unknown"]
+_CURSOR = re.compile(r"([0-9]{1,19})\.([0-9a-f]{16})\.([0-9]{1,9})\.(.*)")
+
+
+def outcome_of(record: ChangeRecord) -> AuditOutcome:
+    """Classify the response that a record's request got."""
+    if record.status >= ABANDONED:
+        return "unknown"
+    return "refused" if record.refusal else "done"
+
+
+class AuditFilter(NamedTuple):
+    """Conditions on a record. Each text matches any part of its fields, in any case. An empty one matches all."""
+
+    contains: str = ""
+    key: str = ""
+    action: str = ""
+    resource: str = ""
+    outcome: str = ""
+
+    def matches(self, record: ChangeRecord) -> bool:
+        """Whether a record meets all conditions."""
+        if self.outcome and self.outcome != outcome_of(record):
+            return False
+        key = (record.key, record.key_note, record.holder)
+        actions = _names_of(record.what)
+        if not (_has(self.key, *key) and _has(self.resource, record.on)):
+            return False
+        if not _has(self.action.replace(" ", ""), *(name.replace(" ", "") for name in actions)):
+            return False
+        if not self.contains:
+            return True
+        headings = [f"{name} {record.on}" for name in actions]
+        details = [text or "" for each in record.details for text in (each.name, each.old, each.new)]
+        return _has(self.contains, *key, *headings, record.refusal, record.address, record.node, *details)
+
+
+def _names_of(action: str) -> tuple[str, str]:
+    """Return the name of an action in the log, and its name in the console."""
+    return action, action.replace("cancel message", "delete message")
+
+
+def _has(wanted: str, *texts: str) -> bool:
+    return not wanted or any(wanted.casefold() in text.casefold() for text in texts)
+
+
+class Cursor(NamedTuple):
+    """Identifies the first record of a page. Records have no ids, and new ones shift all positions."""
+
+    at_ms: int
+    digest: str
+    earlier_copies: int
+    """The number of older records that are identical to this one."""
+    node: str
+
+    def __str__(self) -> str:
+        return ".".join(map(str, self))
+
+    @classmethod
+    def parse(cls, text: str) -> Cursor:
+        """Read the text of a cursor. Raises `Problem`."""
+        found = _CURSOR.fullmatch(text)
+        if found is None:
+            raise invalid("start", "this is not a position in the audit log", "Use the previous page's next.")
+        return cls(int(found[1]), found[2], int(found[3]), found[4])
+
+
+class AuditPage(NamedTuple):
+    """Matching records, newest first, and the start of the next page if more match."""
+
+    records: list[ChangeRecord]
+    next: Cursor | None
+
+
+def find_page(records: Sequence[ChangeRecord], wanted: AuditFilter, start: Cursor | None, limit: int) -> AuditPage:
+    """Return the first `limit` matches from `start` on. In `records`, those of each node are newest first."""
+    ordered = sorted(records, key=_order)
+    found: list[ChangeRecord] = []
+    for position in range(0 if start is None else _position_of(ordered, start), len(ordered)):
+        record = ordered[position]
+        if not wanted.matches(record):
+            continue
+        if len(found) == limit:
+            earlier_copies = ordered[position + 1 :].count(record)
+            return AuditPage(found, Cursor(record.at_ms, _digest(record), earlier_copies, record.node))
+        found.append(record)
+    return AuditPage(found, None)
+
+
+def _order(record: ChangeRecord | Cursor) -> tuple[int, str]:
+    return -record.at_ms, record.node
+
+
+def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
+    """If the cursor's record is gone, so are its node's older ones, and the page begins with those of other nodes."""
+    same_second = [position for position, record in enumerate(ordered) if _order(record) == _order(cursor)]
+    copies = [position for position in same_second if _digest(ordered[position]) == cursor.digest]
+    if copies:
+        return copies[max(0, len(copies) - 1 - cursor.earlier_copies)]
+    return sum(_order(record) <= _order(cursor) for record in ordered)
+
+
+def _digest(record: ChangeRecord) -> str:
+    """Omit the note, which may be the key's current one."""
+    encoded = msgspec.json.encode(msgspec.structs.replace(record, key_note=""))
+    return hashlib.blake2b(encoded, digest_size=8).hexdigest()
