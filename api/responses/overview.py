@@ -23,11 +23,13 @@ class AuditedChangeOut(TypedDict):
     key_note: str
     details: list[DetailOut]
     holder: str
+    outcome: Literal["done", "refused", "unknown"]
 
 
 class AuditOut(TypedDict):
     changes: list[AuditedChangeOut]
     silent: list[str]
+    next: NotRequired[str]
 
 
 class ProblemFoundOut(TypedDict):
