@@ -29,6 +29,7 @@ _CHANGE = {
     "key_note": "deployments",
     "details": [],
     "holder": "",
+    "outcome": "done",
 }
 _EDITED_KEY = {**_KEY, "revision": 1, "warnings": []}
 _TEMPORARY_KEY = {
