@@ -30,6 +30,7 @@ from trimaran.adapters.amqp_arguments import warn_ignored
 from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, COMPRESSED, encode, send_options
 from trimaran.adapters.kombu_options import url_parts, warn_about_options
 from trimaran.adapters.kombu_publisher import Publisher
+from trimaran.adapters.kombu_replies import register_consumer, resend_later
 from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
 from trimaran.adapters.kombu_waker import HubWaker
 from trimaran.adapters.kombu_worker import adapt_worker
@@ -114,8 +115,10 @@ class Channel(Topology):
         try:
             self._send(routing_key, body, options, has_own_priority=bool(self._get_message_priority(message)))
         except NotFound:
-            is_late_reply = message["properties"].get("correlation_id") and REPLY_QUEUE.fullmatch(routing_key)
-            if not is_transient and (not is_late_reply or "task" in message["headers"]):
+            is_reply = message["properties"].get("correlation_id") and REPLY_QUEUE.fullmatch(routing_key)
+            if is_reply and "task" not in message["headers"]:
+                resend_later(partial(self._queue(routing_key).core.send, body, **options))
+            elif not is_transient:
                 raise
 
     def _send(self, queue: str, body: str, options: Options, *, has_own_priority: bool) -> None:
@@ -181,6 +184,12 @@ class Channel(Topology):
             self._delete_at_exit(queue)
             self._expire_when_abandoned(queue)
             self._keep_alives[consumer_tag] = LOOP.start(self._keep_alive(queue))
+        if queue == self._reply_queue and queue in self._restorable:
+            register_consumer(queue, self)
+
+    def is_waiting_for(self, queue: str) -> bool:
+        """Internal: whether this channel waits for messages of a queue."""
+        return queue in self._consumers.values() and self._prefetcher.is_waiting_for(self._queue(queue).core)
 
     def _on_fetched(self, error: Exception | None) -> None:
         if isinstance(error, NotFound):

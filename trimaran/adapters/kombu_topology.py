@@ -20,6 +20,7 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 from trimaran.adapters.amqp_arguments import queue_settings, warn_ignored, warn_once
 from trimaran.adapters.intake import lease_of
 from trimaran.adapters.kombu_options import name_prefix
+from trimaran.adapters.kombu_replies import is_watched
 from trimaran.adapters.queue_rules import warn_celery_about_rules
 from trimaran.client.background import LOOP
 from trimaran.client.blocking import Client, Queue
@@ -96,6 +97,8 @@ class Topology(virtual.Channel):
         queue = queue or f"amq.gen-{uuid4()}"
         if passive:
             return queue_declare_ok_t(queue, self._size(queue), 0)
+        if is_watched(queue):
+            return queue_declare_ok_t(queue, 0, 1)
         settings = queue_settings(arguments or {})
         try:
             info = self._infos[queue] = self._queue(queue).info()
