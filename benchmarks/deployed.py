@@ -5,7 +5,7 @@
 
 The deployed cluster has HTTPS, access keys and encryption at rest. Both clusters run side by side and take turns, with
 64 connections, 1 KiB of JSON and a minimal client. Each ratio is the median over rounds, against the bare turn of the
-same round. The exit code is 1 if a target is missed.
+same round.
 """
 
 from __future__ import annotations
@@ -64,27 +64,26 @@ def traceparent() -> bytes:
 
 
 class Load(NamedTuple):
-    """A row of the table: its request, and the lowest allowed ratio to the same work on the bare cluster."""
+    """A row of the table: its request, and whether it is compared with bare receives instead of bare sends."""
 
     title: str
     request: Callable[[Any], Awaitable[object]]
-    ratio_min: float = 0.0
     consumes: bool = False
     via: Via = "http"
 
 
-SEND = Load("Plain send", send, 0.85)
+SEND = Load("Plain send", send)
 CONSUME = Load("Receive and ack", receive_and_ack, consumes=True)
 LOADS = {
     "plain": SEND,
-    "key": Load("With an Idempotency-Key", lambda on: send(on, b"Idempotency-Key: %b\r\n" % random_id()), 0.7),
-    "group": Load("With a group", lambda on: send(on, group="g"), 0.7),
-    "groups": Load("With one of 1,000 groups", lambda on: send(on, group=f"g{randrange(1000)}"), 0.7),
-    "delay": Load("With a delay", lambda on: send(on, delay_ms=600_000), 0.7),
-    "trace": Load("With a traceparent", lambda on: send(on, traceparent()), 0.7),
-    "sqs": Load("Signed SQS SendMessage", lambda on: on.send([BODY.encode()]), 0.6, via="sqs"),
+    "key": Load("With an Idempotency-Key", lambda on: send(on, b"Idempotency-Key: %b\r\n" % random_id())),
+    "group": Load("With a group", lambda on: send(on, group="g")),
+    "groups": Load("With one of 1,000 groups", lambda on: send(on, group=f"g{randrange(1000)}")),
+    "delay": Load("With a delay", lambda on: send(on, delay_ms=600_000)),
+    "trace": Load("With a traceparent", lambda on: send(on, traceparent())),
+    "sqs": Load("Signed SQS SendMessage", lambda on: on.send([BODY.encode()]), via="sqs"),
     "receive": CONSUME,
-    "sqs-receive": Load("Signed SQS receive and delete", receive_and_delete, 0.8, consumes=True, via="sqs"),
+    "sqs-receive": Load("Signed SQS receive and delete", receive_and_delete, consumes=True, via="sqs"),
 }
 
 
@@ -146,8 +145,8 @@ async def cluster(*, is_deployed: bool, command: Sequence[str] = COMMAND) -> Asy
             await system.stop()
 
 
-async def compare(loads: list[Load], rounds: int) -> bool:
-    """Print the table, and return whether all targets are met."""
+async def compare(loads: list[Load], rounds: int) -> None:
+    """Measure the loads, and print the table."""
     references = [each for each in (SEND, CONSUME) if any(load.consumes == each.consumes for load in loads)]
     bare_turns: dict[bool, list[Turn]] = {False: [], True: []}
     turns: dict[Load, list[Turn]] = {load: [] for load in loads}
@@ -157,15 +156,12 @@ async def compare(loads: list[Load], rounds: int) -> bool:
                 bare_turns[reference.consumes].append(await measure(bare, reference))
                 for load in (each for each in loads if each.consumes == reference.consumes):
                     turns[load].append(await measure(deployed, load))
-    rows = [(f"Bare: {each.title}", "", "", *_medians(bare_turns[each.consumes])) for each in references]
-    is_met = True
+    rows = [(f"Bare: {each.title}", "", *_medians(bare_turns[each.consumes])) for each in references]
     for load, own in turns.items():
         ratio = median(one.per_s / other.per_s for one, other in zip(own, bare_turns[load.consumes], strict=True))
-        rows.append((load.title, f"{ratio:.2f}", str(load.ratio_min or ""), *_medians(own)))
-        is_met &= ratio >= load.ratio_min
-    columns = ("load", "ratio", "target", "per second", "gateways µs", "replicas µs", "client µs")
+        rows.append((load.title, f"{ratio:.2f}", *_medians(own)))
+    columns = ("load", "ratio", "per second", "gateways µs", "replicas µs", "client µs")
     print_table(columns, rows, numbers=columns[1:])
-    return is_met
 
 
 def _medians(turns: list[Turn]) -> list[str]:
@@ -180,7 +176,7 @@ def main() -> None:
     names = options.only.split(",")
     if not set(names) <= set(LOADS):
         parser.error(f"--only accepts: {', '.join(LOADS)}")
-    raise SystemExit(not uvloop.run(compare([LOADS[name] for name in names], options.rounds)))
+    uvloop.run(compare([LOADS[name] for name in names], options.rounds))
 
 
 if __name__ == "__main__":

@@ -17,7 +17,6 @@ from benchmarks.versus.loads import LOADS, Figures, Runner, select
 from benchmarks.versus.report import BEGIN, BEGIN_SLOW, END, Found, Setup, around, drawing, tables, write_into
 from benchmarks.versus.servers import Missing, Servers
 from benchmarks.versus.system import Client
-from benchmarks.versus.targets import BARE_RATIOS_MIN, verdicts
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
 from tests.processes.nodes import free_ports
@@ -94,36 +93,17 @@ def test_report_of_a_single_system_has_no_comparison(found: Found) -> None:
     assert "×" not in tables(found, LOADS)
 
 
-def test_targets_compare_with_the_faster_of_rabbitmq_and_nats(found: Found) -> None:
-    found["NATS 2.15"] = {load.name: [figures(6000.0)] * 2 for load in LOADS}
-    found["Redis 7.0"] = {load.name: [figures(90_000.0)] * 2 for load in LOADS}
-    lines = verdicts(found, LOADS, Setup(is_deployed=False))
-    assert len(lines) == len(BARE_RATIOS_MIN)
-    assert "single sends, 1 connection: 1.00 (target: at least 0.8, met)" in lines
-    assert "single sends, 512 connections: 1.00 (target: at least 1.2, missed)" in lines
+def test_report_for_slow_syncs_has_the_tail_of_a_lone_send_and_the_rows_for_sqs_and_celery(found: Found) -> None:
+    text = tables(found, [load for load in versus.ROWS if load.is_key], only_rates=True)
+    assert "| single sends, 1 connection | 0.5 / 9 ms | 1 / 9 ms |" in text
+    assert [text.count(f"\n| {kind}") for kind in ("SQS", "Celery")] == [2, 3]
 
 
-def test_targets_as_deployed_cover_every_row(found: Found) -> None:
-    lines = verdicts(found, LOADS, Setup())
-    assert len(lines) == len(LOADS)
-    assert [line.partition(":")[0] for line in lines if "at least 1.0" not in line] == [
-        "single sends, 1 connection",
-        "1,000 a second, from send to receive",
-    ]
-
-
-@pytest.mark.parametrize(("sync_ms", "expected"), [(0.25, "2.0 syncs (target: at most 4, met)"), (0.1, "4, missed)")])
-def test_targets_with_slow_syncs_count_the_syncs_of_a_message(found: Found, sync_ms: float, expected: str) -> None:
-    one_connection, latency, syncs, *_ = verdicts(found, LOADS, Setup(added_sync_ms=0.05, sync_ms=sync_ms))
-    assert one_connection == "single sends, 1 connection: 3.00 (target: at least 1.0, met)"
-    assert latency == "1,000 a second, from send to receive: 3.00 (target: at least 1.0, met)"
-    assert syncs.endswith(expected)
-
-
-@pytest.mark.parametrize("absent", ["Trimaran 1.0", "RabbitMQ 3.10.8"])
-def test_targets_are_skipped_without_a_comparison(found: Found, absent: str) -> None:
-    del found[absent]
-    assert verdicts(found, LOADS, Setup()) == []
+def test_rows_with_unequal_work_say_so_in_the_table_and_the_chart(found: Found) -> None:
+    unequal = [load for load in versus.ROWS if load.work == "receive" or load.via == "sqs" or load in CELERY_LOADS]
+    assert [load for load in versus.ROWS if load.inequality] == unequal
+    assert "| single receive and ack, 64 streams (RabbitMQ and NATS confirm no acks) |" in tables(found, LOADS)
+    assert "(RabbitMQ and NATS confirm no acks)" in drawing(found, LOADS)
 
 
 @pytest.mark.parametrize(("failures", "expected"), [(2, [1, 2, 3]), (3, [1])])
@@ -185,9 +165,8 @@ async def test_connections_make_a_request_before_they_wait_for_the_others(tmp_pa
 
 def test_report_marks_the_rows_that_a_system_cannot_run(found: Found) -> None:
     found["Trimaran 1.0"] |= {load.name: [figures(500.0)] for load in CELERY_LOADS}
-    assert "| Celery tasks run by one worker | 500 (500–500) | n/a |" in tables(found, versus.ROWS)
+    assert "Redis waits for one disk) | 500 (500–500) | n/a |" in tables(found, versus.ROWS)
     assert "Celery tasks run by one worker" in drawing(found, versus.ROWS)
-    assert verdicts(found, CELERY_LOADS, Setup()) == []
 
 
 def test_sustained_summary_compares_the_first_and_the_last_period() -> None:

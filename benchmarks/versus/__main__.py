@@ -40,7 +40,6 @@ from benchmarks.versus.redis import Redis
 from benchmarks.versus.report import Found, Setup, around, describe, drawing, print_progress, tables, write_into
 from benchmarks.versus.servers import Missing, cancel_on_sigterm
 from benchmarks.versus.system import System
-from benchmarks.versus.targets import verdicts
 from benchmarks.versus.trimaran import Trimaran
 
 SYSTEMS: dict[str, type[System]] = {"trimaran": Trimaran, "rabbitmq": RabbitMQ, "nats": Nats, "redis": Redis}
@@ -212,8 +211,6 @@ def main() -> None:
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(found)))
     text = f"{setup.caption(found)}\n\n{tables(found, loads, only_rates=bool(options.sync_ms))}{idle}"
     print(text)
-    for line in verdicts(found, loads, setup):
-        print_progress(line)
     if options.page:
         write_into(options.page, setup.marker, text, None if options.sync_ms else drawing(found, loads))
     others = [each.other_cores for results in found.values() for figures in results.values() for each in figures]

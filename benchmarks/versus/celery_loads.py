@@ -17,10 +17,24 @@ from benchmarks.versus.servers import POLL_S, Servers
 from benchmarks.versus.system import System
 
 PROCESSES = 2
+_ONE_DISK = "Redis waits for one disk"
 CELERY_LOADS = (
-    Load("Celery tasks sent by one client", "send", 1),
-    Load("Celery tasks run by one worker", "receive", PROCESSES, filled_with=3000),
-    Load("Celery tasks with a result, one at a time", "call", 1),
+    Load("Celery tasks sent by one client", "send", 1, is_key=True, inequality=_ONE_DISK),
+    Load(
+        "Celery tasks run by one worker",
+        "receive",
+        PROCESSES,
+        filled_with=3000,
+        is_key=True,
+        inequality=f"RabbitMQ confirms no acks; {_ONE_DISK}",
+    ),
+    Load(
+        "Celery tasks with a result, one at a time",
+        "call",
+        1,
+        is_key=True,
+        inequality=f"RabbitMQ does not replicate results; {_ONE_DISK}",
+    ),
 )
 WARM_S = 0.5
 SECONDS = 5.0

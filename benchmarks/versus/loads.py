@@ -49,31 +49,56 @@ class Load(NamedTuple):
     via: Via = "http"
     is_key: bool = False
     """Whether the short table for slow syncs includes this load."""
+    seconds: float = SECONDS
+    inequality: str = ""
+    """How the other systems do less or other work than Trimaran, if they do."""
+
+    @property
+    def label(self) -> str:
+        """The heading of its row."""
+        return f"{self.name} ({self.inequality})" if self.inequality else self.name
 
     @property
     def for_peers(self) -> Load:
         """The load without the fields that do not affect the other systems."""
-        return self._replace(name="", via="http", is_key=False)
+        return self._replace(name="", via="http", is_key=False, inequality="")
 
 
+UNCONFIRMED_ACKS = "RabbitMQ and NATS confirm no acks"
+OWN_PROTOCOLS = "the others use their own protocols"
+LONE_SENDS = Load("single sends, 1 connection", "send", 1, has_new_queue=True, is_key=True, seconds=12.0)
+"""It lasts longer, so that its p99 rests on enough sends, and includes work that the servers do only now and then."""
 _SINGLE_SENDS = Load("single sends, 64 connections", "send", 64)
-_SINGLE_RECEIVES = Load("single receive and ack, 64 connections", "receive", 64, has_new_queue=True, filled_with=40_000)
+_SINGLE_RECEIVES = Load(
+    "single receive and ack, 64 connections",
+    "receive",
+    64,
+    has_new_queue=True,
+    filled_with=40_000,
+    inequality=UNCONFIRMED_ACKS,
+)
 _PACED = Load("1,000 a second, from send to receive", "pace", 64, has_new_queue=True, is_key=True)
+_SQS_SENDS = _SINGLE_SENDS._replace(name="SQS sends, 64 connections", via="sqs", inequality=OWN_PROTOCOLS)
 LOADS = (
-    Load("single sends, 1 connection", "send", 1, has_new_queue=True, is_key=True),
+    LONE_SENDS,
     Load("pipelined single sends, 1 stream", "send", 1, 64, has_new_queue=True, via="stream"),
     _SINGLE_SENDS._replace(is_key=True),
     Load("single sends, 512 connections", "send", 512),
     Load("sends in batches of 256", "send", 8, 256, has_new_queue=True, is_key=True),
-    Load("receive and ack in batches of 256", "receive", 8, 256),
+    Load("receive and ack in batches of 256", "receive", 8, 256, inequality=UNCONFIRMED_ACKS),
     _SINGLE_RECEIVES,
     _SINGLE_RECEIVES._replace(name="single receives that carry acks, 64 connections", via="carried acks"),
     _SINGLE_RECEIVES._replace(name="single receive and ack, 64 streams", via="stream", is_key=True),
     _PACED,
     _PACED._replace(name="1,000 a second, from send to receive, streams", via="stream"),
-    _SINGLE_SENDS._replace(name="SQS sends, 64 connections", via="sqs"),
-    Load("SQS sends in batches of 10, 64 connections", "send", 64, 10, has_new_queue=True, via="sqs"),
-    _SINGLE_RECEIVES._replace(name="SQS receive and delete, 64 connections", via="sqs"),
+    _SQS_SENDS._replace(is_key=True),
+    _SQS_SENDS._replace(name="SQS sends in batches of 10, 64 connections", batch=10, has_new_queue=True),
+    _SINGLE_RECEIVES._replace(
+        name="SQS receive and delete, 64 connections",
+        via="sqs",
+        is_key=True,
+        inequality=f"{OWN_PROTOCOLS}; {UNCONFIRMED_ACKS}",
+    ),
 )
 FILLERS = 8
 WARM_MESSAGES = 10_000
@@ -179,7 +204,7 @@ class Runner:
         tasks = [asyncio.create_task(work) for work in _workers(load, connections, consumers, tally)]
         try:
             # A worker returns only if it has failed or no work is left.
-            seconds = SECONDS * self._scale
+            seconds = load.seconds * self._scale
             await asyncio.wait(tasks, timeout=WARM_SHARE * seconds, return_when=asyncio.FIRST_COMPLETED)
             meter = Meter(self._system, tally)
             self.is_measuring.set()

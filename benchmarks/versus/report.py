@@ -13,7 +13,7 @@ from statistics import median
 from typing import NamedTuple
 from xml.sax.saxutils import escape
 
-from benchmarks.versus.loads import Figures, Load
+from benchmarks.versus.loads import LONE_SENDS, Figures, Load
 
 BEGIN = "<!-- measured by make bench-versus: begin -->\n"
 BEGIN_SLOW = "<!-- measured by make bench-versus with slow syncs: begin -->\n"
@@ -30,7 +30,7 @@ OURS, THEIRS, TEXT = "#1098ad", "#adb5bd", "#868e96"
 
 COLUMN = 420
 BAR = 16
-TITLE = 30
+TITLE = 44
 NAME = 76
 VALUE = 96
 
@@ -104,6 +104,8 @@ def tables(found: Found, loads: Iterable[Load], *, only_rates: bool = False) -> 
         "The rows at 1,000 a second show the end-to-end latency, p50 / p99."
         + (f" {AT_LEAST}: the client was the limit." if AT_LEAST in rates else ""),
     ]
+    if LONE_SENDS in loads:
+        parts.append(_table(("Latency, p50 / p99", *found), [LONE_SENDS], found, lambda _, rounds: _latency(rounds)))
     if peers and _short(ours) == "Trimaran" and not only_rates:
         compared = {peer: found[peer] for peer in peers}
         title = (f"{_short(ours)} relative to", *(_short(peer) for peer in peers))
@@ -123,23 +125,28 @@ def tables(found: Found, loads: Iterable[Load], *, only_rates: bool = False) -> 
 
 def _table(head: Iterable[str], loads: Iterable[Load], found: Found, cell: Callable[[Load, list[Figures]], str]) -> str:
     rows = [
-        [load.name, *(cell(load, each[load.name]) if load.name in each else "n/a" for each in found.values())]
+        [load.label, *(cell(load, each[load.name]) if load.name in each else "n/a" for each in found.values())]
         for load in loads
     ]
     lines = [list(head), ["---"] + ["---:"] * len(found), *rows]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
+def _latency(rounds: list[Figures]) -> str:
+    p50_ms = median(figures.p50_ms for figures in rounds)
+    p99_ms = median(figures.p99_ms for figures in rounds)
+    return f"{brief(p50_ms)} / {brief(p99_ms)} ms"
+
+
 def _rate(load: Load, rounds: list[Figures]) -> str:
     if load.work == "pace":
-        p50_ms, p99_ms = (median(values) for values in zip(*((f.p50_ms, f.p99_ms) for f in rounds), strict=True))
-        return f"{brief(p50_ms)} / {brief(p99_ms)} ms"
+        return _latency(rounds)
     low, middle, high = _spread([figures.per_s for figures in rounds])
     limit = f"{AT_LEAST} " if median(figures.client_cores for figures in rounds) > CLIENT_CORES else ""
     return f"{limit}{brief(middle)} ({brief(low)}–{brief(high)})"
 
 
-def speed_ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> float:
+def _speed_ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> float:
     """Return the median ratio of paired rounds. Above 1, Trimaran is faster."""
     pairs = zip(ours, theirs, strict=False)  # a peer may have failed in a later round
     if load.work == "pace":
@@ -148,7 +155,7 @@ def speed_ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> float
 
 
 def _ratio(load: Load, ours: list[Figures], theirs: list[Figures]) -> str:
-    return f"{speed_ratio(load, ours, theirs):.2f} ×"
+    return f"{_speed_ratio(load, ours, theirs):.2f} ×"
 
 
 def _cost(_: Load, rounds: list[Figures]) -> str:
@@ -192,6 +199,8 @@ def _bars(load: Load, found: Found) -> str:
     }
     scale = (COLUMN - NAME - VALUE) / max(high for _, _, high in spans.values())
     lines = [f'<text x="0" y="20" font-weight="bold">{escape(load.name)}, {unit}</text>']
+    if load.inequality:
+        lines.append(f'<text x="0" y="35">({escape(load.inequality)})</text>')
     for row, (system, (low, middle, high)) in enumerate(spans.items()):
         y = TITLE + BAR * row
         colour = OURS if _short(system) == "Trimaran" else THEIRS
