@@ -62,8 +62,10 @@ class Tuning:
     follower_defer_s: float = 0.05
     """How long a follower may defer applying. A new leader first applies these entries, which delays a failover."""
 
-    follower_defer_entries: int = 12
-    """Number of deferred entries at which a follower applies them. With more, the next entry waits noticeably."""
+    follower_defer_entries: int = 4
+    """Number of deferred entries at which a follower applies them. It does so while the leader responds and the client
+    sends again. With more, the next entry would wait for it.
+    """
 
     batch_bytes: int = 128 * 1024
     """Maximum payload of one message. A larger entry is sent in parts. Only complete messages reset the election timer,

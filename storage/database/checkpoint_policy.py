@@ -3,6 +3,9 @@
 A checkpoint's duration depends on where the changed records are, not only on their number. The number of changes that
 triggers a checkpoint therefore adapts to the duration of recent ones. The duration of the fastest one does not count:
 it is that of the syncs, which a smaller checkpoint would only make more frequent.
+
+A checkpoint blocks the replica for two syncs, however little has changed. Under light, steady traffic, one every half
+second would delay more than one request in a hundred. It is then postponed for as long as a replay would stay short.
 """
 
 from __future__ import annotations
@@ -10,7 +13,13 @@ from __future__ import annotations
 from math import inf
 
 INTERVAL_S = 0.5
-"""Longest time that a change waits for a checkpoint."""
+"""How long a change waits for a checkpoint, unless that is postponed."""
+
+POSTPONED_S_MAX = 5.0
+"""The age of the oldest change from which a checkpoint is not postponed again."""
+POSTPONED_CHANGES_MAX = 4096
+POSTPONED_LOG_BYTES_MAX = 1024 * 1024
+"""The changes and the log after the last checkpoint from which the next is not postponed, to keep a replay short."""
 
 CHANGES = (256, 16_384)
 """Lower and upper bound of the number of changed records that triggers an immediate checkpoint."""
@@ -29,15 +38,31 @@ class CheckpointPolicy:
         """Monotonic time of the next checkpoint; infinity while nothing has changed."""
         self._changes_max = CHANGES[1] // 4
         self._fastest_s = inf
+        self._first_change_s = -inf
         self.free_pages = CHANGES[1]
         """Pages by which the state can grow. Each changed record may need a new page before its old one is freed."""
 
     def record_changes(self, changes: int, now_s: float) -> None:
         """Record the number of records that have changed since the last checkpoint."""
-        if changes >= min(self._changes_max, self.free_pages // 2):
+        if changes >= self._threshold:
             self.due_s = now_s
         elif changes and self.due_s == inf:
             self.due_s = now_s + INTERVAL_S
+            self._first_change_s = now_s
+
+    @property
+    def _threshold(self) -> int:
+        """The number of changes that triggers an immediate checkpoint."""
+        return min(self._changes_max, self.free_pages // 2)
+
+    def may_postpone(self, changes: int, log_bytes: int, now_s: float) -> bool:
+        """Whether a checkpoint that is due can wait. One that was requested, by setting `due_s` to 0, cannot."""
+        is_small = changes < min(self._threshold, POSTPONED_CHANGES_MAX) and log_bytes < POSTPONED_LOG_BYTES_MAX
+        return self.due_s > 0 and is_small and now_s < self._first_change_s + POSTPONED_S_MAX
+
+    def postpone(self, now_s: float) -> None:
+        """Let the checkpoint that is due wait for another interval."""
+        self.due_s = now_s + INTERVAL_S
 
     def record_checkpoint(self, duration_s: float) -> None:
         """Record that a checkpoint was written, and adapt the threshold to its duration."""

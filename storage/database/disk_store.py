@@ -174,6 +174,8 @@ class DiskStore:
         """Whether the log was found without its state. Only the state could prove that the log's end is not missing."""
         self.committed_index = self._log.commit_index
         self._checkpoint_policy = CheckpointPolicy()
+        self._appended_bytes = 0
+        """The size of the entries that were appended since the last checkpoint."""
         self._witness_due_s = inf
         self._housekeeping_due_s = 0.0
 
@@ -330,6 +332,7 @@ class DiskStore:
         """Append an entry."""
         assert self._writing, "written outside a transaction"
         self._log.append(index, term, payload)
+        self._appended_bytes += len(payload)
 
     @fail_stop
     def truncate(self, index: int) -> None:
@@ -417,8 +420,9 @@ class DiskStore:
             # the witness for a segment's first frame, unless a checkpoint follows.
             self._witness.record(log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s)
         # Count applied entries too: even one that changes no record occupies the log until it is checkpointed.
-        self._checkpoint_policy.record_changes(self._state.changes + (self.applied[0] - self.checkpoint_index), now_s)
-        if now_s >= self._checkpoint_policy.due_s:
+        changes = self._state.changes + (self.applied[0] - self.checkpoint_index)
+        self._checkpoint_policy.record_changes(changes, now_s)
+        if now_s >= self._checkpoint_policy.due_s and not self._postpone_checkpoint(changes, now_s):
             self._checkpoint()
             self._housekeeping_due_s = now_s
         if now_s >= self._housekeeping_due_s:
@@ -427,11 +431,27 @@ class DiskStore:
             self._space.housekeeping.step(self._space.available_bytes())
             self._housekeeping_due_s = now_s + HOUSEKEEPING_S
 
+    def _postpone_checkpoint(self, changes: int, now_s: float) -> bool:
+        """Postpone a small checkpoint while entries keep arriving, and return whether that was possible.
+
+        A checkpoint is also durable evidence of where the log ends, so the witness file is synced in its place.
+        """
+        policy = self._checkpoint_policy
+        is_busy = self._witness_due_s < inf  # entries were written within the last `WITNESS_FRAME_S`
+        is_new_segment = self._log.frame == self._log.first_frame  # its evidence cannot wait for a background sync
+        if not is_busy or is_new_segment or not policy.may_postpone(changes, self._appended_bytes, now_s):
+            return False
+        if not self._witness.start_sync():
+            return False
+        policy.postpone(now_s)
+        return True
+
     @fail_stop
     def _checkpoint(self) -> None:
         log = self._log
         begun_s = time.monotonic()
         self._state.write_checkpoint(log.describe_checkpoint(*self.applied))
+        self._appended_bytes = 0
         duration_s = time.monotonic() - begun_s
         self._checkpoint_policy.record_checkpoint(duration_s)
         self._on_checkpoint(duration_s)

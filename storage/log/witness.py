@@ -12,6 +12,7 @@ import struct
 from contextlib import suppress
 from pathlib import Path
 
+from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause
 from trimaran.storage.base.disk import sync_directory
 
 WITNESS_FILE = "last-frame"
@@ -34,6 +35,9 @@ class Witness:
 
     def __init__(self, folder: Path) -> None:
         self._descriptor = -1
+        self._is_current = False
+        """Whether the last `record` succeeded."""
+        self._syncing: BackgroundTask[bool] | None = None
         with suppress(OSError):
             is_new = not (folder / WITNESS_FILE).exists()
             self._descriptor = os.open(folder / WITNESS_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -42,15 +46,35 @@ class Witness:
 
     def record(self, frame: int, *, sync: bool) -> None:
         """Record that frame number `frame` is durable."""
-        try:
+        self._is_current = False
+        with suppress(OSError):
             os.pwrite(self._descriptor, _RECORD.pack(frame, ~frame), 0)
             if sync:
                 os.fdatasync(self._descriptor)
+            self._is_current = True
+
+    def start_sync(self) -> bool:
+        """Sync the file in the background. Return False if the file cannot be relied on.
+
+        That is the case if the last write has failed, or the previous sync has failed or has not finished.
+        """
+        previous = self._syncing
+        if previous is not None and previous.is_running:
+            return False
+        self._syncing = BackgroundTask("witness", self._sync, UNTHROTTLED)
+        return self._is_current and (previous is None or previous.result)
+
+    def _sync(self, _: Pause) -> bool:
+        try:
+            os.fdatasync(self._descriptor)
+            return os.fstat(self._descriptor).st_nlink > 0  # the file may have been deleted
         except OSError:
-            return
+            return False
 
     def close(self) -> None:
         """Close the file."""
+        if self._syncing is not None:
+            self._syncing.join()
         if self._descriptor >= 0:
             os.close(self._descriptor)
         self._descriptor = -1
