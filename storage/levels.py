@@ -150,6 +150,11 @@ APPENDED_IDS_LEVEL = 11
 NARROW_KEYS_LEVEL = 11
 """A trust may have several conditions, and a grant's pattern may begin with a kind of resource."""
 
+# --- level 12: release 0.6.0 ------------------------------------------------------------------------------------------
+
+WORKFLOW_STRUCTURE_LEVEL = 12
+"""The list of a workflow's steps can include its chains and groups (`ListSteps.with_containers`)."""
+
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

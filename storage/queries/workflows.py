@@ -52,10 +52,7 @@ def answer(state: State, query: WorkflowQuery) -> tuple[Outcome, bytes]:
     if isinstance(query, GetWorkflow):
         return _describe(state, workflow), b""
     if isinstance(query, ListSteps):
-        numbers = range(max(0, query.start), workflow.uploaded)
-        nodes = (read_node(state, workflow, number) for number in numbers[:LIST_MAX])
-        resume = numbers[LIST_MAX] if len(numbers) > LIST_MAX else None
-        return StepPage(workflow, [each for each in nodes if each.kind == "step"], resume), b""
+        return _list_steps(state, workflow, query), b""
     if workflow.status != "succeeded":
         return Refused(refusals.WORKFLOW_HAS_NO_RESULT), b""
     return _read_result(state, workflow, 0, query.start, only_final=True)
@@ -69,6 +66,17 @@ def _describe(state: State, workflow: Workflow) -> WorkflowInfo:
     queues = workflow.queues if workflow.steps[NodeState.BLOCKED] else []
     blocking = [name for name in queues if state.first(stored.blocked_prefix(name) + keys.u32(workflow.number))]
     return WorkflowInfo(workflow, failures, blocking)
+
+
+def _list_steps(state: State, workflow: Workflow, query: ListSteps) -> StepPage:
+    numbers = range(max(0, query.start), workflow.uploaded)
+    nodes = [read_node(state, workflow, number) for number in numbers[:LIST_MAX]]
+    resume = numbers[LIST_MAX] if len(numbers) > LIST_MAX else None
+    if not query.with_containers:
+        return StepPage(workflow, [each for each in nodes if each.kind == "step"], resume)
+    while nodes and nodes[0].parent != NO_NODE:
+        nodes.insert(0, read_node(state, workflow, nodes[0].parent))
+    return StepPage(workflow, nodes, resume)
 
 
 def _list(state: State, query: ListWorkflows) -> WorkflowList | Refused:

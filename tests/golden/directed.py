@@ -835,5 +835,5 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
     for workflow in [decode_workflow(value) for key, value in state.items() if key.startswith(b"Cw")][:3]:
         queue = workflow.queues[-1]
         yield from (GetWorkflow(queue, workflow.id), ReadWorkflowResult(queue, workflow.id), ListWorkflows(queue, 1))
-        yield ListSteps(queue, workflow.id)
+        yield from (ListSteps(queue, workflow.id), ListSteps(queue, workflow.id, 2, with_containers=True))
         yield from (ReadStepInput(queue, message_id) for message_id in (1, 7))

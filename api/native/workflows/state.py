@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
@@ -11,13 +11,14 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant
-from trimaran.api.gateway.submit import submit, submitter_of
+from trimaran.api.gateway.submit import router_of, submit, submitter_of
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.openapi.route import KEY, Route, in_query
+from trimaran.storage.levels import WORKFLOW_STRUCTURE_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID, CancelWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow, ListSteps, ListWorkflows, WorkflowInfo
@@ -58,11 +59,28 @@ class WorkflowStepOut(msgspec.Struct):
     message_id: Id | UnsetType = UNSET
 
 
+class WorkflowContainerOut(msgspec.Struct):
+    """A chain, whose members run in sequence, or a group, whose members run in parallel."""
+
+    node: Count
+    kind: Literal["chain", "group"]
+    last_node: Annotated[Count, describe("It contains the nodes after its own, up to this one.")]
+    members: Annotated[Count, describe("The number of steps, chains and groups that are directly inside it.")]
+    allow_failures: bool
+
+
+_Containers = Annotated[
+    list[WorkflowContainerOut],
+    describe("The chains and groups that overlap this page, by node. Absent until an upgrade is finished."),
+]
+
+
 class WorkflowStepsOut(msgspec.Struct):
     """A page of steps, in the order of their definition. A page before the last may be short, or even empty."""
 
     steps: list[WorkflowStepOut]
     next: Next | UnsetType = UNSET
+    containers: _Containers | UnsetType = UNSET
 
 
 class FailedStepOut(msgspec.Struct):
@@ -126,13 +144,23 @@ async def get_workflow(request: web.Request) -> web.Response:
 
 
 async def list_steps(request: web.Request) -> web.Response:
-    """List the steps of a workflow, with their states and their messages."""
+    """List the steps of a workflow, with their states and their messages, and the chains and groups around them."""
     start = integer(request, "start", 0, 0, START_MAX)
-    page = (await submit(request, ListSteps(queue_name(request), workflow_id(request), start))).outcome
+    queue = queue_name(request)
+    with_containers = router_of(request).level_for(queue) >= WORKFLOW_STRUCTURE_LEVEL
+    page = (await submit(request, ListSteps(queue, workflow_id(request), start, with_containers))).outcome
     require_on_queues(request, Right.LOOK, page.workflow)
-    grant = request[GRANT]
-    steps = [WorkflowStepOut(each.number, each.name, _STATES[each.state], *_place(each, grant)) for each in page.steps]
-    return respond(request, WorkflowStepsOut(steps, page.resume or UNSET))
+    steps = []
+    containers = []
+    for node in page.steps:
+        if node.kind == "step":
+            steps.append(WorkflowStepOut(node.number, node.name, _STATES[node.state], *_place(node, request[GRANT])))
+        else:
+            last_node = node.end - 1
+            containers.append(
+                WorkflowContainerOut(node.number, node.kind, last_node, node.members, node.allows_failures)
+            )
+    return respond(request, WorkflowStepsOut(steps, page.resume or UNSET, containers if with_containers else UNSET))
 
 
 async def cancel_workflow(request: web.Request) -> web.Response:

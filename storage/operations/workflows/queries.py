@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import TASK_VIEWS_LEVEL, WORKFLOWS_LEVEL
+from trimaran.storage.levels import LEVEL_MIN, TASK_VIEWS_LEVEL, WORKFLOW_STRUCTURE_LEVEL, WORKFLOWS_LEVEL
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.traits import Scope, Traits
 from trimaran.storage.records.workflows import Node, Status, Workflow
@@ -64,6 +64,12 @@ class ListSteps(Returns["StepPage"], frozen=True, tag=167):
     queue: str
     workflow: str
     start: int = 0
+    with_containers: bool = False
+    """Also list the chains and groups among these nodes, and those that contain the first one."""
+
+    @property
+    def level_required_by_values(self) -> int:
+        return WORKFLOW_STRUCTURE_LEVEL if self.with_containers else LEVEL_MIN
 
 
 class StepPage(msgspec.Struct, array_like=True, frozen=True, tag=167):
