@@ -61,6 +61,15 @@ class WorkflowStepOut(TypedDict):
     message_id: NotRequired[int]
 
 
+class WorkflowContainerOut(TypedDict):
+    node: int
+    kind: Literal["chain", "group"]
+    last_node: int
+    members: int
+    allow_failures: bool
+
+
 class WorkflowStepsOut(TypedDict):
     steps: list[WorkflowStepOut]
     next: NotRequired[int]
+    containers: NotRequired[list[WorkflowContainerOut]]
