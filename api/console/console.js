@@ -1,8 +1,9 @@
-// Progressive enhancement: live updates, chart readouts and keyboard shortcuts. Every page works without this script.
+// Progressive enhancement: live updates, tables that fit a phone, chart readouts and keyboard shortcuts. Every page works without this script.
 
 const REFRESH_MS = 3000;
 const TIMEOUT_MS = 10000;
 const CLUSTER_PAGE = new URL("cluster", document.currentScript.src); // relative, since there may be a path prefix
+const BROWSER_ATTRIBUTES = ["open", "data-stacked", "data-column"]; // set by the user or by this script, so updates keep them
 const freeze = document.getElementById("freeze");
 const outdated = document.getElementById("outdated");
 let isFrozen = false;
@@ -10,15 +11,124 @@ let rounds = 0;
 let shownRound = 0;
 let shownAt = new Date();
 
-/** Whether the user is interacting with this part of the page, in which case it must not be replaced. */
+/** Whether the user has changed a form field. */
+function isEdited(field) {
+  if (field.matches("select")) {
+    const initial = [...field.options].find((each) => each.defaultSelected) ?? field.options[0];
+    return field.selectedOptions[0] !== initial;
+  }
+  if (field.matches("[type=checkbox], [type=radio]")) return field.checked !== field.defaultChecked;
+  return field.matches("input, textarea") && field.value !== field.defaultValue;
+}
+
+/** Whether the user is working with this part of the page. It is then not updated, so that nothing moves or disappears. */
 function isInUse(part) {
   const selection = getSelection();
+  const fields = part.elements ?? part.querySelectorAll("input, select, textarea"); // a form's fields may be outside it
   return (
-    part.querySelector("details[open]:not(.fold), form :focus, .pick :checked, :active, .cursor[d]") !== null ||
-    (part.id === "selection" && document.querySelector(".pick :checked") !== null) ||
-    (!selection.isCollapsed && part.contains(selection.anchorNode))
+    part.querySelector("details[open]:not(.fold), form :focus, #form-error, :active, .cursor[d]") !== null ||
+    [...fields].some(isEdited) ||
+    (!selection.isCollapsed && selection.getRangeAt(0).intersectsNode(part))
   );
 }
+
+/** Return a text that a node shares with its next version. */
+function identity(node) {
+  if (!(node instanceof Element)) return node.nodeName;
+  if (node.hasAttribute("id")) return `${node.nodeName}#${node.getAttribute("id")}`;
+  if (node.matches("tr, li, section")) return `${node.nodeName} ${subject(node)}`;
+  return node.matches("td") ? node.nodeName : `${node.nodeName} ${node.classList[0]}`;
+}
+
+/** Return what a row, a list item or a section is about: the name in its first cell, its fold, its message or its first link. */
+function subject(item) {
+  const link = (selector) => item.querySelector(selector)?.getAttribute("href");
+  if (item.matches("section")) return link("h2 a");
+  if (item.matches("li")) return item.querySelector(".fold")?.id ?? link("a");
+  return item.querySelector("td.name:first-child")?.textContent ?? link("td.n:not(:last-child) a[href*='/messages/']") ?? link("td a");
+}
+
+/** Change a node in place until it equals `fresh`. Elements that remain keep their focus, folding and scroll position. */
+function patch(node, fresh) {
+  if (node.isEqualNode(fresh)) return;
+  if (!(node instanceof Element)) {
+    node.data = fresh.data;
+    return;
+  }
+  for (const name of new Set([...node.getAttributeNames(), ...fresh.getAttributeNames()])) {
+    if (BROWSER_ATTRIBUTES.includes(name) || node.getAttribute(name) === fresh.getAttribute(name)) continue;
+    if (fresh.hasAttribute(name)) node.setAttribute(name, fresh.getAttribute(name));
+    else node.removeAttribute(name);
+  }
+  const unmatched = new Map();
+  for (const child of node.childNodes) {
+    const key = identity(child);
+    if (!unmatched.has(key)) unmatched.set(key, []);
+    unmatched.get(key).push(child);
+  }
+  const pairs = [...fresh.childNodes].map((child) => [unmatched.get(identity(child))?.shift(), child]);
+  for (const child of [...unmatched.values()].flat()) child.remove();
+  let next = node.firstChild;
+  for (const [old, child] of pairs) {
+    if (old && old === next) next = next.nextSibling;
+    else node.insertBefore(old ?? child, next);
+    if (old) patch(old, child);
+  }
+}
+
+/** Update a live part. An element that changes its place loses its scroll position and the focus, so restore them. */
+function update(part, fresh) {
+  const controls = () => [...part.querySelectorAll("a, button, input, select, textarea, summary, [tabindex]")];
+  const focused = document.activeElement;
+  const position = controls().indexOf(focused);
+  const scrolled = [...part.querySelectorAll("*")].filter((each) => each.scrollLeft || each.scrollTop);
+  const offsets = scrolled.map((each) => [each.scrollLeft, each.scrollTop]);
+  patch(part, fresh);
+  fitTables();
+  scrolled.forEach((each, index) => {
+    const [left, top] = offsets[index];
+    if (each.scrollLeft !== left || each.scrollTop !== top) each.scrollTo(left, top);
+  });
+  if (position < 0 || document.activeElement === focused) return;
+  (focused.isConnected ? focused : (controls()[position] ?? controls().at(-1)))?.focus({ preventScroll: true });
+}
+
+/** Whether a stacked cell needs its column's header. A button explains itself, and so does the name that begins a row. */
+function needsLabel(cell) {
+  const text = cell.textContent.trim();
+  const isTitle = cell.cellIndex === 0 && !cell.matches(".n") && Number.isNaN(Number(text));
+  const isButton = cell.firstElementChild?.matches("form, details:has(.button)");
+  return text !== "" && cell.colSpan === 1 && !isTitle && !isButton;
+}
+
+/** Stack the cells of each table that is too wide, and label them with their headers, so that no button is off the screen. */
+function fitTables() {
+  for (const table of document.querySelectorAll("table")) {
+    if (!table.tHead) continue;
+    const isTooWide = table.scrollWidth > table.parentElement.clientWidth + 1;
+    if (!isTooWide && !table.hasAttribute("data-stacked")) continue; // a table stays stacked, so that updates do not rearrange it
+    table.toggleAttribute("data-stacked", true);
+    const labels = [...table.tHead.rows[0].cells].flatMap((cell) => Array(cell.colSpan).fill(cell.textContent.replace(/[↑↓]/, "").trim()));
+    for (const row of table.querySelectorAll(":scope > tbody > tr")) {
+      let column = 0;
+      for (const cell of row.cells) {
+        if (needsLabel(cell) && labels[column]) cell.dataset.column = labels[column];
+        else delete cell.dataset.column;
+        column += cell.colSpan;
+      }
+    }
+  }
+}
+
+let fittedWidth = document.documentElement.clientWidth;
+fitTables();
+document.addEventListener("toggle", fitTables, true);
+addEventListener("resize", () => {
+  if (document.documentElement.clientWidth === fittedWidth) return; // a phone changes the height while it scrolls
+  fittedWidth = document.documentElement.clientWidth;
+  for (const table of document.querySelectorAll("[data-stacked]")) table.removeAttribute("data-stacked");
+  fitTables();
+});
 
 /** Show why the page is out of date, so that old numbers are never mistaken for current ones. An empty reason hides the banner. */
 function warn(why) {
@@ -27,7 +137,7 @@ function warn(why) {
   if (outdated.textContent !== text) outdated.textContent = text;
 }
 
-/** Replace each live part of the page with its current version, and preserve the focus. */
+/** Update each live part of the page that is not in use. */
 async function refresh() {
   if (document.hidden || isFrozen || !document.querySelector("header nav a")) return;
   const isLive = document.querySelector("#page [data-live]"); // otherwise only the frame is live, and any page can supply it
@@ -51,17 +161,7 @@ async function refresh() {
   if (isLive) document.title = fresh.title;
   for (const part of document.querySelectorAll("[data-live]")) {
     const other = fresh.querySelector(`[data-live="${part.dataset.live}"]`);
-    if (!other || isInUse(part)) continue;
-    for (const fold of part.querySelectorAll(".fold[open]")) fresh.getElementById(fold.id)?.setAttribute("open", "");
-    if (part.innerHTML === other.innerHTML) continue;
-    const links = () => [...part.querySelectorAll("a, button, input, summary, [tabindex]")];
-    const active = document.activeElement;
-    const position = links().indexOf(active);
-    part.className = other.className;
-    part.hidden = other.hidden;
-    part.replaceChildren(...other.childNodes);
-    // New rows move the others down, so prefer the same element to the same position.
-    if (position >= 0) (links().find((each) => each.isEqualNode(active)) ?? links()[position])?.focus({ preventScroll: true });
+    if (other && !isInUse(part)) update(part, other);
   }
 }
 
