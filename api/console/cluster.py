@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from typing import NamedTuple
-from urllib.parse import quote
 
 import msgspec
 from aiohttp import web
@@ -14,6 +13,7 @@ from trimaran.api.console.visit import Page, Visit
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
+from trimaran.api.input.addresses import NODE_NAME
 from trimaran.api.native.overview.backups import backup_problems
 from trimaran.api.native.overview.problems import problem_out
 from trimaran.cluster.client.errors import ClusterError
@@ -123,18 +123,24 @@ def _is_healthy(node: NodeStatus, commit_index: int) -> bool:
 async def post(visit: Visit) -> web.Response:
     """Start a scrub, or add or remove a member."""
     form = visit.form
-    member = f"/v1/cluster/members/{quote(form.get('member', '').strip() or ' ', safe='')}"
     match form.get("do"):
         case "scrub":
             await visit.call("POST", "/v1/cluster/scrub")
             return visit.redirect("/console/cluster", "scrubbing")
         case "add":
-            await visit.call("PUT", member, {"address": form.get("address", "").strip()})
+            await visit.call("PUT", _member_path(form), {"address": form.get("address", "").strip()})
             return visit.redirect("/console/cluster", "added")
         case "remove":
-            await visit.call("DELETE", member)
+            await visit.call("DELETE", _member_path(form))
             return visit.redirect("/console/cluster", "removed")
     raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
+
+
+def _member_path(form: dict[str, str]) -> str:
+    name = form.get("member", "").strip()
+    if not NODE_NAME.fullmatch(name):
+        raise invalid("member", "this is not a valid node name", "Use 1 to 32 letters, digits, - and _.")
+    return f"/v1/cluster/members/{name}"
 
 
 PAGES = (Page("/console/cluster", show, post),)

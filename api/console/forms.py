@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import parse_qsl
 
+import msgspec
 from aiohttp import web
 
 from trimaran.api.http.decoder import DECODER, INLINE_BYTES
@@ -15,6 +16,8 @@ FIELDS_MAX = 150
 """The maximum number of fields in a form. The largest form, the queue settings, has about 70."""
 ANONYMOUS_BYTES_MAX = 16 * 1024
 """The maximum size of a form from an unauthenticated visitor. Signing in needs only a key, a secret and a path."""
+UNENCODABLE = "a value is too large, too deeply nested, or not valid text"
+"""The error for JSON that an API request cannot carry."""
 
 
 async def read_form(request: web.Request, *, is_authenticated: bool) -> dict[str, str]:
@@ -37,5 +40,13 @@ def read_number(form: dict[str, str], name: str) -> int:
     """Return a field as a non-negative integer. Raises `Problem`."""
     text = form.get(name, "")
     if not (text.isdecimal() and len(text) < 16):
-        raise invalid(name, "a number is required", "Go back, reload the page, and submit the form again.")
+        raise invalid(name, "a whole number of at most 15 digits is required", "Correct the value.")
     return int(text)
+
+
+def require_encodable(name: str, value: object) -> None:
+    """Raise `Problem` unless an API request can carry the JSON value of a field."""
+    try:
+        msgspec.msgpack.encode(value)
+    except (OverflowError, RecursionError, UnicodeEncodeError):
+        raise invalid(name, UNENCODABLE, "Correct it.") from None

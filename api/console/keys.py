@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TypeVar
 from urllib.parse import quote
 
@@ -11,15 +13,16 @@ from aiohttp import web
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.console.access import set_session_cookie
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.http.problem import invalid
+from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
 from trimaran.api.input.key_descriptions import ROLES, WITHOUT_KEYS, describe_key, trust_warnings
-from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, KeyOut, KeysOut
+from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, GrantOut, KeyOut, KeysOut
 from trimaran.storage.records import KeyGrant
 from trimaran.storage.roles import ADMIN, ALL_QUEUES, matches, split_kind
 
 SHOWN_MAX = 50
 """The maximum number of keys on the page, newest first. Older ones are found by searching."""
+_PATTERN_PATH = re.compile(r"\$\.grants\[(\d+)\]\.queues(?:\[(\d+)\])?")
 _T = TypeVar("_T")
 
 
@@ -58,12 +61,18 @@ async def post(visit: Visit) -> web.Response:
         await visit.call("DELETE", f"/v1/keys/{quote(form.get('id') or '-', safe='')}")
         return visit.redirect("/console/access", "revoked")
     roles = [role for role in ROLES if form.get(role)]
-    queues = form.get("queues", "").replace(",", " ").split()
-    params: dict[str, object] = {"roles": roles, "queues": queues}
-    if more := _read_lines(form, "grants", read_grant):
-        params = {"grants": [params, *more] if roles or queues else more}
-    params |= {"note": form.get("note", ""), "trusts": _read_lines(form, "trusts", read_trust)}
-    created = await visit.call("POST", "/v1/keys", params, returns=CreatedKeyOut)
+    queues = _split_patterns(form.get("queues", "")) or ([ALL_QUEUES] if ADMIN in roles else [])
+    grants = _read_lines(form, "grants", _read_grant)
+    has_main_grant = bool(roles or queues or not grants)
+    if has_main_grant:
+        if not roles:
+            raise invalid("roles", "none is chosen", "Tick at least one role.")
+        if not queues:
+            raise invalid("queues", "this field is empty", "Enter names or patterns, or * for all queues.")
+        grants.insert(0, GrantOut(roles=[*roles], queues=queues))
+    params = {"grants": grants, "note": form.get("note", ""), "trusts": _read_lines(form, "trusts", read_trust)}
+    with _locating_patterns(grants, "queues" if has_main_grant else "grants"):
+        created = await visit.call("POST", "/v1/keys", params, returns=CreatedKeyOut)
     response = await visit.render("key_created.html", created=created, words=_in_words(created))
     if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
         set_session_cookie(
@@ -89,13 +98,15 @@ async def edit(visit: Visit) -> web.Response:
     # An unchanged line keeps its trust, even if the API has given that a claim that the text cannot express.
     known = {trust_text(trust): trust for trust in old["trusts"]}
     revision = form.get("revision", "")[:15]
+    grants = join_grants(split_grants(_read_lines(form, "grants", _read_grant)))
     params = {
-        "grants": join_grants(split_grants(_read_lines(form, "grants", read_grant))),
+        "grants": grants,
         "trusts": _read_lines(form, "trusts", lambda line: known.get(line) or read_trust(line)),
         "note": form.get("note", ""),
         "revision": int(revision) if revision.isdecimal() else revision,
     }
-    edited = await visit.call("PATCH", _path(visit), params, returns=EditedKeyOut)
+    with _locating_patterns(grants, "grants"):
+        edited = await visit.call("PATCH", _path(visit), params, returns=EditedKeyOut)
     if edited["warnings"]:
         words = _in_words(edited)
         words["warnings"] += edited["warnings"]
@@ -111,11 +122,36 @@ def _in_words(key: KeyOut) -> dict[str, list[str]]:
     return {"sentences": [*describe_key(key["grants"], key["trusts"])], "warnings": [*trust_warnings(key["trusts"])]}
 
 
+def _split_patterns(text: str) -> list[str]:
+    return text.replace(",", " ").split()
+
+
+def _read_grant(line: str) -> GrantOut:
+    role, _, patterns = line.partition(":")
+    return read_grant(f"{role.strip()}:{','.join(_split_patterns(patterns))}")
+
+
+@contextmanager
+def _locating_patterns(grants: list[GrantOut], first_field: str) -> Iterator[None]:
+    """Make the API's error about patterns name their form field and the pattern. `first_field` has the first grant."""
+    try:
+        yield
+    except Problem as problem:
+        place = _PATTERN_PATH.fullmatch(problem.document.get("field", ""))
+        if place is None:
+            raise
+        position = int(place[1])
+        detail = str(problem).removeprefix(f"{place[0]}: ")
+        if place[2]:
+            detail = f"{grants[position]['queues'][int(place[2])][:100]!r} is not valid: {detail}"
+        raise invalid("grants" if position else first_field, detail, problem.document["remedy"]) from None
+
+
 def _read_lines(form: dict[str, str], field: str, read: Callable[[str], _T]) -> list[_T]:
     try:
         return [read(line.strip()) for line in form.get(field, "").splitlines() if line.strip()]
     except ValueError as error:
-        raise invalid(field, str(error), "Go back and correct it.") from None
+        raise invalid(field, str(error), "") from None
 
 
 PAGES = (Page("/console/access", show, post), Page("/console/access/{key}", show_key, edit))

@@ -34,18 +34,9 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Perform the action of the button that was pressed. A refused form is shown again with its input."""
+    """Perform the action of the button that was pressed."""
     if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
         raise too_large(REQUEST_BODY_BYTES_MAX)
-    try:
-        return await _perform(visit)
-    except Problem as problem:
-        if problem.status == 403:
-            raise
-        return await _render(visit, await _find(visit), problem=problem)
-
-
-async def _perform(visit: Visit) -> web.Response:
     path = path_of(visit.path_params["queue"], "push")
     here = visit.request.path
     form = visit.form
@@ -104,25 +95,20 @@ async def _find(visit: Visit) -> PushTargetOut | None:
     return None
 
 
-async def _render(
-    visit: Visit, target: PushTargetOut | None, *, trial: PushTrialOut | None = None, problem: Problem | None = None
-) -> web.Response:
-    current = {
+async def _render(visit: Visit, target: PushTargetOut | None, *, trial: PushTrialOut | None = None) -> web.Response:
+    displayed = {
         "url": (target["url"] or "") if target else "",
         "format": target["format"] if target else _DEFAULTS.format,
         "concurrency": str(target["concurrency"] if target else _DEFAULTS.concurrency),
         "timeout_ms": text_of("timeout_ms", target["timeout_ms"] if target else _DEFAULTS.timeout_ms),
     }
-    typed = visit.form if problem or trial else {}
     return await visit.render(
         "push.html",
-        200 if problem is None else problem.status,
         queue=await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut),
         target=target,
-        displayed={name: typed.get(f"was.{name}", text) if target else text for name, text in current.items()},
-        typed=current | {"headers": "", "body": PushTrialIn().body} | typed,
+        displayed=displayed,
+        trial_body=visit.form.get("body", PushTrialIn().body),
         trial=trial,
-        problem=None if problem is None else problem.document,
         is_off=not visit.request.app[SETTINGS].push_allow,
         states=STATES,
         overlaps=OVERLAPS,

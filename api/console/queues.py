@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.http.request import check_queue
 from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.consumers import find_consumers
@@ -147,7 +148,8 @@ async def _sparks(history: FlowHistory, queues: dict[int, QueueInfo]) -> dict[st
 async def post(visit: Visit) -> web.Response:
     """Create a queue."""
     name = visit.form.get("queue", "").strip()
-    await visit.call("PUT", path_of(name or "-"), {}, only_new=True)
+    check_queue(name, "queue")
+    await visit.call("PUT", path_of(name), {}, only_new=True)
     return visit.redirect(f"/console/queues/{quote(name, safe='')}", "created")
 
 

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from trimaran.api.console.forms import read_number
+from trimaran.api.console.forms import read_number, require_encodable
 from trimaran.api.console.message import DELAYS, read_settings
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.gateway.tracing import TRACE_ATTRIBUTES
@@ -23,8 +23,15 @@ _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 async def show(visit: Visit) -> web.Response:
     """Show the form, prefilled from the original message if there is one."""
     queue = visit.path_params["queue"]
-    like = visit.request.query.get("like", "")
-    message = await _original(visit, queue, like)
+    like = visit.form.get("like") or visit.request.query.get("like", "")
+    try:
+        message = await _original(visit, queue, like)
+    except Problem:
+        if visit.refusal is None or "body" not in visit.form:
+            raise
+        # The original has left its queue. The edited text can still be sent as a new message.
+        like = ""
+        message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
     target = _target(queue, message)
     return await visit.render(
@@ -107,6 +114,7 @@ def read_attributes(text: str) -> dict[str, Any]:
         raise invalid(
             "attributes", "this is not a JSON object", 'Write them as {"colour": "red"}, or leave the field empty.'
         )
+    require_encodable("attributes", attributes)
     return attributes
 
 

@@ -15,6 +15,7 @@ from aiohttp import web
 
 from trimaran.api.console.display import formatting
 from trimaran.api.console.display import setting_fields as fields
+from trimaran.api.console.forms import require_encodable
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
@@ -43,18 +44,14 @@ class Difference(NamedTuple):
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show all settings as a form."""
-    return await _show_form(visit, await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut))
-
-
-async def _show_form(visit: Visit, queue: QueueOut, problem: Problem | None = None) -> web.Response:
+    """Show all settings as a form, with the edits of a review that the visitor has returned from."""
+    queue = await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut)
     current = _texts(queue["settings"])
-    typed = current | _edited(visit.form)
+    typed = current if _is_too_large(visit.form) else current | _edited(visit.form)
     for name in fields.PARTS:
-        typed |= {part: visit.form.get(part, text) for part, text in fields.part_texts(name, typed[name]).items()}
+        typed |= fields.part_texts(name, typed[name])
     return await visit.render(
         "settings.html",
-        200 if problem is None else problem.status,
         queue=queue,
         current=current,
         typed=typed,
@@ -65,8 +62,11 @@ async def _show_form(visit: Visit, queue: QueueOut, problem: Problem | None = No
         choices=fields.CHOICES,
         placeholders=fields.placeholders(),
         locked=_locked(visit, queue["settings"]),
-        problem=None if problem is None else problem.document,
     )
+
+
+def _is_too_large(form: dict[str, str]) -> bool:
+    return sum(map(len, form.values())) > REQUEST_BODY_BYTES_MAX
 
 
 def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
@@ -90,22 +90,17 @@ async def post(visit: Visit) -> web.Response:
     do = visit.form.get("do")
     if do in ("purge", "delete"):
         return await _destroy(visit, name)
-    if sum(map(len, visit.form.values())) > REQUEST_BODY_BYTES_MAX:
+    if _is_too_large(visit.form):
         raise too_large(REQUEST_BODY_BYTES_MAX)
-    queue = await visit.get(path_of(name), returns=QueueOut)
     if do == "edit":
-        return await _show_form(visit, queue)
-    try:
-        differences = _differences(queue, fields.join_parts(visit.form))
-        new = {each.name: fields.value_of(each.name, each.new) for each in differences}
-        loss = ""
-        if do != "save" or "unreviewed" in visit.form:  # An undo that drops messages is reviewed first.
-            loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
-        saved = await _save(visit, name, differences, new) if do == "save" and not loss else None
-    except Problem as problem:
-        if problem.slug == _CHANGED:
-            queue = await visit.get(path_of(name), returns=QueueOut)  # base the next review on the current settings
-        return await _show_form(visit, queue, problem)
+        return await show(visit)
+    queue = await visit.get(path_of(name), returns=QueueOut)
+    differences = _differences(queue, fields.join_parts(visit.form))
+    new = {each.name: fields.value_of(each.name, each.new) for each in differences}
+    loss = ""
+    if do != "save" or "unreviewed" in visit.form:  # An undo that drops messages is reviewed first.
+        loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
+    saved = await _save(visit, name, differences, new) if do == "save" and not loss else None
     return await visit.render(
         "settings_diff.html", queue=queue, differences=differences, meanings=_meanings(), saved=saved, loss=loss
     )
@@ -134,6 +129,9 @@ def _edited(form: dict[str, str]) -> dict[str, str]:
 def _differences(queue: QueueOut, form: dict[str, str]) -> list[Difference]:
     """Return the form's changes. Raises `Problem` if a value is invalid, or another user has changed it."""
     wanted = {name: fields.value_of(name, text) for name, text in _edited(form).items()}
+    for name, value in wanted.items():
+        if isinstance(value, dict):
+            require_encodable(name, value)
     settings = parse(json.dumps(queue["settings"] | wanted).encode(), QueueSettings)
     if (problem := fields.range_problem(settings)) is not None:
         raise problem
@@ -158,7 +156,7 @@ def _texts(settings: dict[str, Any]) -> dict[str, str]:
 async def _destroy(visit: Visit, name: str) -> web.Response:
     form = visit.form
     if form.get("name", "").strip() != name:
-        raise invalid("name", "this is not the queue's name", f"Nothing was changed. Type {name} to confirm.")
+        raise invalid("name", "this is not the name of this queue", f"Nothing was changed. Type {name} to confirm.")
     bound = "" if form.get("newer") else f"?{urlencode({'last_id': form.get('last_id', '')})}"
     if form["do"] == "delete":
         await visit.call("DELETE", path_of(name) + bound)

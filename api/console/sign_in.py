@@ -40,7 +40,8 @@ async def render_form(visit: Visit, status: int, why: str, remedy: str = "") -> 
         for name, issuer in request.app[ISSUERS].items()
         if issuer.settings.client_id
     }
-    return await visit.render("sign_in.html", status, to=to, why=why, remedy=remedy, issuers=issuers)
+    key_id = visit.form.get("id", "").partition(":")[0]  # a pasted ID:SECRET must not return in the page
+    return await visit.render("sign_in.html", status, to=to, why=why, remedy=remedy, issuers=issuers, key_id=key_id)
 
 
 async def post(visit: Visit) -> web.Response:

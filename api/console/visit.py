@@ -23,7 +23,9 @@ from trimaran.api.access.cross_site import reject_cross_site
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.console.access import SignInNeededError, authenticate
 from trimaran.api.console.display import formatting, setting_fields
-from trimaran.api.console.forms import read_form
+from trimaran.api.console.display.form_errors import explain
+from trimaran.api.console.forms import UNENCODABLE, read_form
+from trimaran.api.console.refused_forms import FormNotFoundError, Refusal, show_refusal
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.public_url import relative_root
@@ -78,9 +80,9 @@ class Page(NamedTuple):
 
     def add_to(self, app: web.Application) -> None:
         """Register the page's routes."""
-        app.router.add_get(self.path, _handler(self.show, self.is_public))
+        app.router.add_get(self.path, _handler(self, self.show))
         if self.post is not None:
-            app.router.add_route("POST", self.path, _handler(self.post, self.is_public))
+            app.router.add_route("POST", self.path, _handler(self, self.post))
 
 
 class Visit:
@@ -93,6 +95,8 @@ class Visit:
         self.request = request
         self.form: dict[str, str] = {}
         """The submitted form fields."""
+        self.refusal: Refusal | None = None
+        """Why a form was refused. `render` then shows the error and the typed values in that form."""
         self.is_stale = False
         """Whether some data came from this node's own replica because no leader responded."""
 
@@ -197,9 +201,7 @@ class Visit:
         try:
             body = b"" if document is None else msgspec.msgpack.encode(document)
         except (OverflowError, RecursionError, UnicodeEncodeError):
-            raise invalid(
-                "$", "a value is too large, too deeply nested, or not valid text", "Go back and correct it."
-            ) from None
+            raise invalid("$", UNENCODABLE, "Correct it.") from None
         headers = CIMultiDict({"Accept": MSGPACK, "Content-Type": MSGPACK, **extra_headers})
         headers["Host"] = self.request.headers.get("Host", "")
         target = f"{path}?{urlencode(params)}" if params else path
@@ -244,6 +246,9 @@ class Visit:
             )
         )
         text = "".join(["".join(batch) async for batch in in_batches(pieces)])
+        if self.refusal is not None:
+            text = show_refusal(text, self.refusal)
+            status = self.refusal.problem.status
         if root := relative_root(self.request):
             text = _LINK.sub(rf"\g<1>{root}", text)
         headers = HEADERS | {"Cache-Control": "no-store"}
@@ -310,17 +315,17 @@ def _api_request(request: web.Request, method: str, target: str, headers: CIMult
 
 
 def _handler(
-    answer: Callable[[Visit], Awaitable[web.Response]], is_public: bool
+    page: Page, answer: Callable[[Visit], Awaitable[web.Response]]
 ) -> Callable[[web.Request], Awaitable[web.Response]]:
     async def handle(request: web.Request) -> web.Response:
         visit = Visit(request)
         try:
             if request.method == "POST":
                 reject_cross_site(request)
-            if not is_public:
+            if not page.is_public:
                 request[GRANT] = await authenticate(request)
             if request.method == "POST":
-                visit.form = await read_form(request, is_authenticated=not is_public)
+                visit.form = await read_form(request, is_authenticated=not page.is_public)
             return await answer(visit)
         except SignInNeededError as error:
             to = request.path if request.method == "POST" else request.path_qs
@@ -328,20 +333,41 @@ def _handler(
                 f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}"
             )
         except Problem as problem:
-            return await visit.render("error.html", problem.status, problem=problem.document)
+            return await _refuse(page, visit, problem)
         except ClusterError as error:
-            remedy = (
-                "The change may have taken effect. Check before you retry."
-                if error.outcome == "unknown"
-                else "Nothing was changed. Try again."
-            )
-            first, *data_shards = request.app[CLIENT].status().shards
-            is_partial = first.leader is not None and any(shard.leader for shard in data_shards)
-            title = "Part of the cluster is unavailable" if is_partial else "The cluster is unavailable"
-            context = {"title": title, "detail": f"{error.detail}.", "remedy": remedy}
-            return await visit.render("error.html", 503, problem=context)
+            return await _refuse(page, visit, _unavailable(request, error))
 
     return handle
+
+
+def _unavailable(request: web.Request, error: ClusterError) -> Problem:
+    remedy = (
+        "The change may have taken effect. Check before you retry."
+        if error.outcome == "unknown"
+        else "Nothing was changed. Try again."
+    )
+    first, *data_shards = request.app[CLIENT].status().shards
+    is_partial = first.leader is not None and any(shard.leader for shard in data_shards)
+    title = "Part of the cluster is unavailable" if is_partial else "The cluster is unavailable"
+    return Problem(503, "cluster-trouble", title, f"{error.detail}.", remedy=remedy)
+
+
+async def _refuse(page: Page, visit: Visit, problem: Problem) -> web.Response:
+    """Show the refused form again, with its error and its input. Show an error page if there is no such form."""
+    request = visit.request
+    typed = visit.form
+    if request.method != "POST" and problem.status in (400, 413):  # a filter or a search
+        typed = dict(request.query)
+        request = request.clone(rel_url=request.rel_url.with_query(None))
+    if typed and not page.is_public:
+        again = Visit(request)
+        again.form = visit.form
+        again.refusal = Refusal(problem, typed)
+        with suppress(FormNotFoundError, Problem, ClusterError):
+            return await page.show(again)
+    detail, remedy = explain(problem)
+    context = {"title": problem.document["title"], "detail": detail, "remedy": remedy}
+    return await visit.render("error.html", problem.status, problem=context)
 
 
 def _compile(template: str) -> None:
@@ -353,12 +379,18 @@ def _compile(template: str) -> None:
     _compiled.add(template)
 
 
+def _read_template(name: str) -> str:
+    """Read a template, and shorten its indentation outside `pre`, which a table would repeat in every row."""
+    source = (DIRECTORY / name).read_text(encoding="utf-8")
+    return re.sub(r"(?ms)(<pre\b.*?</pre>)|^ +", lambda found: found[1] or " ", source)
+
+
 @cache
 def _templates() -> Environment:
-    from jinja2 import Environment, FileSystemLoader, StrictUndefined  # slow to import, and only the console needs it
+    from jinja2 import Environment, FunctionLoader, StrictUndefined  # slow to import, and only the console needs it
 
     found = Environment(
-        loader=FileSystemLoader(DIRECTORY),
+        loader=FunctionLoader(_read_template),
         autoescape=True,
         auto_reload=False,
         undefined=StrictUndefined,

@@ -53,6 +53,18 @@ UNREACHED = """[...document.querySelectorAll("a, button, input, select, textarea
     .map((each) => each.outerHTML)"""
 
 
+OFF_SCREEN = """new Promise(requestAnimationFrame).then(() => {
+    const isCutOff = (control) => [...control.getClientRects()].some((box) => {
+        const left = control.closest("table")?.scrollLeft ?? 0;
+        return box.left + left < 0 || box.right + left > document.documentElement.clientWidth;
+    });
+    return [...document.querySelectorAll("button, .button, summary, input, select, textarea, td:not(.clip) a, th a")]
+        .filter((each) => each.checkVisibility() && isCutOff(each))
+        .map((each) => `off the screen: ${each.outerHTML}`);
+})"""
+"""Finds the controls that need sideways scrolling. It waits for a frame, in which the page handles a new width."""
+
+
 def test_browser_checks_cover_every_page() -> None:
     redirects = ("/", "/sign-out")
     with_issuer = ("/sign-in/corp", "/sign-in/corp/callback")  # checked in test_single_sign_on_browser.py
@@ -72,6 +84,7 @@ async def faults(tab: Tab) -> list[object]:
         await tab.emulate(theme, width)
         if await tab.run("document.documentElement.scrollWidth") > width:
             found.append(f"wider than {width}")
+        found += await tab.run(OFF_SCREEN)
         found += await tab.run(f"axe.run({rules}).then(({{violations}}) => {WRONG})")
     return [*found, *await tab.run(UNREACHED)]
 
@@ -97,6 +110,11 @@ async def test_pages_fit_the_viewport_obey_the_csp_and_are_accessible(chromium: 
             await tab.press("7", "Enter")
             await tab.until(f"document.readyState === 'complete' && document.body.innerText.includes('{answer}')")
             found[answer] = await faults(tab)
+        await tab.go(f"{url}/access")
+        await tab.run("document.querySelector('[value=create]').click()")
+        await tab.until("document.readyState === 'complete' && document.activeElement.name === 'roles'")
+        found["a refused form"] = await faults(tab)
+        assert "status of 400" in tab.errors.pop()
         await tab.go(f"{url}/access")
         await tab.go(await tab.run("document.querySelector('td a').href"))
         assert await tab.run("document.querySelector('[name=revision]').value") == "0"

@@ -201,10 +201,10 @@ async def test_settings_take_units_and_separate_fields_for_backoff_and_rates() -
 @pytest.mark.parametrize(
     ("typed", "error"),
     [
-        ({"body_bytes_max": "2 MiB"}, "body_bytes_max: from 1 B to 1 MiB is allowed"),
-        ({"attempts_max": "many"}, "attempts_max: 'many' is not a whole number"),
-        ({"rate.per_ms": "1 min"}, "rate.messages: this is needed"),
-        ({"backoff.base_ms": "2 d", "backoff.kind": "fixed"}, "backoff.base_ms: from 0 to 1 d is allowed"),
+        ({"body_bytes_max": "2 MiB"}, "Maximum body size: from 1 B to 1 MiB is allowed"),
+        ({"attempts_max": "many"}, "Maximum attempts: 'many' is not a whole number"),
+        ({"rate.per_ms": "1 min"}, "Rate limit, messages: this is needed"),
+        ({"backoff.base_ms": "2 d", "backoff.kind": "fixed"}, "Backoff, first delay: from 0 to 1 d is allowed"),
     ],
 )
 async def test_settings_errors_use_units_and_mark_the_field(typed: dict[str, str], error: str) -> None:

@@ -73,6 +73,11 @@ async def test_every_page_renders_changes_nothing_and_escapes_text() -> None:
         assert visitor.node.client.store.last_index == before, "looking never touches"
 
 
+async def test_first_steps_keep_the_indentation_of_their_python() -> None:
+    async with visited() as visitor:
+        assert "\n            print(message.body)" in (await visitor.get("/first-steps")).source
+
+
 async def test_overview_lists_problems_first() -> None:
     async with visited() as visitor:
         assert "No problems" in (await visitor.get("")).text

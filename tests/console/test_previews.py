@@ -86,7 +86,7 @@ async def test_invalid_setting_is_named_and_the_input_is_kept(typed: dict[str, s
     async with visited() as visitor:
         page = await review(visitor, **typed, delay_ms="1 s")
         assert page.status == 400
-        assert next(iter(typed)) in page.text.partition("Bold settings")[0]
+        assert page.invalid == list(typed)
         assert page.form(**typed)["delay_ms"] == "1 s"
 
 

@@ -67,7 +67,7 @@ async def test_push_form_that_is_submitted_twice_shows_the_same_secret(visitor):
 async def test_push_form_that_is_refused_keeps_the_input_as_text(visitor, field):
     page = await press(visitor, "save", **{"url": visitor.endpoint.url, field: MARKUP})
     assert (page.status, "marquee" in page.tags) == (400, False)
-    assert f'name="{field}" aria-invalid' in page.source
+    assert page.invalid == [field]
     assert MARKUP in page.form(do="save").get(field, page.text)
 
 

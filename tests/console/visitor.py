@@ -23,6 +23,8 @@ class Page(HTMLParser):
         self.status, self.headers, self.source = status, headers, source
         self.tags: list[str] = []
         self.forms: list[dict[str, str]] = []
+        self.invalid: list[str | None] = []
+        """The names of the fields that are marked as the cause of an error."""
         self._words: list[str] = []
         self.feed(source)
         self.text = " ".join(" ".join(self._words).split())
@@ -30,6 +32,8 @@ class Page(HTMLParser):
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self.tags.append(tag)
         named = dict(attrs)
+        if named.get("aria-describedby") == "form-error":
+            self.invalid.append(named["name"])
         if tag == "form":
             self.forms.append({})
         elif (

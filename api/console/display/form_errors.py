@@ -1,0 +1,68 @@
+"""Reword the API's errors for people who have filled in a form, and have never seen the request that it became."""
+
+from __future__ import annotations
+
+import re
+
+from trimaran.api.console.display.formatting import sentence
+from trimaran.api.http.problem import Problem
+
+_FIELDS = {
+    "queue-exists": "queue",
+    "name-in-use": "member",
+    "name-removed": "member",
+    "not-a-member": "member",
+    "address-in-use": "address",
+}
+"""The field that causes each type of problem whose document names none."""
+_REMEDIES = {
+    "queue-exists": "Choose another name.",
+    "name-in-use": "Choose another name.",
+    "not-a-member": "This page lists the nodes.",
+}
+"""Replacements for remedies that are written for programs."""
+_API_TERMS = re.compile(r"/openapi\.json|\b(?:GET|PUT|POST|PATCH|DELETE) /|body_json|smaller batches")
+"""Marks any other remedy that only a program can follow."""
+_DETAILS = {
+    r"Expected `\w+` of length >= 1": "this field is empty",
+    r"Expected `(?:array|object)` of length <= (\d+)": r"at most \1 entries are allowed",
+    r"Expected `str` of length <= (\d+)": r"at most \1 characters are allowed",
+    r"Expected `\w+` >= (\S+)": r"the minimum is \1",
+    r"Expected `\w+` <= (\S+)": r"the maximum is \1",
+    r"Expected `int\b.*": "a whole number is required",
+    r"Expected `bool\b.*": "yes or no is required",
+    r"Expected `str[^`]*`, got.*": "text is required",
+    r"Expected `.*": "the value has the wrong format",
+    r"Invalid enum value (.*)": r"\1 is not one of the choices",
+    r"Object missing required field `(.*)`": r"\1 is missing",
+    r"Object contains unknown field `(.*)`": r"\1 is unknown",
+    r"a request may have at most (\d+) bytes": r"the fields of this form may have \1 bytes in total",
+}
+"""The messages of the request decoder, and their replacements. The first match applies."""
+DETAIL_CHARACTERS_MAX = 400
+"""A longer cause quotes a long value, and loses its middle."""
+
+
+def field_of(problem: Problem) -> str:
+    """Return the field that a problem is about, as names joined by dots; empty if it is about no single field."""
+    path: str = problem.document.get("field") or _FIELDS.get(problem.slug, "")
+    return re.sub(r"\[[^\]]*\]", "", path).lstrip("$.")
+
+
+def explain(problem: Problem, label: str = "") -> tuple[str, str]:
+    """Return the cause and the remedy as sentences. The cause begins with `label`, that of the field in the form."""
+    detail = str(problem).removeprefix(f"{problem.document.get('field')}: ")
+    for pattern, replacement in _DETAILS.items():
+        if found := re.fullmatch(pattern, detail):
+            detail = found.expand(replacement)
+            break
+    if label and len(detail) > DETAIL_CHARACTERS_MAX:
+        detail = f"{detail[: DETAIL_CHARACTERS_MAX // 4]}…{detail[-DETAIL_CHARACTERS_MAX // 2 :]}"
+    remedy = _REMEDIES.get(problem.slug, problem.document.get("remedy", ""))
+    if _API_TERMS.search(remedy):
+        remedy = "Correct the value." if label else ""
+    if label:
+        remedy = re.sub(r"^Send ", "Enter ", remedy)
+    if not label and "field" in problem.document:
+        label = field_of(problem)
+    return sentence(f"{label}: {detail}" if label else detail), remedy

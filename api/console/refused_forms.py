@@ -1,0 +1,204 @@
+"""Show a refused form again: restore what was typed, mark the invalid field, and name it by its label.
+
+This works on the rendered page, so a template needs nothing but labels. An error names a field by its `data-label`, or
+else by the first clause of its label. The patterns here cannot match users' text, in which <, > and quotes are escaped.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from html import unescape
+from typing import NamedTuple
+
+from markupsafe import escape
+
+from trimaran.api.console.display.form_errors import explain, field_of
+from trimaran.api.console.display.formatting import visible
+from trimaran.api.http.problem import Problem
+
+_FORM = re.compile(r"<form\b[^>]*>(.*?)</form>", re.DOTALL)
+_CONTROL = re.compile(
+    r"<(input|select|textarea|fieldset)\b([^>]*)>(?:((?:[^<]+|</?option\b)*+)</(?:select|textarea)>)?"
+)
+_OPTION = re.compile(r"<option\b([^>]*)>([^<]*)</option>")
+_ATTRIBUTE = re.compile(r'([\w-]+)(?:="([^"]*)")?')
+_DETAILS = re.compile(r"<details\b|</details>")
+_PAGE_START = '<div id="page">'
+_ERROR_ID = "form-error"
+
+
+class FormNotFoundError(Exception):
+    """The page has no form with fields in which the refused input could have been typed."""
+
+
+class Refusal(NamedTuple):
+    """A problem, and the submitted fields that caused it."""
+
+    problem: Problem
+    typed: Mapping[str, str]
+
+
+class _Control(NamedTuple):
+    """An input, a select, a textarea or the start tag of a fieldset. Its attribute values are still escaped."""
+
+    source: re.Match[str]
+    attributes: dict[str, str]
+
+    @property
+    def name(self) -> str:
+        return unescape(self.attributes.get("name", ""))
+
+    @property
+    def kind(self) -> str:
+        return self.attributes.get("type", self.source[1])
+
+
+class _Form(NamedTuple):
+    source: re.Match[str]
+    controls: list[_Control]
+
+    @property
+    def visible(self) -> dict[str, _Control]:
+        return {each.name: each for each in self.controls if each.name and each.kind != "hidden"}
+
+
+def show_refusal(page: str, refusal: Refusal) -> str:
+    """Return the page with the refusal in its form. Raises `FormNotFoundError`."""
+    form = _find_form(page, refusal)
+    invalid = _find_invalid(form, refusal)
+    values = _values_to_restore(form, refusal)
+    edits = [(each.source.span(), _rewrite(each, values, is_invalid=each is invalid)) for each in form.controls]
+    # A form without labels is a compact one in a toolbar, which has no space for the error.
+    at = form.source.start(1) if "<label" in form.source[1] else page.index(_PAGE_START) + len(_PAGE_START)
+    edits.append(((at, at), _banner(refusal.problem, "" if invalid is None else _label(form, invalid))))
+    filled = [each for each in form.visible.values() if each is invalid or values.get(each.name)]
+    positions = [form.source.start(), *(each.source.start() for each in filled)]
+    edits += [((at, at), " open") for at in _enclosing_folds(page, positions)]
+    pieces = []
+    position = 0
+    for (start, end), text in sorted(edits):
+        pieces += [page[position:start], text]
+        position = end
+    return "".join([*pieces, page[position:]])
+
+
+def _find_form(page: str, refusal: Refusal) -> _Form:
+    """Return the form that has the pressed button, or else the invalid field, or else most of the submitted fields."""
+    button = f'name="do" value="{escape(refusal.typed.get("do", ""))}"'
+
+    def likelihood(form: _Form) -> tuple[bool, bool, int]:
+        submitted = form.visible.keys() & refusal.typed.keys()
+        return button in form.source[1], field_of(refusal.problem) in submitted, len(submitted)
+
+    forms = []
+    for source in _FORM.finditer(page):
+        found = _CONTROL.finditer(page, *source.span())
+        controls = [_Control(each, dict(_ATTRIBUTE.findall(each[2]))) for each in found]
+        forms.append(_Form(source, controls))
+    form = max(forms, key=likelihood)  # every page has the search form
+    if form.visible.keys().isdisjoint(refusal.typed):
+        raise FormNotFoundError
+    return form
+
+
+def _find_invalid(form: _Form, refusal: Refusal) -> _Control | None:
+    """Return the control that the problem is about, if there is one."""
+    controls = form.visible
+    field = field_of(refusal.problem)
+    parts = [name for name in controls if name.startswith(f"{field}.")]
+    for name in (field, *parts, *field.split(".")):
+        if name in controls:
+            return controls[name]
+    if refusal.problem.status == 413:
+        return controls[max(controls, key=lambda name: len(refusal.typed.get(name, "")))]
+    if field and field not in refusal.typed and len(controls) == 1:  # the API has another name for the only field
+        return next(iter(controls.values()))
+    return None
+
+
+def _values_to_restore(form: _Form, refusal: Refusal) -> dict[str, str]:
+    """Return the submitted values, without those for which the page's current ones are better."""
+    typed = refusal.typed
+    # A field that was not edited shows the current value, so that saving reverts no other user's change.
+    unedited = {name for name, value in typed.items() if typed.get(f"was.{name}") == value}
+    omitted = unedited | {f"was.{name}" for name in unedited}
+    # Hidden fields describe the state that the visitor has seen. A conflict reports that this state has changed.
+    if refusal.problem.status in (409, 412):
+        omitted |= {each.name for each in form.controls if each.kind == "hidden"}
+    # The idempotency key is needed again only if the request may have taken effect.
+    if refusal.problem.status != 503:
+        omitted.add("once")
+    return {name: value for name, value in typed.items() if name not in omitted}
+
+
+def _rewrite(control: _Control, values: dict[str, str], *, is_invalid: bool) -> str:
+    """Return the control's HTML with its submitted value."""
+    tag, _, content = control.source.groups()
+    attributes = dict(control.attributes)
+    attributes.pop("autofocus", None)
+    value = values.get(control.name)
+    if control.kind in ("checkbox", "radio"):
+        _set_flag(attributes, "checked", is_set=value == unescape(attributes.get("value", "on")))
+    elif value is not None and control.kind != "password":
+        if tag == "textarea":
+            content = f"\n{escape(value)}"  # browsers drop a line break at the start
+        elif tag == "select":
+            content = _OPTION.sub(lambda option: _rewrite_option(option, value), content)
+        else:
+            attributes["value"] = escape(value)
+    if is_invalid:
+        attributes |= {"aria-describedby": _ERROR_ID, "autofocus": ""}
+        attributes |= {"tabindex": "-1"} if tag == "fieldset" else {"aria-invalid": "true"}
+    return _start_tag(tag, attributes) + ("" if content is None else f"{content}</{tag}>")
+
+
+def _rewrite_option(option: re.Match[str], chosen: str) -> str:
+    attributes = dict(_ATTRIBUTE.findall(option[1]))
+    _set_flag(attributes, "selected", is_set=unescape(attributes.get("value", option[2])) == chosen)
+    return f"{_start_tag('option', attributes)}{option[2]}</option>"
+
+
+def _set_flag(attributes: dict[str, str], name: str, *, is_set: bool) -> None:
+    attributes.pop(name, None)
+    if is_set:
+        attributes[name] = ""
+
+
+def _start_tag(tag: str, attributes: dict[str, str]) -> str:
+    written = [f'{name}="{value}"' for name, value in attributes.items()]
+    return f"<{' '.join([tag, *written])}>"
+
+
+def _label(form: _Form, control: _Control) -> str:
+    """Return the words by which the form names a control."""
+    for name in ("data-label", "aria-label"):
+        if name in control.attributes:
+            return unescape(control.attributes[name])
+    html = form.source[0]
+    start = html.find(f'<label for="{control.attributes.get("id", "")}"')
+    if start < 0:
+        start = html.rfind("<label", 0, control.source.start() - form.source.start())
+    clause = re.match(r"<label[^>]*>(?:\s*<[^>]*>)*([^<,.(]+)", html[start:])
+    return unescape(clause[1]).strip() if clause else control.name
+
+
+def _banner(problem: Problem, label: str) -> str:
+    cause, remedy = explain(problem, label)
+    title = f"{problem.document['title']}." if problem.status == 503 else ""
+    text = visible(" ".join(filter(None, (title, cause, remedy))))
+    return f'<p class="banner critical" id="{_ERROR_ID}" role="alert">{escape(text)}</p>'
+
+
+def _enclosing_folds(page: str, positions: list[int]) -> set[int]:
+    """Return the end of `<details` for each details element that contains one of `positions`."""
+    found = set()
+    starts = []
+    for tag in _DETAILS.finditer(page):
+        if tag[0] == "<details":
+            starts.append(tag.end())
+            continue
+        start = starts.pop()
+        if any(start < position < tag.start() for position in positions):
+            found.add(start)
+    return found
