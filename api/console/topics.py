@@ -1,42 +1,113 @@
-"""The topic pages: subscriptions, and a dry run that shows which of them match a message."""
+"""The topic pages: lists of topics and subscriptions, and a dry run that shows which subscriptions match a message."""
 
 from __future__ import annotations
 
-from urllib.parse import quote
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any
+from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
+from trimaran.api.console.display.formatting import json_text
 from trimaran.api.console.send import read_attributes
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.responses import DryRunOut, SubscriptionsOut, TopicsOut, VerdictOut
+from trimaran.api.responses import DryRunOut, TopicOut, VerdictOut
 
-SHOWN_MAX = 500
+SHOWN_MAX = 100
+READ_ITEMS = 500
+"""The number of topics or subscriptions that a filter reads at a time."""
+READS_MAX = 25
+"""The maximum number of such reads for one page. They cover all topics, unless many have large labels."""
+SAMPLE_QUERY_MAX = 4000
+"""The longest test message, URL-encoded, that links keep. Servers and proxies refuse much longer URLs."""
+_SAMPLE_FIELDS = ("routing_key", "attributes", "body", "try")
+_Item = dict[str, Any]
 
 
 async def show_all(visit: Visit) -> web.Response:
-    """List one page of topics by name."""
-    after = visit.request.query.get("after", "")
-    found = (await visit.get("/v1/topics", returns=TopicsOut, limit=SHOWN_MAX, after=after))["topics"]
-    return await visit.render("topics.html", topics=found, more=await visit.next_page("/v1/topics", found, "topic"))
+    """List one page of the topics whose names contain the filter's text."""
+    params = visit.request.query
+    name = params.get("name", "").strip()
+    topics, after = await find_topics(visit, name, params.get("after", ""), SHOWN_MAX)
+    return await visit.render("topics.html", topics=topics, name=name, after=after, is_full=len(topics) == SHOWN_MAX)
+
+
+async def find_topics(visit: Visit, text: str, after: str, limit: int) -> tuple[list[_Item], str]:
+    """Return the topics whose names contain `text`, and the `after` of the next page or an empty string."""
+    return await _find(visit, "/v1/topics", "topic", lambda each: each["topic"], text, after, limit)
+
+
+async def _find(
+    visit: Visit, path: str, field: str, text_of: Callable[[_Item], str], text: str, after: str, limit: int
+) -> tuple[list[_Item], str]:
+    """Return a page of an API list, and the `after` of the next page. A filter reads much, so it spares the leader."""
+    if not text:
+        items = (await visit.get(path, returns=dict, limit=limit, after=after))[f"{field}s"]
+        return items, items[-1][field] if await visit.next_page(path, items, field) else ""
+    found: list[_Item] = []
+    for _ in range(READS_MAX):
+        items = (await visit.read_local(path, returns=dict, limit=READ_ITEMS, after=after))[f"{field}s"]
+        if not items:
+            return found, ""
+        found += [each for each in items if text.lower() in text_of(each).lower()]
+        if len(found) > limit:
+            return found[:limit], found[limit - 1][field]
+        after = items[-1][field]
+        await asyncio.sleep(0)  # let other requests run
+    return found, after
+
+
+def _subscription_text(subscription: _Item) -> str:
+    filter_text = json_text(subscription["filter"]) if subscription["filter"] else ""
+    return "\n".join((subscription["subscription"], subscription["queue"], subscription["pattern"], filter_text))
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show one page of a topic's subscriptions, and whether each matches the test message."""
+    """Show all subscriptions that match the test message, and one page of those that match the filter."""
     topic = visit.path_params["topic"]
-    params = visit.request.query
-    after = params.get("after", "")
+    params: Mapping[str, str] = visit.form or visit.request.query
+    name = params.get("name", "").strip()
+    start = params.get("after", "")
     path = f"/v1/topics/{quote(topic, safe='')}"
-    page = await visit.get(f"{path}/subscriptions", returns=SubscriptionsOut, limit=SHOWN_MAX, after=after)
-    more = await visit.next_page(f"{path}/subscriptions", page["subscriptions"], "subscription")
-    sample = {name: params.get(name, "") for name in ("routing_key", "attributes", "body")}
-    verdicts: dict[str, VerdictOut] = {}
-    if params.get("try"):
-        message = {"body": sample["body"], "attributes": read_attributes(sample["attributes"])}
-        if sample["routing_key"]:
-            message["routing_key"] = sample["routing_key"]
-        dry_run = await visit.call("POST", f"{path}/messages?dry_run=true", message, returns=DryRunOut)
-        verdicts = {each["subscription"]: each for each in dry_run["messages"][0]["subscriptions"]}
-    return await visit.render("topic.html", topic=topic, page=page, more=more, sample=sample, verdicts=verdicts)
+    found = await visit.get(path, returns=TopicOut)
+    subscriptions, after = await _find(
+        visit, f"{path}/subscriptions", "subscription", _subscription_text, name, start, SHOWN_MAX
+    )
+    sample = {each: params.get(each, "") for each in _SAMPLE_FIELDS}
+    is_tested = bool(sample["try"]) and visit.refusal is None
+    return await visit.render(
+        "topic.html",
+        topic=topic,
+        total=found["subscriptions"],
+        subscriptions=subscriptions,
+        name=name,
+        start=start,
+        after=after,
+        is_full=len(subscriptions) == SHOWN_MAX,
+        sample=sample,
+        kept_sample=sample if is_tested and _fits_url(sample) else {},
+        verdicts=await _test_routing(visit, path, sample) if is_tested else None,
+    )
 
 
-PAGES = (Page("/console/topics", show_all), Page("/console/topics/{topic}", show))
+async def _test_routing(visit: Visit, path: str, sample: dict[str, str]) -> dict[str, VerdictOut]:
+    message = {"body": sample["body"], "attributes": read_attributes(sample["attributes"])}
+    if sample["routing_key"]:
+        message["routing_key"] = sample["routing_key"]
+    dry_run = await visit.call("POST", f"{path}/messages?dry_run=true", message, returns=DryRunOut)
+    return {each["subscription"]: each for each in dry_run["messages"][0]["subscriptions"]}
+
+
+def _fits_url(fields: dict[str, str]) -> bool:
+    return sum(map(len, fields.values())) <= SAMPLE_QUERY_MAX and len(urlencode(fields)) <= SAMPLE_QUERY_MAX
+
+
+async def post(visit: Visit) -> web.Response:
+    """Test a message. A short one moves into the URL, so that the result can be reloaded and shared."""
+    if _fits_url(visit.form):
+        return visit.redirect(f"{visit.request.rel_url.raw_path}?{urlencode(visit.form)}")
+    return await show(visit)
+
+
+PAGES = (Page("/console/topics", show_all), Page("/console/topics/{topic}", show, post))
