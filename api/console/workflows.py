@@ -6,6 +6,7 @@ import re
 
 from aiohttp import web
 
+from trimaran.api.console.display.workflow_outline import outline
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
@@ -57,6 +58,7 @@ async def show(visit: Visit) -> web.Response:
         "workflow.html",
         workflow=workflow,
         step_page=page,
+        rows=[] if page is None else outline(page),
         retryable=retryable,
         unlisted=max(0, steps["dead"] + steps["failed"] - len(failures)),
         redrive_queues=sorted({each["queue"] for each in retryable}) if steps["dead"] > len(dead) else [],

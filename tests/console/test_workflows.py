@@ -12,7 +12,7 @@ from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, receipts
 from tests.console.test_pages import HOSTILE
-from tests.console.visitor import Visitor, links, visited
+from tests.console.visitor import Page, Visitor, links, visited
 from tests.storage.harness import at_level
 from trimaran.cli.main import run
 from trimaran.storage.database.memory_store import MemoryStore
@@ -161,6 +161,62 @@ async def test_workflow_steps_are_paged_alike_in_the_console_and_the_command(mon
         output = capsys.readouterr()
         assert re.search("4 +get +dead +fetch-dead +2", output.out)
         assert "--start 5" in output.err
+
+
+async def start_nested(node: Gateway) -> None:
+    """Start the workflow `nested` of `jobs`: a step, then a chord with a chain that contains a group."""
+
+    def step(name: str) -> dict:
+        return STEP | {"name": name}
+
+    inner = [{"chain": 4}, step("probe"), {"group": 2, "allow_failures": True}, step("encode_360"), step("encode_720")]
+    await start(node, "nested", {"chain": 9}, step("fetch"), {"group": 6}, *inner, step("thumbnail"), step("publish"))
+
+
+def outline(page: Page) -> list[tuple[int, str, str]]:
+    """Return each row's node, the initials of the containers around it, and its first two words."""
+    rows = re.findall(r'<tr id="node-(\d+)">.*?<div>(.*?)</div>', page.source, re.DOTALL)
+    return [
+        (int(node), "".join(re.findall(r'<i class="(.)', cell)), " ".join(Page(200, {}, cell).text.split()[:2]))
+        for node, cell in rows
+    ]
+
+
+async def test_workflow_page_shows_which_steps_run_in_parallel_on_every_page(monkeypatch) -> None:
+    async with visited() as visitor:
+        await start_nested(visitor.node)
+        rows = outline(await visitor.get("/queues/jobs/workflows/nested"))
+        assert rows == [
+            (0, "", "In sequence"),
+            (1, "c", "fetch"),
+            (2, "c", "In parallel"),
+            (3, "cg", "In sequence"),
+            (4, "cgc", "probe"),
+            (5, "cgc", "In parallel"),
+            (6, "cgcg", "encode_360"),
+            (7, "cgcg", "encode_720"),
+            (8, "cg", "thumbnail"),
+            (9, "c", "publish"),
+        ]
+        monkeypatch.setattr("trimaran.storage.queries.workflows.LIST_MAX", 2)
+        page = await visitor.get("/queues/jobs/workflows/nested?start=7")
+        assert outline(page) == [rows[node] for node in (0, 2, 3, 5, 7, 8)]
+        assert "group of 2, failures allowed, continued" in page.text
+        found = await ask(visitor.node, "GET", "/v1/queues/jobs/workflows/nested/steps?start=8")
+        assert [each["node"] for each in found["steps"]] == [8, 9]
+        group = {"node": 2, "kind": "group", "last_node": 8, "members": 2, "allow_failures": False}
+        assert found["containers"][1:] == [group]
+
+
+async def test_workflow_page_explains_the_gaps_in_its_numbers_during_an_upgrade() -> None:
+    client = FakeClient()
+    client.store = at_level(MemoryStore(), 11)
+    async with gateway(client) as node:
+        await ask(node, "PUT", "/v1/queues/jobs", {})
+        await start_nested(node)
+        page = await Visitor(node).get("/queues/jobs/workflows/nested")
+        assert [number for number, _, _ in outline(page)] == [1, 4, 6, 7, 8, 9]
+        assert "missing numbers belong to chains and groups" in page.text
 
 
 async def test_workflow_steps_need_all_its_queues_and_hide_other_places() -> None:

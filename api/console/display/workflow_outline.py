@@ -1,0 +1,36 @@
+"""Arrange a page of a workflow's nodes as an outline, in which chains and groups enclose their members."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from trimaran.api.responses import WorkflowContainerOut, WorkflowStepOut, WorkflowStepsOut
+
+INDENTS_MAX = 8
+"""The number of nesting levels that are drawn. A deeper row states its depth."""
+
+
+class Row(NamedTuple):
+    """A step or a container. `enclosing` has the kinds of the innermost containers around it, from the outside in."""
+
+    node: int
+    step: WorkflowStepOut | None
+    container: WorkflowContainerOut | None
+    depth: int
+    enclosing: list[str]
+
+
+def outline(page: WorkflowStepsOut) -> list[Row]:
+    """Return a row for each node of the page, in the order of their numbers."""
+    steps = {each["node"]: each for each in page["steps"]}
+    containers = {each["node"]: each for each in page.get("containers", [])}
+    rows = []
+    enclosing: list[WorkflowContainerOut] = []
+    for node in sorted(steps.keys() | containers.keys()):
+        while enclosing and enclosing[-1]["last_node"] < node:
+            enclosing.pop()
+        kinds: list[str] = [each["kind"] for each in enclosing[-INDENTS_MAX:]]
+        rows.append(Row(node, steps.get(node), containers.get(node), len(enclosing), kinds))
+        if node in containers:
+            enclosing.append(containers[node])
+    return rows
