@@ -155,7 +155,7 @@ def _rewrite(control: _Control, values: dict[str, str], *, is_invalid: bool) -> 
 
 def _rewrite_option(option: re.Match[str], chosen: str) -> str:
     attributes = dict(_ATTRIBUTE.findall(option[1]))
-    _set_flag(attributes, "selected", is_set=unescape(attributes.get("value", option[2])) == chosen)
+    _set_flag(attributes, "selected", is_set=unescape(attributes.get("value", str(option[2]))) == chosen)
     return f"{_start_tag('option', attributes)}{option[2]}</option>"
 
 
