@@ -156,6 +156,8 @@ MESSAGE_AGE_LEVEL = 12
 """The queue setting `age_warning_ms`. A chunk records when its messages first became due (`storage.work.lifetimes`)."""
 CONTINUING_LOSSES_LEVEL = 12
 """An ack no longer resets the count of a queue's lost messages (`storage.work.losses`)."""
+WORKFLOW_STRUCTURE_LEVEL = 12
+"""The list of a workflow's steps can include its chains and groups (`ListSteps.with_containers`)."""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------
