@@ -25,7 +25,17 @@ from trimaran.api.native import (
 )
 from trimaran.api.native.admin import access_keys, backup, cluster, encryption, members, upgrade
 from trimaran.api.native.admin.shards import routes as shards
-from trimaran.api.native.messages import inspection, publish, receive, release, send, settle, simple, transactions
+from trimaran.api.native.messages import (
+    inspection,
+    matching,
+    publish,
+    receive,
+    release,
+    send,
+    settle,
+    simple,
+    transactions,
+)
 from trimaran.api.native.overview import audit, browse, consumers, flow, holders, problems, search
 from trimaran.api.native.workflows import results, state, upload
 from trimaran.api.openapi import document
@@ -58,6 +68,7 @@ ROUTES: tuple[Route, ...] = (
     *state.ROUTES,
     *redrive.ROUTES,
     *retries.ROUTES,
+    *matching.ROUTES,
     *release.ROUTES,
     *publish.ROUTES,
     *topics.ROUTES,

@@ -150,6 +150,11 @@ APPENDED_IDS_LEVEL = 11
 NARROW_KEYS_LEVEL = 11
 """A trust may have several conditions, and a grant's pattern may begin with a kind of resource."""
 
+# --- level 12: release 0.6.0 ------------------------------------------------------------------------------------------
+
+TASK_LISTS_LEVEL = 12
+"""Listed messages name their task and say whether they wait for a retry. Both select messages in any state."""
+
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

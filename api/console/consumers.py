@@ -6,14 +6,14 @@ from aiohttp import web
 
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.gateway.workers import group_by_worker
 from trimaran.api.responses import LiveConsumersOut
 
 
 async def show(visit: Visit) -> web.Response:
-    """List the consumers, oldest lease first."""
-    return await visit.render(
-        "consumers.html", live=await visit.read_local("/v1/live-consumers", returns=LiveConsumersOut)
-    )
+    """List the workers, oldest lease first."""
+    live = await visit.read_local("/v1/live-consumers", returns=LiveConsumersOut)
+    return await visit.render("consumers.html", live=live, workers=group_by_worker(live["consumers"]))
 
 
 async def release(visit: Visit) -> web.Response:

@@ -104,6 +104,8 @@ async def show(visit: Visit) -> web.Response:
                 raise
         found = await visit.get(f"{path}/why", returns=ReasonsOut)
         why = _describe_reasons(found)
+        if message is not None and "retrying" in message:
+            why = [_describe_retry(message), *why]
         if message is not None and "dead" in message and message["state"] != "dead":
             why = [_describe_dead_letter(message["dead"]), *(why if found["reasons"] else [])]
     is_dead = message is not None and is_dead_letter(message, queue)
@@ -120,7 +122,7 @@ async def show(visit: Visit) -> web.Response:
         failed_response=responses[-1] if responses else None,
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
-        same_reason=reason_link(visit, message["dead"], message["body"]) if message and is_dead else {},
+        same_reason=reason_link(visit, message["dead"], message.get("task", "")) if message and is_dead else {},
         has_priorities=message is not None and not (await read_settings(visit, queue)).groups,
         workflow=None if message is None else await workflow_of_step(visit, queue, message),
         queue=queue,
@@ -168,6 +170,11 @@ def _describe_dead_letter(dead: DeadOut) -> str:
     times = "attempt" if dead["attempts"] == 1 else "attempts"
     result = f"It was dead-lettered in {dead['queue']} after {dead['attempts']} {times}"
     return sentence(f"{result}: {error_line(dead['reason'])}" if dead["reason"] else result)
+
+
+def _describe_retry(message: ListedOut) -> str:
+    error = error_line(message.get("last_error", ""))
+    return sentence(f"It waits for a retry: {error}" if error else "It waits for a retry")
 
 
 def _describe_time(until: str) -> str:

@@ -10,10 +10,12 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
-from trimaran.api.console import consumers, selection
+from trimaran.api.console import consumers, selection, selection_by_filter
 from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
+from trimaran.api.gateway.workers import group_by_worker
 from trimaran.api.http.problem import invalid
+from trimaran.api.native.messages.tasks import count_retries, has_task_lists
 from trimaran.api.native.overview.problems import problem_out, problems_of
 from trimaran.api.native.overview.push import target_problems, visible_targets
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
@@ -21,12 +23,15 @@ from trimaran.api.native.overview.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import LiveConsumersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.diagnosis.problems import sort_by_severity
-from trimaran.storage.levels import LIST_WAITING_LEVEL
+from trimaran.storage.levels import LIST_WAITING_LEVEL, RETRY_NOW_LEVEL
 from trimaran.storage.rights import Right
 
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""
+SEARCH_S = 2.0
+"""How long a page keeps scanning for messages that match its filters."""
 _FILTERS = ("state", "order", "reason_type", "source", "key")
+_STATE_TABS = ("all", "ready", "leased", "delayed", "retrying", "scheduled", "dead")
 
 
 async def show(visit: Visit) -> web.Response:
@@ -45,6 +50,8 @@ async def show(visit: Visit) -> web.Response:
     # Unlike the other filters, these may be empty: they then select the messages without a reason or a task.
     filters |= {each: params[each] for each in ("reason_type", "task") if each in params}
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
+    lists_tasks = has_task_lists(visit.request, name)
+    is_filtered = filters.get("state", "all") != "all" or "task" in filters or "reason_type" in filters
 
     def query(**changed: object) -> str:
         return urlencode({key: value for key, value in (filters | changed).items() if value is not None})
@@ -58,7 +65,9 @@ async def show(visit: Visit) -> web.Response:
         can_retry=any(not selection.why_no_retry(visit, message, name) for message in messages),
         message_key=filters.get("key", ""),
         state=filters.get("state", "all"),
-        states=("all", *STATES),
+        states=_STATE_TABS if lists_tasks else ("all", *STATES),
+        has_task_lists=lists_tasks,
+        is_filtered=is_filtered and "key" not in filters,
         order=filters.get("order", "newest"),
         page=PAGE,
         query=query,
@@ -79,8 +88,15 @@ async def _messages(
         return messages, {"after": messages[-1]["message_id"]} if len(messages) >= PAGE else {}
     if is_dead_letter_queue and filters.get("state") == "dead":
         filters = filters | {"state": "all"}
+    if has_task_lists(visit.request, name):
+        filters = filters | {"dead_only": "false"}
+    deadline_s = time.monotonic() + SEARCH_S
     page = await visit.browse(name, **filters, limit=PAGE, cursor=params.get("cursor") or "0-0")
-    return page["messages"], {"cursor": page["cursor"]} if page["cursor"] else {}
+    summaries = page["messages"]
+    while "task" in filters and page["cursor"] and len(summaries) < PAGE and time.monotonic() < deadline_s:
+        page = await visit.browse(name, **filters, limit=PAGE - len(summaries), cursor=page["cursor"])
+        summaries += page["messages"]
+    return summaries, {"cursor": page["cursor"]} if page["cursor"] else {}
 
 
 def _row(message: selection.Message, queue: str) -> dict[str, object]:
@@ -97,7 +113,7 @@ def _row(message: selection.Message, queue: str) -> dict[str, object]:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Pause or resume the queue, or act on the selected messages."""
+    """Pause or resume the queue, or act on the selected or the matching messages."""
     match visit.form.get("do", ""):
         case "pause" | "resume" as action:
             await visit.call("POST", path_of(visit.path_params["queue"], action))
@@ -106,6 +122,12 @@ async def post(visit: Visit) -> web.Response:
             return await selection.confirm(visit, action)
         case "retry-confirmed" | "delete-confirmed" as action:
             return await selection.perform(visit, action.removesuffix("-confirmed"))
+        case "retry-matching" | "delete-matching" as action:
+            return await selection_by_filter.confirm(visit, action.removesuffix("-matching"))
+        case "retry-matching-confirmed" | "delete-matching-confirmed" as action:
+            return await selection_by_filter.perform(visit, action.removesuffix("-matching-confirmed"))
+        case "retry-now":
+            return await selection_by_filter.retry_all_now(visit)
     raise invalid("do", "unknown action", "Go back and use one of the page's buttons.")
 
 
@@ -123,7 +145,9 @@ async def show_consumers(visit: Visit) -> web.Response:
         if visit.level >= LIST_WAITING_LEVEL
         else None
     )
-    return await visit.render("queue_consumers.html", **await _summary(visit), live=live, waiting=waiting)
+    workers = group_by_worker(live["consumers"])
+    summary = await _summary(visit)
+    return await visit.render("queue_consumers.html", **summary, live=live, workers=workers, waiting=waiting)
 
 
 async def _summary(visit: Visit) -> dict[str, Any]:
@@ -150,8 +174,15 @@ async def _summary(visit: Visit) -> dict[str, Any]:
     target = queues.by_name.get(queue["settings"]["dead_letter_queue"])
     is_dead_letter_queue = name in queues.sources
     counts = {state: queue[state] for state in STATES}
+    retries = None
+    may_have_retries = queue["delayed"] > 0 and visit.level >= RETRY_NOW_LEVEL and not is_dead_letter_queue
+    if may_have_retries and has_task_lists(visit.request, name):
+        retries = await count_retries(visit.request, name)
+        may_have_retries = retries.count > 0 or retries.resume is not None
     return {
         "queue": queue,
+        "retries": retries,
+        "can_retry_now": may_have_retries and visit.may(Right.MANAGE, name),
         "push_state": next(("unconfirmed" if each.is_pending else each.health.state for each in pushed), None),
         "counts": {"dead": sum(counts.values())} if is_dead_letter_queue else counts,
         "is_dead_letter_queue": is_dead_letter_queue,

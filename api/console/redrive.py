@@ -16,7 +16,6 @@ from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, Redrives
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 from trimaran.storage.queries.reason_types import reason_type
-from trimaran.storage.queries.task_names import task_name
 from trimaran.storage.rights import Right
 
 GROUPS_MAX = 50
@@ -37,12 +36,13 @@ async def task_groups(visit: Visit, queue: str) -> DeadLettersOut | None:
     return None
 
 
-def reason_link(visit: Visit, dead: DeadOut, body: str | bytes) -> dict[str, str]:
+def reason_link(visit: Visit, dead: DeadOut, task: str) -> dict[str, str]:
     """Return the parameters of this page that select the group of a dead letter."""
     by = grouping(visit)
     reason = dead["reason"] if by == "reason" else reason_type(dead["reason"])
-    task = task_name(body.encode() if isinstance(body, str) else body) if visit.level >= TASK_VIEWS_LEVEL else ""
-    return {"reason": reason, "from": dead["queue"], "by": by} | ({"task": task} if task else {})
+    return {"reason": reason, "from": dead["queue"], "by": by} | (
+        {"task": task} if task and visit.level >= TASK_VIEWS_LEVEL else {}
+    )
 
 
 async def show(visit: Visit) -> web.Response:

@@ -51,6 +51,9 @@ AttributeTypes = Annotated[
 ]
 JsonValue = Annotated[msgspec.Raw, describe("Any JSON value. Its text becomes the body. Not available in MessagePack.")]
 State = Literal["ready", "leased", "delayed", "dead"]
+Task = Annotated[str, describe("The name of the task that the message calls.")]
+Arguments = Annotated[str, describe("The task's arguments as shortened text, for display.")]
+Retrying = Annotated[bool, describe("Present and true if the message is delayed because it waits for a retry.")]
 
 _BINARY_ONLY = encode_properties(Properties(binary=True))
 _M = TypeVar("_M")
@@ -146,6 +149,10 @@ class ListedOut(MessageOut):
     consumer: NotRequired[Annotated[str, describe("The consumer of the latest delivery.")]]
     webhook_id: NotRequired[Annotated[str, describe("Its id in push requests, if push is on. Not in lists.")]]
     traceback: NotRequired[Annotated[str, describe("Of its latest failure, or of `dead.reason`. Not in lists.")]]
+    task: NotRequired[Task]
+    arguments: NotRequired[Arguments]
+    retrying: NotRequired[Retrying]
+    last_error: NotRequired[Annotated[str, describe("The failure after which it waits for a retry.")]]
 
 
 def encode_message(

@@ -245,6 +245,8 @@ EXAMPLES: tuple[Example, ...] = (
     Example("POST /v1/queues/orders/pause"),
     Example("POST /v1/queues/orders/resume"),
     Example("POST /v1/queues/orders/retry-now", response={"retried": 1}),
+    Example("POST /v1/queues/orders/retry-matching", {"state": "retrying", "task": "shop.charge_card"}),
+    Example("POST /v1/queues/orders/delete-matching", {"task": "shop.charge_card", "dry_run": True}),
     Example("POST /v1/queues/orders/purge", response={"purged": 1}),
     Example("DELETE /v1/queues/orders", None, 204),
     # --- dead letters -------------------------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
@@ -14,6 +14,7 @@ from trimaran.storage.levels import (
     LIVE_CONSUMERS_LEVEL,
     PRESENCE_LEVEL,
     STUCK_QUERIES_LEVEL,
+    TASK_LISTS_LEVEL,
     TASK_VIEWS_LEVEL,
 )
 from trimaran.storage.operations.command import Returns, distinct
@@ -99,11 +100,46 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     source: str = ""
     """Only dead letters from this queue."""
     task: str | None = None
-    """Only dead letters of this task (`storage.queries.task_names`)."""
+    """Only messages of this task (`storage.queries.task_names`)."""
+    dead_only: bool = True
+    """Whether `task` selects only dead letters."""
+    is_retrying: bool | None = None
+    """Only messages that wait for a retry, or only those that do not."""
 
     @property
     def level_required_by_values(self) -> int:
+        if self.is_retrying is not None or not self.dead_only:
+            return TASK_LISTS_LEVEL
         return LEVEL_MIN if self.task is None else TASK_VIEWS_LEVEL
+
+
+class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):
+    """List summaries of these messages. The second number of `Browsed.resume` is the count of ids that were read."""
+
+    traits = Traits(TASK_LISTS_LEVEL, Right.READ, Scope.QUEUE)
+    IDS_MAX: ClassVar[int] = 200
+    """The most ids that one query reads."""
+
+    queue: str
+    message_ids: list[int]
+
+
+class CountRetries(Returns["RetryCount"], frozen=True, tag=231):
+    """Count the messages that wait for a retry, in one bounded scan by due time."""
+
+    traits = Traits(TASK_LISTS_LEVEL, Right.LOOK, Scope.QUEUE)
+
+    queue: str
+    after_ms: int = 0
+    after_id: int = 0
+    """The `RetryCount.resume` of the previous scan; both are 0 at the start."""
+
+
+class RetryCount(msgspec.Struct, array_like=True, frozen=True, tag=231):
+    """The retries that one scan has found, and where the next scan starts; None at the end."""
+
+    count: int
+    resume: tuple[int, int] | None
 
 
 class MessageSummary(msgspec.Struct, array_like=True, frozen=True):
@@ -124,6 +160,26 @@ class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=130):
     """The number of the queue's messages in the requested state."""
     resume: tuple[int, int] | None
     """The `after_ms` and `after_id` of the next scan; None at the end."""
+
+
+class TaskSummary(msgspec.Struct, array_like=True):
+    """A message as work. `name` and `arguments` are empty if it calls no task."""
+
+    name: str = ""
+    arguments: str = ""
+    is_retrying: bool = False
+    is_nacked: bool = False
+    """Whether a nack has delayed it. Celery, dramatiq and taskiq retry with a delayed send instead."""
+    is_dead_letter: bool = False
+
+
+class BrowsedWithTasks(Browsed, frozen=True, tag=230):
+    """The listing from level 12 on. `tasks` has an entry for each message."""
+
+    tasks: list[TaskSummary]
+    last_id: int
+    """The highest id that the queue has assigned."""
+    now_ms: Instant
 
 
 class WaitingConsumer(msgspec.Struct, array_like=True):
@@ -249,7 +305,15 @@ class AbandonedLeasesWithExpiries(AbandonedLeases, frozen=True, tag=181):
 
 
 SearchQuery = (
-    SearchMessages | SearchContent | ListHolders | ListLeases | ListWaiting | BrowseByState | FindAbandonedLeases
+    SearchMessages
+    | SearchContent
+    | ListHolders
+    | ListLeases
+    | ListWaiting
+    | BrowseByState
+    | SummarizeMessages
+    | CountRetries
+    | FindAbandonedLeases
 )
 SearchOutcome = (
     MessagesFound
@@ -258,6 +322,8 @@ SearchOutcome = (
     | LeaseList
     | WaitingList
     | Browsed
+    | BrowsedWithTasks
+    | RetryCount
     | AbandonedLeases
     | AbandonedLeasesWithExpiries
 )

@@ -10,29 +10,20 @@ import heapq
 from collections.abc import Iterator
 from itertools import islice
 
-import msgspec
-
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END
-from trimaran.storage.lookup import find_chunk, find_queue, read_messages, state_of
+from trimaran.storage.lookup import find_chunk, find_queue, state_of
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.search import BrowseByState, Browsed, MessageSummary
-from trimaran.storage.properties import decode_properties
-from trimaran.storage.queries import final_states
-from trimaran.storage.queries.messages import message_info
+from trimaran.storage.operations.search import BrowseByState, Browsed, CountRetries, RetryCount
+from trimaran.storage.queries.message_summaries import Located, Page, is_nacked, is_retrying
 from trimaran.storage.queries.reason_types import reason_type
-from trimaran.storage.queries.task_names import task_name
+from trimaran.storage.queries.task_names import Call
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules.redrive import is_dead_letter
-from trimaran.storage.work import history
 
 SCAN_COST_MAX = 500
-"""Maximum timers and segments that one query reads: a few milliseconds."""
-READ_BYTES_MAX = 1024 * 1024
-"""Bytes of messages after which a query ends. A whole message is read to verify its checksum."""
-EXCERPT_BYTES = 400
+"""Maximum timers, segments and rejected messages that one query reads: a few milliseconds."""
 TIMED_STATES = ("leased", "delayed")
 
 _Place = tuple[int, int]
@@ -49,27 +40,57 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)
     total = getattr(queue, query.state) if query.state else queue.ready + queue.leased + queue.delayed + queue.dead
-    found: list[MessageSummary] = []
+    page = Page(state, queue)
+    start = query.after_ms, query.after_id
     last = None
     cost = 0
-    bytes_left = READ_BYTES_MAX
     for resume, chunk_id, chunk in _steps(state, queue, query) if total else ():
-        if cost >= SCAN_COST_MAX and resume != (query.after_ms, query.after_id):
-            return Browsed(found, total, resume)
+        if cost >= SCAN_COST_MAX and resume != start:
+            return page.outcome(total, resume)
         cost += 1 if chunk is None else len(chunk.segments)
         if chunk is None:
             continue
         for segment, position in _selected(queue, query, resume[0], chunk_id, chunk):
-            if len(found) >= query.limit or bytes_left <= 0:
-                return Browsed(found, total, last)
-            (stored,) = read_messages(state, chunk, position, position + 1)
-            bytes_left -= stored.body_bytes
-            last = resume[0], chunk_id + position
-            if query.task is None or query.task == task_name(stored.body):
-                found.append(_summary(state, queue, chunk_id, chunk, segment, position, stored))
+            if len(page.messages) >= query.limit or page.bytes_left <= 0:
+                return page.outcome(total, last)
+            message = Located(chunk_id, chunk, segment, chunk_id + position)
+            stored, call = page.read(message)
+            last = resume[0], message.message_id
+            if _matches_call(query, segment, call):
+                page.add(message, stored, call)
             else:
                 cost += 1
-    return Browsed(found, total, None)
+    return page.outcome(total, None)
+
+
+def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
+    """Count the retries among the next delayed messages. Only those that no nack has delayed are read."""
+    if not (0 <= query.after_id < ID_END and 0 <= query.after_ms < ID_END):
+        return Refused(MALFORMED)
+    queue = find_queue(state, query.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    delayed = BrowseByState(query.queue, "delayed", after_ms=query.after_ms, after_id=query.after_id)
+    page = Page(state, queue)
+    last = query.after_ms, query.after_id
+    count = 0
+    cost = 0
+    for resume, chunk_id, chunk in _by_due_time(state, queue, delayed) if queue.delayed else ():
+        if cost >= SCAN_COST_MAX and resume != (query.after_ms, query.after_id):
+            return RetryCount(count, resume)
+        cost += 1 if chunk is None else len(chunk.segments)
+        if chunk is None:
+            continue
+        for segment, position in _selected(queue, delayed, resume[0], chunk_id, chunk):
+            if page.bytes_left <= 0:
+                return RetryCount(count, last)
+            call = None
+            if not is_nacked(segment):
+                _, call = page.read(Located(chunk_id, chunk, segment, chunk_id + position))
+                cost += 1
+            count += is_retrying(segment, call)
+            last = resume[0], chunk_id + position
+    return RetryCount(count, None)
 
 
 def _steps(state: State, queue: Queue, query: BrowseByState) -> Iterator[_Step]:
@@ -165,7 +186,7 @@ def _selected(
 def _matches(queue: Queue, query: BrowseByState, segment: Segment) -> bool:
     if query.state and state_of(segment) != query.state:
         return False
-    if query.reason_type is None and query.task is None and not query.source:
+    if query.reason_type is None and not query.source and (query.task is None or not query.dead_only):
         return True
     return (
         segment.dead is not None
@@ -175,24 +196,7 @@ def _matches(queue: Queue, query: BrowseByState, segment: Segment) -> bool:
     )
 
 
-def _last_error(state: State, queue: Queue, message_id: int, found: tuple[int, Chunk, Segment]) -> str:
-    if not found[2].attempts or found[2].due_ms == DEAD:
-        return ""
-    known = final_states.history_of(state, queue, message_id, found)
-    for event in () if isinstance(known, Refused) else reversed(known.events):
-        if event.what in (history.NACKED, history.LEASE_ENDED):
-            return event.why if event.what == history.NACKED else "lease expired"
-    return ""
-
-
-def _summary(
-    state: State, queue: Queue, chunk_id: int, chunk: Chunk, segment: Segment, position: int, stored: StoredMessage
-) -> MessageSummary:
-    try:
-        is_binary = bool(stored.properties) and decode_properties(bytes(stored.properties)).binary
-    except (msgspec.MsgspecError, UnicodeDecodeError):
-        # The message was already garbled when it entered the Raft log.
-        is_binary = True
-    excerpt = None if is_binary else bytes(stored.body[:EXCERPT_BYTES]).decode(errors="ignore")
-    error = _last_error(state, queue, chunk_id + position, (chunk_id, chunk, segment))
-    return MessageSummary(message_info(chunk_id, chunk, segment, position), stored.body_bytes, excerpt, error)
+def _matches_call(query: BrowseByState, segment: Segment, call: Call | None) -> bool:
+    if query.task is not None and query.task != ("" if call is None else call.name):
+        return False
+    return query.is_retrying is None or query.is_retrying == is_retrying(segment, call)

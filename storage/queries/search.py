@@ -18,6 +18,7 @@ from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Ref
 from trimaran.storage.operations.search import (
     LAST_NUMBER,
     BrowseByState,
+    CountRetries,
     FindAbandonedLeases,
     FoundMessage,
     Holder,
@@ -32,10 +33,11 @@ from trimaran.storage.operations.search import (
     SearchMessages,
     SearchOutcome,
     SearchQuery,
+    SummarizeMessages,
     WaitingList,
 )
 from trimaran.storage.placement import listed
-from trimaran.storage.queries import browse, content, leases
+from trimaran.storage.queries import browse, content, leases, message_summaries
 from trimaran.storage.queries.messages import keyed_after
 
 QUEUES_LOOKED_AT = 200
@@ -79,6 +81,10 @@ def answer(state: State, query: SearchQuery) -> SearchOutcome | Refused:
             return leases.answer(state, query)
         case BrowseByState():
             return browse.answer(state, query)
+        case SummarizeMessages():
+            return message_summaries.summarize(state, query)
+        case CountRetries():
+            return browse.count_retries(state, query)
 
 
 def _search(state: State, query: SearchMessages) -> MessagesFound | Refused:

@@ -16,10 +16,11 @@ TABLE = {
 
 ON_ONE_RESOURCE = {
     ("see", "queue"): "GetQueue GetHistory ExplainMessage AwaitCompletion GetPushTarget ListOrigins GetRedrive "
+    "CountRetries "
     "ListRedrives GetWorkflow ListWorkflows ListSteps ReadWorkflowResult",  # the routes check the workflow's queues
     ("read", "queue"): "Browse GetMessage FindMessages PreviewRedrive GroupDeadLetters GroupByTask "
     "SearchContent ListHolders "
-    "ListWaiting ListLeases BrowseByState ReadStepInput",
+    "ListWaiting ListLeases BrowseByState SummarizeMessages ReadStepInput",
     ("send", "queue"): "Send UploadWorkflow",
     ("receive", "queue"): "Receive Ack Nack Extend CompleteStep",
     ("manage", "queue"): "PutQueue DeleteQueue PurgeQueue ChangeMessage CancelMessage PutPushTarget DeletePushTarget "

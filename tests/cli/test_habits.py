@@ -157,3 +157,39 @@ def test_every_default_in_help_means_the_same_when_it_is_typed():
             assert typed == default, f"{' '.join(path)} {argument.name} shows {shown}"
             checked.append((*path, argument.name))
     assert {("work", "--lease"), ("work", "--grace"), ("receive", "--url")} <= set(checked)
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("queues show jbos", "jobs"),
+        ("queues delete Jobs --yes", "jobs"),
+        ("send job hello", "jobs"),
+        ("consumers live job", "jobs"),
+        ("topics subscribe events audit job", "jobs"),
+        ("topics show event", "events"),
+        ("topics unsubscribe events mial", "mail"),
+        ("schedules show nighly", "nightly"),
+        ("quotas delete shop*", "shop-*"),
+        ("consumers unregister worker1", "worker-1"),
+    ],
+)
+async def test_missing_name_suggests_a_similar_one_instead_of_creating_it(trimaran, line, name):
+    for setup in (
+        "topics create events",
+        "topics subscribe events mail jobs",
+        "schedules set nightly jobs x --every 1h",
+        "quotas set shop-* --queues 5",
+        "consumers register worker-1",
+    ):
+        assert (await trimaran(*setup.split()))[0] == 0, setup
+    code, _, error = await trimaran(*line.split())
+    assert (code, error.splitlines()[1:]) == (1, [f'Did you mean "{name}"?'])
+
+
+async def test_missing_name_without_a_similar_one_keeps_its_advice(trimaran):
+    assert "trimaran queues create billing" in (await trimaran("queues", "show", "billing"))[2]
+
+
+async def test_empty_list_of_registered_consumers_mentions_the_live_ones(trimaran):
+    assert "trimaran consumers live" in (await trimaran("consumers"))[1]

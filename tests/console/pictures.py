@@ -47,6 +47,7 @@ PICTURES = {
     "dead-letters": ("/dead-letters/payments-dead", "light"),
 }
 """The page and theme of each screenshot of the shop."""
+CUSTOMERS = ("ada", "grace", "linus", "edsger")
 HOST = "shop-1"
 WIDTH = 1280
 
@@ -67,7 +68,7 @@ async def work(client: AsyncClient, name: str, sent: int, taken: int) -> None:
 
 
 async def simulate(stage: Stage, client: AsyncClient, shop: Any) -> None:
-    """Order consumers slow down and catch up, thumbnail consumers stop, an export hangs, and payments fail."""
+    """Order consumers slow down and catch up, thumbnail consumers stop, an export hangs, and other tasks fail."""
     server = stage.client.node._server
     recorder = FlowRecorder(server._runner.app[CLIENT], server._runner.app[HISTORY], server.tables)
     rng = random.Random(7)
@@ -75,7 +76,7 @@ async def simulate(stage: Stage, client: AsyncClient, shop: Any) -> None:
         await client.queue(name).create()
     for ago in range(121, 0, -1):
         if ago == 19:
-            shop.export_invoices.enqueue()
+            shop.export_invoices.enqueue(time.strftime("%Y-%m"))
             stage.wait_for("invoices", leased=1)
         if 3 <= ago <= 14:
             order, amount = 7100 - 7 * ago, rng.randint(20, 200)
@@ -83,6 +84,10 @@ async def simulate(stage: Stage, client: AsyncClient, shop: Any) -> None:
                 shop.charge_card.enqueue(order, amount, "CHF" if ago % 4 == 2 else "EUR")
             else:
                 shop.refund.enqueue(order, amount)
+        if 2 <= ago <= 5:
+            shop.sync_crm.enqueue(4200 + 13 * ago, ["email", "address"])
+            shop.send_reminder.using(delay=86_400).enqueue(f"{CUSTOMERS[ago - 2]}@example.org", 7100 - 7 * ago)
+            stage.wait_for("crm", ready=0, leased=0)
         step_s = 60 if ago > 16 else STEP_S  # only the sparklines need every sample
         for _ in range(60 // step_s):
             stage.wait_for("payments", ready=0, leased=0)

@@ -33,7 +33,17 @@ def refund(order: int, amount: int) -> None:
 
 
 @app.task(queue="invoices")
-def export_invoices() -> None:
+def export_invoices(month: str) -> None:
     current_task().progress({"step": "locking the ledger"})
     with ledger:
-        current_task().progress({"step": "exporting"})
+        current_task().progress({"step": f"exporting {month}"})
+
+
+@app.task(queue="crm", attempts=12, backoff=300)
+def sync_crm(customer: int, fields: list[str]) -> None:
+    raise ConnectionError(f"the CRM refused the update of customer {customer}: HTTP 503")
+
+
+@app.task(queue="crm")
+def send_reminder(email: str, order: int) -> None:
+    current_task().progress({"to": email, "order": order})

@@ -825,6 +825,8 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))
         yield from (redrive.GroupByTask(queue), search.BrowseByState(queue, task=""))
+        yield from (search.SummarizeMessages(queue, [1, 7]), search.CountRetries(queue))
+        yield search.BrowseByState(queue, "delayed", task="", dead_only=False, is_retrying=True)
         yield search.FindAbandonedLeases(queue, ["second"])
         yield from (search.ListLeases(queue, 5), search.ListLeases(queue, 1, 1))
         yield from (FindRetries(queue, START_MS + MINUTE_MS), ListOrigins(queue))

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated
 from urllib.parse import urlencode
 
 from cyclopts import Parameter
 
 from trimaran.api.responses import FoundMessageOut, SearchOut
 from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.messages import describe_call
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import Exit, print_json, print_line, print_table, printable
+from trimaran.cli.terminal.output import TSV, Exit, print_json, print_line, print_table, printable
 
 MATCHES_MAX = 100
 """A content search stops after this many matches, since a common word could match the whole queue."""
+_CONTENT_COLUMNS = ["message_id", "state", "excerpt"]
 
 
 def find(
@@ -46,13 +48,19 @@ def find(
         print_line(f"no match for {printable(text)}")
     else:
         if found["messages"]:
-            columns: Final = ("queue", "message_id", "state", "by", "timestamp")
-            rows = ([each[column] for column in columns] for each in found["messages"])
-            print_table(columns, rows, numbers=("message_id",))
+            _print_messages(found["messages"], ["queue", "message_id", "state", "by", "timestamp"])
         for kind in ("queues", "producers", "consumers"):
             if found[kind]:
                 print_line(f"{kind}: {', '.join(map(printable, found[kind]))}")
     return Exit.DONE if any(found.values()) else Exit.FAILED
+
+
+def _print_messages(messages: list[FoundMessageOut], columns: list[str]) -> None:
+    """Print a table that begins with the tasks, if there are any. The columns of --tsv stay as they are."""
+    if not TSV.get() and any("task" in each for each in messages):
+        columns = ["task", *columns]
+    rows = ({**each, "task": describe_call(each)} for each in messages)
+    print_table(columns, ([row[column] for column in columns] for row in rows), numbers=("message_id",))
 
 
 def _find_content(client: Client, queue: str, text: str, after: int, *, json: bool) -> int:
@@ -67,8 +75,7 @@ def _find_content(client: Client, queue: str, text: str, after: int, *, json: bo
     if json:
         print_json(found | {"messages": messages})
     elif messages:
-        rows = ((each["message_id"], each["state"], printable(each["excerpt"])) for each in messages)
-        print_table(("message_id", "state", "excerpt"), rows, numbers=("message_id",))
+        _print_messages([each | {"excerpt": printable(each["excerpt"])} for each in messages], _CONTENT_COLUMNS)
         if "after" in found:
             print_line(f"there may be more: --after {found['after']}")
     else:

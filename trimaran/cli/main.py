@@ -67,7 +67,7 @@ COMMANDS = {
         "nack": ("messages:nack", "Nack messages, so that they are delivered again."),
         "extend": ("messages:extend", "Extend the leases of messages."),
         "find": ("find:find", "Search for a message, a queue or a consumer."),
-        "message": ("message:message", "Show, change or delete a message; explain why it is waiting."),
+        "message": ("message:message", "List, change, retry or delete messages; explain why one is waiting."),
         "work": ("work:work", "Run the tasks of an application."),
         "workflows": ("workflows:workflows", "List, show and cancel workflows."),
         "outbox": ("outbox:outbox", "Relay the messages that an application commits to its database."),
@@ -254,7 +254,7 @@ def run(tokens: Sequence[str]) -> int:
         _print_error(str(error), tokens)
         return Exit.USAGE
     except CommandError as error:
-        _print_error(with_container_advice(str(error)), tokens)
+        _print_error(with_container_advice(error.describe()), tokens)
         return error.code
     except CertificateError as error:
         _print_error(str(error), tokens)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 from urllib.parse import urlencode
 
 from cyclopts import App, Parameter, validators
@@ -20,23 +20,35 @@ from trimaran.api.responses import (
     ReasonsOut,
     RetriedOut,
 )
+from trimaran.cli.message_filters import (
+    NEEDS_UPGRADE,
+    DryRun,
+    State,
+    Task,
+    change_matching,
+    has_task_lists,
+    read_filters,
+)
 from trimaran.cli.redrive import require_task_filter
-from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.messages import read_attribute, show_message
+from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.messages import describe_call, read_attribute, show_message
 from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
-from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, printable
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Id = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The message's id.")]
+OptionalId = Annotated[int | None, Parameter(validator=validators.Number(gte=1), help="The message's id.")]
 
 message = App(
     name="message",
-    help="""Inspect messages without leasing them, change or delete one, and show its history.
+    help="""Inspect messages without leasing them; change, retry or delete them; and show their history.
 
     ```
     trimaran message list orders --key order-7
+    trimaran message retry orders --task shop.charge_card
     trimaran message why orders 7
     trimaran message set orders 7 --delay 0 --priority 9
     ```
@@ -50,8 +62,8 @@ def list_(
     /,
     *,
     key: Annotated[str | None, Parameter(help="Only messages that were sent with this key.")] = None,
-    state: Annotated[Literal["ready", "leased", "delayed", "dead"] | None, Parameter(help="Only this state.")] = None,
-    task: Annotated[str | None, Parameter(help="Only dead letters of the task with this name.")] = None,
+    state: State = None,
+    task: Task = None,
     after: Annotated[int, Parameter(validator=validators.Number(gte=0), help="Only ids above this one.")] = 0,
     max_: Annotated[
         int,
@@ -64,21 +76,22 @@ def list_(
 
     ```
     trimaran message list orders
+    trimaran message list orders --task shop.charge_card --state retrying
     trimaran message list orders --key order-7 --json | jq .message_id
     ```
 
-    With --json, one line for each message.
+    With --json, one line for each message. There, --task selects only dead letters unless --state is given.
     """
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if filters and (after or key is not None):
         raise UsageError("--task and --state cannot be combined with --key or --after")
     client = Client(url)
-    if task is not None:
-        require_task_filter(client)
+    if task is not None or state in ("retrying", "scheduled"):
+        filters |= _scope(client, state, json=json)
     listed = _browse(client, queue, filters) if filters else _by_id(client, queue, key, after, max_)
     found = 0
     for each in islice(listed, max_):
-        print_json(each) if json else _show(each)
+        print_json(each) if json else _show(each, with_body="task" not in each)
         found += 1
         if not has_reader():
             break
@@ -87,6 +100,21 @@ def list_(
     elif found >= max_ and not json:
         more = "raise" if filters else f"trimaran message list {printable(queue)} --after {each['message_id']}, or"
         print_line(f"There may be more: {more} --max")
+
+
+def _scope(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
+    """Return the parameter that extends a filter by task to all states, if that is wanted and possible."""
+    if not has_task_lists(client):
+        if state in ("retrying", "scheduled"):
+            raise CommandError(f"--state {state} {NEEDS_UPGRADE}")
+        require_task_filter(client)
+        print_stderr(f"Only dead letters are listed. Selecting other messages by task {NEEDS_UPGRADE}")
+        return {}
+    if json and state is None:
+        # Scripts for earlier releases expect only dead letters, and may delete what they get.
+        print_stderr("With --json, --task lists only dead letters. For the other messages too, add --state all")
+        return {}
+    return {"dead_only": "false"}
 
 
 def _by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
@@ -162,33 +190,79 @@ def set_(
 
 @message.command(name="cancel", show=False)  # its former name
 @message.command
-def delete(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
-    """Delete one message, in any state. If it is leased, its receipt becomes stale.
+def delete(
+    queue: Queue,
+    message_id: OptionalId = None,
+    /,
+    *,
+    state: State = None,
+    task: Task = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Delete one message, or all that match, in any state. The receipt of a leased message becomes stale.
 
     ```
     trimaran message delete orders 7
+    trimaran message delete orders --task shop.remind --state scheduled
     ```
     """
+    filters = read_filters(message_id, state, task, dry_run=dry_run)
+    if message_id is None:
+        return change_matching(Client(url), queue, "delete", filters, dry_run=dry_run, yes=yes, json=json)
     Client(url).request("DELETE", _path(queue, message_id))
     done = {"queue": queue, "message_id": message_id, "cancelled": True}
     print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is cancelled")
+    return Exit.DONE
 
 
 @message.command
-def retry(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
-    """Move one dead letter back to its source queue, with its attempts reset.
+def retry(
+    queue: Queue,
+    message_id: OptionalId = None,
+    /,
+    *,
+    state: State = None,
+    task: Task = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    url: Url = DEFAULT_URL,
+    json: Json = False,
+) -> int:
+    """Retry one message now, or all that match.
 
-    Name the queue that holds the dead letter now, and its id in that queue.
+    A message that waits for a retry is delivered now. A dead letter returns to its source queue, with its attempts
+    reset: name the queue that holds it now. Scheduled messages keep their time, unless --state is scheduled or delayed.
 
     ```
     trimaran message retry orders-dead 7
+    trimaran message retry orders --task shop.charge_card
     ```
     """
-    response = Client(url).request("POST", _path(queue, message_id, "retry"), returns=RetriedOut)
+    filters = read_filters(message_id, state, task, dry_run=dry_run)
+    client = Client(url)
+    if message_id is None:
+        return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes, json=json)
+    response = _retry(client, queue, message_id)
     where = f"message {response['message_id']} of {printable(response['queue'])}"
     print_json(response) if json else print_line(
         f"retried message {message_id} of {printable(queue)}: it is now {where}"
     )
+    return Exit.DONE
+
+
+def _retry(client: Client, queue: str, message_id: int) -> RetriedOut:
+    try:
+        return client.request("POST", _path(queue, message_id, "retry"), returns=RetriedOut)
+    except Refused as refused:
+        if refused.slug != "not-a-dead-letter":
+            raise
+        if "retrying" not in client.request("GET", _path(queue, message_id), returns=ListedOut):
+            raise
+    client.request("PATCH", _path(queue, message_id), {"delay_ms": 0})
+    return RetriedOut(queue=queue, message_id=message_id)
 
 
 @message.command
@@ -313,12 +387,15 @@ def _path(queue: str, message_id: int, *rest: str) -> str:
     return path_of("queue", queue, "messages", str(message_id), *rest)
 
 
-def _show(result: ListedOut) -> None:
+def _show(result: ListedOut, *, with_body: bool = True) -> None:
     due = f" until {result['due']}" if result["due"] else ""
     consumer = f" by {printable(result['consumer'])}" if result["state"] == "leased" and "consumer" in result else ""
-    state = f"{result['state']}{consumer}{due}"
-    print_line(f"message {result['message_id']}, {state}, {result['attempts']} attempts, sent {result['timestamp']}")
-    show_message(result)
+    state = f"{result['state']}{consumer}{due}{', retrying' if 'retrying' in result else ''}"
+    line = f"message {result['message_id']}, {state}, {result['attempts']} attempts, sent {result['timestamp']}"
+    print_line(f"{describe_call(result)}\n  {line}" if "task" in result else line)
+    if "last_error" in result:
+        print_line(f"  last error: {printable(result['last_error'])}")
+    show_message(result, with_body=with_body)
     _show_traceback(result)
 
 

@@ -8,14 +8,19 @@ from urllib.parse import urlencode
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import LiveConsumersOut, RegistrationOut, RegistrationPutOut
+from trimaran.api.gateway.workers import Worker, group_by_worker
+from trimaran.api.responses import LiveConsumerOut, LiveConsumersOut, RegistrationOut, RegistrationPutOut
 from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.messages import describe_call
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import print_json, print_line, print_stderr, print_table, printable
+from trimaran.cli.terminal.output import TSV, print_json, print_line, print_stderr, print_table, printable
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
 Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
 Type = Annotated[str, Parameter(help="A type, as free text.")]
+LIVE_ADVICE = "To see the running consumers and their messages: trimaran consumers live"
+HELD_MAX = 10
+"""The most messages that are shown for a worker."""
 
 
 def _commands(kind: str) -> App:
@@ -38,11 +43,13 @@ def _commands(kind: str) -> App:
             return
         columns = ["id", "name", "type", "registered", "seen", *(["waiting"] if kind == "consumer" else [])]
         empty = f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID"
+        if kind == "consumer":
+            empty += f"\n{LIVE_ADVICE}"
         print_table(
             columns, ([each.get(name) for name in columns] for each in found), numbers=("waiting",), empty=empty
         )
-        if kind == "consumer" and sys.stderr.isatty():
-            print_stderr("To see the running consumers and their messages: trimaran consumers live")
+        if kind == "consumer" and found and sys.stderr.isatty():
+            print_stderr(LIVE_ADVICE)
 
     def register(
         client_id: Id, /, *, name: Name = "", type_: Type = "", url: Url = DEFAULT_URL, json: Json = False
@@ -77,19 +84,48 @@ consumers = _commands("consumer")
 def live(
     queue: Annotated[str, Parameter(help="Only this queue.")] = "", /, *, url: Url = DEFAULT_URL, json: Json = False
 ) -> None:
-    """List the running consumers and workers, each with the message that it has held longest."""
+    """List the running workers, with their queues and the tasks that they hold.
+
+    With --json and --tsv, there is an entry for each queue and process.
+    """
     path = f"/v1/live-consumers?{urlencode({'queue': queue})}" if queue else "/v1/live-consumers"
     found = Client(url).request("GET", path, returns=LiveConsumersOut)
     if json:
         print_json(found)
         return
-    columns = ("queue", "consumer", "host", "pid", "address", "key")
-    rows = []
-    for each in found["consumers"]:
-        oldest = next(((str(held["message_id"]), held["since"]) for held in each["messages"]), ("", ""))
-        rows.append([*(str(each.get(name) or "") for name in columns), len(each["messages"]), *oldest])
-    print_table([*columns, "holds", "oldest", "since"], rows, numbers=("holds",), empty="No live consumer was found.")
+    if TSV.get():
+        _print_rows(found["consumers"])
+    elif found["consumers"]:
+        print_line("\n\n".join(map(_describe_worker, group_by_worker(found["consumers"]))))
+    else:
+        print_line("No live consumer was found.")
     if found["incomplete"]:
         print_stderr(f"consumers on {', '.join(found['incomplete'])} may be missing: down, busy, or not yet upgraded")
     if found["more"]:
         print_stderr(f"{found['more']} leased messages were not inspected")
+
+
+def _print_rows(found: list[LiveConsumerOut]) -> None:
+    columns = ("queue", "consumer", "host", "pid", "address", "key")
+    rows = []
+    for each in found:
+        oldest = next(((str(held["message_id"]), held["since"]) for held in each["messages"]), ("", ""))
+        rows.append([*(str(each.get(name) or "") for name in columns), len(each["messages"]), *oldest])
+    print_table([*columns, "holds", "oldest", "since"], rows)
+
+
+def _describe_worker(worker: Worker) -> str:
+    process = f"{worker.host}, pid {', '.join(map(str, worker.pids))}, " if worker.host else ""
+    lines = [f"{process}{worker.address or 'unknown address'}"]
+    if worker.names:
+        lines.append(f"  consumer: {', '.join(worker.names)}")
+    if worker.key:
+        lines.append(f"  key: {worker.key_note} ({worker.key})" if worker.key_note else f"  key: {worker.key}")
+    lines.append(f"  queues: {', '.join(worker.queues)}")
+    lines.append(f"  holds: {len(worker.held):,}")
+    for queue, held in worker.held[:HELD_MAX]:
+        call = f"{describe_call(held)}: " if "task" in held else ""
+        lines.append(f"    {call}message {held['message_id']} of {queue}, since {held['since']}")
+    if len(worker.held) > HELD_MAX:
+        lines.append(f"    and {len(worker.held) - HELD_MAX:,} more")
+    return "\n".join(map(printable, lines))

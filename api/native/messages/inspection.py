@@ -33,6 +33,7 @@ from trimaran.api.http.request import (
 from trimaran.api.http.times import read_time, timestamp
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
+from trimaran.api.native.messages.tasks import add_tasks
 from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
 from trimaran.api.push import failed_responses
 from trimaran.cluster.client.errors import ClusterError
@@ -131,8 +132,9 @@ async def list_messages(request: web.Request) -> web.Response:
         operation = FindMessages(name, key, after, limit)
     (page, block), headers = await query(request, operation)
     raw = wants_msgpack(request)
-    found = zip(page.messages, messages_in(block, len(page.messages)), strict=True)
-    messages = [listed_message(listed, stored, raw=raw) for listed, stored in found]
+    bodies = list(messages_in(block, len(page.messages)))
+    messages = [listed_message(listed, stored, raw=raw) for listed, stored in zip(page.messages, bodies, strict=True)]
+    await add_tasks(request, name, messages, bodies)
     is_large = len(block) > INLINE_BYTES and not raw
     document = await encode_list("messages", messages) if is_large else {"messages": messages}
     return respond(request, document, headers=headers)
@@ -149,6 +151,7 @@ async def get_message(request: web.Request) -> web.Response:
     )
     (stored,) = messages_in(block, 1)
     message = listed_message(page.messages[0], stored, raw=wants_msgpack(request))
+    await add_tasks(request, queue_name(request), [message], [stored])
     if isinstance(page, MessageWithTraceback):
         message["traceback"] = page.traceback
     if webhook_id := await webhook_id_of(request, queue_name(request), _message_id(request)):

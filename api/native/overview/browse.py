@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any
+from itertools import starmap
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.gateway.message_format import State
+from trimaran.api.gateway.message_format import Arguments, Retrying, State, Task
 from trimaran.api.gateway.message_options import check_text
 from trimaran.api.gateway.submit import query, router_of
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import invalid, refused
 from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.tasks import has_task_lists, summaries_in
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
-from trimaran.storage.levels import TASK_VIEWS_LEVEL
+from trimaran.storage.levels import TASK_LISTS_LEVEL, TASK_VIEWS_LEVEL
 from trimaran.storage.limits import REASON_BYTES_MAX
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.operations.search import BrowseByState, MessageSummary
+from trimaran.storage.operations.search import BrowseByState, MessageSummary, TaskSummary
 from trimaran.storage.rights import Right
 
 LIMIT_DEFAULT = 50
@@ -29,6 +31,9 @@ LIMIT_MAX = 200
 QUERIES_MAX = 60
 """The maximum number of scans for one request. The client continues with the cursor."""
 _CURSOR = r"^([0-9]{1,16})-([0-9]{1,16})$"
+StateFilter = Literal["all", "ready", "leased", "delayed", "retrying", "scheduled", "dead"]
+_KINDS_OF_DELAY = {"retrying": True, "scheduled": False}
+"""The filters that divide the delayed messages, each with its value of `is_retrying`."""
 
 
 class DeadSummaryOut(msgspec.Struct):
@@ -44,7 +49,10 @@ class SummaryOut(msgspec.Struct, kw_only=True):
     """A message's state, and the start of its body."""
 
     message_id: Id
+    task: Task | UnsetType = UNSET
+    arguments: Arguments | UnsetType = UNSET
     state: State
+    retrying: Retrying | UnsetType = UNSET
     attempts: Count
     timestamp: Time
     due: Annotated[Time, describe("When its lease or delay ends.")] | UnsetType = UNSET
@@ -66,40 +74,58 @@ class BrowseOut(msgspec.Struct):
     ]
 
 
-async def browse_messages(request: web.Request) -> web.Response:
-    """List summaries of messages, newest first. Leased and delayed messages are listed by due time, soonest first."""
-    state: Any = choice(request, "state", "all", *_STATES)
-    after_ms, after_id = _read_cursor(request.query.get("cursor", "0-0"))
-    limit = integer(request, "limit", LIMIT_DEFAULT, 1, LIMIT_MAX)
-    reason_type = request.query.get("reason_type")
-    source = request.query.get("source", "")
+def selecting_query(
+    request: web.Request, state: str, task: str | None, reason_type: str | None, source: str, *, dead_only: bool
+) -> BrowseByState:
+    """Return the query for the messages of the request's queue that match these filters. Raises `Problem`."""
+    name = queue_name(request)
     check_text(reason_type or "", REASON_BYTES_MAX, "reason_type", empty=True)
-    task = request.query.get("task")
     check_text(task or "", REASON_BYTES_MAX, "task", empty=True)
-    if task is not None and router_of(request).status().level < TASK_VIEWS_LEVEL:
-        # Local reads skip the replica's check, and an older replica of another shard would ignore the field.
-        raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_VIEWS_LEVEL))
     if source:
         check_existing_name(source, "source")
+    is_retrying = _KINDS_OF_DELAY.get(state)
+    # Local reads skip the replica's check, and an older replica of another shard would ignore the newer fields.
+    if task is not None and router_of(request).status().level < TASK_VIEWS_LEVEL:
+        raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_VIEWS_LEVEL))
+    if has_task_lists(request, name):
+        dead_only = dead_only and state == "all"
+    elif is_retrying is not None or not dead_only:
+        raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_LISTS_LEVEL))
+    stored: Any = "delayed" if is_retrying is not None else "" if state == "all" else state
+    return BrowseByState(
+        name, stored, reason_type=reason_type, source=source, task=task, dead_only=dead_only, is_retrying=is_retrying
+    )
+
+
+async def browse_messages(request: web.Request) -> web.Response:
+    """List summaries of messages, newest first. Leased and delayed messages are listed by due time, soonest first."""
+    params = request.query
+    state = choice(request, "state", *get_args(StateFilter))
+    after_ms, after_id = _read_cursor(params.get("cursor", "0-0"))
+    limit = integer(request, "limit", LIMIT_DEFAULT, 1, LIMIT_MAX)
+    dead_only = choice(request, "dead_only", "true", "false") == "true"
     oldest_first = choice(request, "order", "newest", "oldest") == "oldest"
-    state = "" if state == "all" else state
-    name = queue_name(request)
-    wanted = BrowseByState(name, state, oldest_first, after_ms, after_id, limit, reason_type, source, task)
-    found = list[MessageSummary]()
+    wanted = selecting_query(
+        request, state, params.get("task"), params.get("reason_type"), params.get("source", ""), dead_only=dead_only
+    )
+    wanted = msgspec.structs.replace(
+        wanted, oldest_first=oldest_first, after_ms=after_ms, after_id=after_id, limit=limit
+    )
+    found = list[SummaryOut]()
     resume = None
     headers = dict[str, str]()
     for _ in range(QUERIES_MAX):
         (page, _), headers = await query(request, wanted)
         # The request has now been counted towards its rate quota. Its further queries must not count again.
         request[GRANT] = request[GRANT]._replace(throttle=None)
-        found += page.messages
+        found += starmap(_summary, summaries_in(page))
         has_all = not (after_ms or after_id) and len(found) == page.total
         resume = None if has_all else page.resume
         if resume is None or len(found) >= limit:
             break
         wanted = msgspec.structs.replace(wanted, after_ms=resume[0], after_id=resume[1], limit=limit - len(found))
     cursor = None if resume is None else f"{resume[0]}-{resume[1]}"
-    return respond(request, BrowseOut([_summary(each) for each in found], cursor), headers=headers)
+    return respond(request, BrowseOut(found, cursor), headers=headers)
 
 
 def _read_cursor(text: str) -> tuple[int, int]:
@@ -109,10 +135,13 @@ def _read_cursor(text: str) -> tuple[int, int]:
     return int(cursor[1]), int(cursor[2])
 
 
-def _summary(found: MessageSummary) -> SummaryOut:
+def _summary(found: MessageSummary, task: TaskSummary) -> SummaryOut:
     info = found.info
     out = SummaryOut(
         message_id=info.message_id,
+        task=task.name or UNSET,
+        arguments=task.arguments if task.name else UNSET,
+        retrying=task.is_retrying or UNSET,
         state=info.state,  # type: ignore[arg-type]
         attempts=info.attempts,
         timestamp=timestamp(info.sent_ms),
@@ -129,13 +158,21 @@ def _summary(found: MessageSummary) -> SummaryOut:
     return out
 
 
-_STATES = ("ready", "leased", "delayed", "dead")
 _PARAMETERS = [
-    in_query("state", {"enum": ["all", *_STATES], "default": "all"}),
+    in_query(
+        "state",
+        {"enum": list(get_args(StateFilter)), "default": "all"},
+        "A delayed message is `retrying` after a failure, and otherwise `scheduled`.",
+    ),
     in_query("order", {"enum": ["newest", "oldest"], "default": "newest"}),
     in_query("reason_type", {"type": "string"}, "Only dead letters with this type of reason."),
     in_query("source", {"type": "string"}, "Only dead letters from this queue."),
-    in_query("task", {"type": "string"}, "Only dead letters of this task; if empty, of no task."),
+    in_query("task", {"type": "string"}, "Only messages of this task; if empty, of no task."),
+    in_query(
+        "dead_only",
+        {"enum": ["true", "false"], "default": "true"},
+        "Whether `task` selects only dead letters if `state` is `all`.",
+    ),
     in_query("cursor", {"type": "string", "pattern": _CURSOR}, "The cursor of the previous page."),
     in_query("limit", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
     CONSISTENCY,

@@ -6,17 +6,22 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from heapq import nlargest
+from operator import itemgetter
 from typing import Annotated
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
+from trimaran.api.access.key_cache import KEYS
 from trimaran.api.gateway.consumers import CONSUMERS
+from trimaran.api.gateway.message_format import Arguments, Task
 from trimaran.api.gateway.submit import query, router_of
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import check_existing_name, choice, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import read_local, visible_queues
 from trimaran.api.native.overview.stuck import visible_stuck_work
@@ -25,11 +30,13 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import ClientProcess, ConsumersRequest, LiveConsumer
 from trimaran.storage.levels import LIVE_CONSUMERS_LEVEL
 from trimaran.storage.operations.search import LeasedMessage, ListHolders, ListLeases
-from trimaran.storage.rights import Right
+from trimaran.storage.rights import Need, Right
 
 LEASES_MAX = 2000
 """The leased messages in one listing. They are divided evenly among at most `LEASING_QUEUES_MAX` queues."""
 LEASING_QUEUES_MAX = 200
+TASK_BYTES_MAX = 32 * 1024 * 1024
+"""The bytes of bodies after which a listing names no tasks in further queues."""
 TIMEOUT_MS = 1000
 
 
@@ -39,6 +46,8 @@ class HeldMessageOut(msgspec.Struct):
     message_id: Id
     since: Annotated[Time, describe("When it was received.")]
     last_delivered: Annotated[Time, describe("The value with which to release it.")]
+    task: Task | UnsetType = UNSET
+    arguments: Arguments | UnsetType = UNSET
 
 
 class LiveConsumerOut(msgspec.Struct):
@@ -51,6 +60,7 @@ class LiveConsumerOut(msgspec.Struct):
     address: Annotated[str, describe("The address of the client, or of its proxy.")]
     key: Annotated[str, describe("The id of its access key.")]
     messages: Annotated[list[HeldMessageOut], describe("Oldest lease first.")]
+    key_note: Annotated[str, describe("The note of that key, for readers of the audit log.")] | UnsetType = UNSET
 
 
 class LiveConsumersOut(msgspec.Struct):
@@ -94,7 +104,29 @@ async def list_live_consumers(request: web.Request) -> web.Response:
         batches = in_batches((await visible_queues(request)).all)
         may = request[GRANT].may
         leased = {each.queue: each.leased async for batch in batches for each in batch if may(Right.READ, each.queue)}
-    return respond(request, await live_consumers(request, leased))
+    live = await live_consumers(request, leased)
+    await _add_tasks(request, live.consumers)
+    if request[GRANT].allows(Need(Right.INSPECT)):
+        for consumer in live.consumers:
+            consumer.key_note = request.app[KEYS].note_of(consumer.key) or UNSET
+    return respond(request, live)
+
+
+async def _add_tasks(request: web.Request, consumers: list[LiveConsumerOut]) -> None:
+    """Name the tasks of held messages. Each consumer's oldest leases come first, because the reads are limited."""
+    held = defaultdict[str, list[tuple[int, HeldMessageOut]]](list)
+    for consumer in consumers:
+        held[consumer.queue] += enumerate(consumer.messages)
+    read_bytes = 0
+    for queue, ranked in held.items():
+        messages = {each.message_id: each for _, each in sorted(ranked, key=itemgetter(0))}
+        for message_id, (summary, task) in (await read_summaries(request, queue, list(messages))).items():
+            read_bytes += summary.body_bytes
+            if task.name:
+                messages[message_id].task = task.name
+                messages[message_id].arguments = task.arguments
+        if read_bytes > TASK_BYTES_MAX:
+            return
 
 
 async def live_consumers(request: web.Request, leased: dict[str, int]) -> LiveConsumersOut:

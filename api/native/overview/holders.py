@@ -6,11 +6,14 @@ from typing import Annotated
 
 import msgspec
 from aiohttp import web
+from msgspec import UNSET, UnsetType
 
+from trimaran.api.gateway.message_format import Arguments, Task
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import queue_name, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.consumers import live_consumers
 from trimaran.api.openapi.route import CONSISTENCY, Route
 from trimaran.storage.operations.search import ListHolders, ListWaiting
@@ -26,6 +29,8 @@ class HolderOut(msgspec.Struct):
     since: Annotated[Time, describe("When that message was received.")]
     until: Annotated[Time, describe("When its next lease expires.")]
     address: Annotated[str, describe("The address of the client with the oldest lease; empty if unknown.")]
+    task: Task | UnsetType = UNSET
+    arguments: Arguments | UnsetType = UNSET
 
 
 class HoldersOut(msgspec.Struct):
@@ -64,11 +69,16 @@ async def list_holders(request: web.Request) -> web.Response:
     (found, _), headers = await query(request, ListHolders(queue_name(request)))
     live = await live_consumers(request, {queue_name(request): sum(each.leased for each in found.holders)})
     addresses = {held.message_id: each.address for each in live.consumers for held in each.messages}
+    summaries = await read_summaries(request, queue_name(request), [each.message_id for each in found.holders])
     holders = []
     for each in found.holders:
         times = timestamp(each.since_ms), timestamp(each.until_ms)
         address = addresses.get(each.message_id, "")
-        holders.append(HolderOut(each.consumer, each.leased, each.message_id, *times, address))
+        holder = HolderOut(each.consumer, each.leased, each.message_id, *times, address)
+        if each.message_id in summaries and (task := summaries[each.message_id][1]).name:
+            holder.task = task.name
+            holder.arguments = task.arguments
+        holders.append(holder)
     return respond(request, HoldersOut(holders, found.more), headers=headers)
 
 

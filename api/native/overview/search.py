@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.gateway.message_format import State
+from trimaran.api.gateway.message_format import Arguments, Retrying, State, Task
 from trimaran.api.gateway.message_options import check_text
 from trimaran.api.gateway.submit import authorize_local_read, continue_local_read, router_of
 from trimaran.api.http.fields import Count, Id, Time, describe
@@ -22,6 +22,7 @@ from trimaran.api.http.problem import refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, check_existing_name, integer, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.pushed import WEBHOOK_ID, find_by_webhook_id, has_webhook_ids
+from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.push import visible_targets
 from trimaran.api.native.overview.queue_table import Queues, read_local, visible_queues
@@ -56,6 +57,9 @@ class FoundMessageOut(msgspec.Struct):
         describe("The part that matched; consumer means its lease holder."),
     ]
     excerpt: Annotated[str, describe("The content around the match.")] | UnsetType = UNSET
+    task: Task | UnsetType = UNSET
+    arguments: Arguments | UnsetType = UNSET
+    retrying: Retrying | UnsetType = UNSET
 
 
 class SearchOut(msgspec.Struct):
@@ -74,12 +78,15 @@ async def search(request: web.Request) -> web.Response:
     check_text(text, KEY_BYTES_MAX, "text")
     if (within := request.query.get("queue")) is not None:
         after = integer(request, "after", 0, 0, MESSAGE_ID_MAX)
-        return respond(request, await _search_content(request, within, text, after))
+        out = await _search_content(request, within, text, after)
+        await _add_tasks(request, out.messages)
+        return respond(request, out)
     part = text.lower()
     visible = await visible_queues(request)
     queues = await _find_queues(visible, part)
     found = await _find_messages(request, text) or await _find_pushed(request, visible, part)
     messages = [_message_out(each) for each in found]
+    await _add_tasks(request, messages)
     producers, consumers = [await _find_registrations(request, kind, part) for kind in get_args(Kind)]
     return respond(request, SearchOut(queues, messages, producers, consumers))
 
@@ -88,6 +95,18 @@ def _message_out(found: FoundMessage) -> FoundMessageOut:
     sent = timestamp(found.sent_ms)
     excerpt = found.excerpt or UNSET
     return FoundMessageOut(found.queue, found.message_id, found.state, sent, found.by, excerpt)  # type: ignore[arg-type]
+
+
+async def _add_tasks(request: web.Request, messages: list[FoundMessageOut]) -> None:
+    for queue in {each.queue for each in messages}:
+        own = [each for each in messages if each.queue == queue]
+        summaries = await read_summaries(request, queue, [each.message_id for each in own])
+        for message in own:
+            if message.message_id in summaries:
+                _, task = summaries[message.message_id]
+                message.task = task.name or UNSET
+                message.arguments = task.arguments if task.name else UNSET
+                message.retrying = task.is_retrying or UNSET
 
 
 async def _search_content(request: web.Request, queue: str, text: str, after: int) -> SearchOut:

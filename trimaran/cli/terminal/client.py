@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import Any, TypeVar, cast, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, printable
 from trimaran.cli.terminal.saved_key import credentials, missing_key_remedy
+from trimaran.cli.terminal.similar_names import locate, queue_outside_path, similar_name
 from trimaran.client import errors
 from trimaran.client.background import in_background
 from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE
@@ -47,12 +49,17 @@ LISTED_BY = {"queue-not-found": "queues", "topic-not-found": "topics", "push-tar
 class Refused(CommandError):
     """A node rejected the request. `problem` is its RFC 9457 response."""
 
-    def __init__(self, status: int, problem: dict[str, Any], path: str = "", method: str = "") -> None:
+    def __init__(
+        self, status: int, problem: dict[str, Any], path: str = "", method: str = "", content: Any = None
+    ) -> None:
         slug = str(problem.get("type", "")).rpartition(":")[2]
+        is_step = slug == "queue-not-found" and {"queue", "field"} <= problem.keys()
+        queue = problem["queue"] if is_step else queue_outside_path(slug, path, content)
+        self._missing = locate(slug, path, queue)
+        self.get: Callable[[str], dict[str, Any]] | None = None
+        """Requests a path from the same cluster, to find a similar name."""
         if slug in REMEDIES:
-            name = printable(unquote("".join(path.partition("?")[0].split("/")[3:4])))
-            if is_step := slug == "queue-not-found" and {"queue", "field"} <= problem.keys():
-                name = printable(problem["queue"])
+            name = printable(queue or unquote("".join(path.partition("?")[0].split("/")[3:4])))
             problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
             if method == "DELETE" and slug in LISTED_BY:
                 problem["remedy"] = f"Check the name: trimaran {LISTED_BY[slug]} list"
@@ -68,6 +75,15 @@ class Refused(CommandError):
         self.slug = slug
         self.is_unknown = status == 500
         """Whether the request may have taken effect."""
+
+    def describe(self) -> str:
+        """Suggest a similar name instead of the remedy, if one exists. That takes further requests."""
+        if self.get is not None and self._missing is not None:
+            with suppress(CommandError):
+                if similar := similar_name(self.get, *self._missing):
+                    cause = explain(self.status, self.problem | {"remedy": ""})
+                    return f'{cause}\nDid you mean "{printable(similar)}"?'
+        return str(self)
 
 
 def explain(status: int, problem: dict[str, Any]) -> str:
@@ -116,7 +132,7 @@ class Client:
         `returns` is the response's type in `trimaran.api.responses`, without which mypy lets no field be read. With
         `only_new`, the request fails instead of replacing an existing resource.
         """
-        with _command_errors(path, method):
+        with self._command_errors(path, method, content):
             return in_background(
                 self._nodes.request(method, path, content, only_new=only_new, response_timeout_s=RESPONSE_TIMEOUT_S)
             ).document
@@ -125,7 +141,7 @@ class Client:
         """Like `request`, but faster for a command's only request, which must not be a long poll."""
         from trimaran.cli.terminal.quick_connection import QuickConnection
 
-        with _command_errors(path, "POST"), closing(QuickConnection(self._nodes.settings)) as connection:
+        with self._command_errors(path, "POST", content), closing(QuickConnection(self._nodes.settings)) as connection:
             request = self._nodes.prepare("POST", path, content, response_timeout_s=RESPONSE_TIMEOUT_S)
             if "/." not in self.urls[0] + path and connection.open(self.urls[0]):  # only aiohttp resolves dot segments
                 return cast(_R, self._nodes.perform_blocking(request, connection))
@@ -151,18 +167,19 @@ class Client:
         """Close the connections."""
         in_background(self._nodes.close())
 
-
-@contextmanager
-def _command_errors(path: str, method: str) -> Iterator[None]:
-    try:
-        yield
-    except errors.APIError as refused:
-        raise Refused(refused.status, refused.problem, path, method) from refused
-    except errors.Unavailable as error:
-        reasons = "\n".join(f"{url}: {reason}" for url, reason in error.failures.items())
-        raise Unavailable(reasons, is_unknown=error.outcome == "unknown") from error
-    except errors.Unencodable as error:
-        raise UsageError(str(error)) from error
+    @contextmanager
+    def _command_errors(self, path: str, method: str, content: Any) -> Iterator[None]:
+        try:
+            yield
+        except errors.APIError as error:
+            refused = Refused(error.status, error.problem, path, method, content)
+            refused.get = partial(self.request, "GET", returns=dict)
+            raise refused from error
+        except errors.Unavailable as error:
+            reasons = "\n".join(f"{url}: {reason}" for url, reason in error.failures.items())
+            raise Unavailable(reasons, is_unknown=error.outcome == "unknown") from error
+        except errors.Unencodable as error:
+            raise UsageError(str(error)) from error
 
 
 def path_of(kind: str, name: str, *rest: str) -> str:

@@ -6,7 +6,7 @@ import base64
 import sys
 from typing import Any
 
-from trimaran.api.responses import DeliveredOut, ListedOut, SentMessageOut
+from trimaran.api.responses import DeliveredOut, FoundMessageOut, HeldMessageOut, ListedOut, SentMessageOut
 from trimaran.cli.terminal.output import UsageError, print_line, printable
 
 
@@ -38,7 +38,12 @@ def describe_sent(message: SentMessageOut, queue: str) -> str:
     return f"sent message {message['message_id']} to {printable(queue)}"
 
 
-def show_message(message: ListedOut | DeliveredOut) -> None:
+def describe_call(message: ListedOut | HeldMessageOut | FoundMessageOut) -> str:
+    """Return a message's task with its arguments, or an empty string if it calls none."""
+    return printable(f"{message['task']}({message['arguments']})") if "task" in message else ""
+
+
+def show_message(message: ListedOut | DeliveredOut, *, with_body: bool = True) -> None:
     """Print a message's options, attributes and body."""
     for name in ("key", "group", "priority", "dedup_id", "expires"):
         if name in message:
@@ -49,6 +54,8 @@ def show_message(message: ListedOut | DeliveredOut) -> None:
         print_line(f"  dead-lettered {dead['given_up']}, as {origin}: {why}")
     for name, value in (message.get("attributes") or {}).items():
         print_line(f"  {printable(name)}: {printable(str(value))}")
+    if not with_body:
+        return
     body = message.get("body")
     text = body if body is not None else f"(binary, base64) {message.get('body_base64', '')}"
     print_line("\n".join(f"    {printable(line)}" for line in text.split("\n")))

@@ -43,6 +43,10 @@ class CommandError(Exception):
 
     code = Exit.FAILED
 
+    def describe(self) -> str:
+        """Return the text that the user sees."""
+        return str(self)
+
 
 class UsageError(CommandError):
     """The command line is wrong; nothing was done."""

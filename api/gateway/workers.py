@@ -1,0 +1,58 @@
+"""Groups live consumers by worker, for the console and the command.
+
+A worker's consumers are linked in two ways. One process may use a name for each queue, as Celery does. Several
+processes of one host may share a name, as a task worker's supervisor does with each of its children.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+
+from trimaran.api.responses import HeldMessageOut, LiveConsumerOut
+
+
+class Worker:
+    """The consumers of one worker, which have the same host, address and access key."""
+
+    def __init__(self, consumers: list[LiveConsumerOut]) -> None:
+        first = consumers[0]
+        self.host = first["host"]
+        self.address = first["address"]
+        self.key = first["key"]
+        self.key_note = first.get("key_note", "")
+        self.names = sorted({each["consumer"] for each in consumers} - {""})
+        self.pids = sorted({each["pid"] for each in consumers} - {0})
+        self.queues = sorted({each["queue"] for each in consumers})
+        held = [(each["queue"], message) for each in consumers for message in each["messages"]]
+        self.held: list[tuple[str, HeldMessageOut]] = sorted(held, key=lambda each: each[1]["since"])
+        """The queue and the message of each lease, oldest first."""
+
+
+def group_by_worker(consumers: Sequence[LiveConsumerOut]) -> list[Worker]:
+    """Return the workers, in the order of their first consumers."""
+    parents: dict[Hashable, Hashable] = {}  # a union-find forest of names and processes
+
+    def root(link: Hashable) -> Hashable:
+        while (parent := parents.setdefault(link, link)) != link:
+            parents[link] = parents[parent]
+            link = parents[link]
+        return link
+
+    for consumer in consumers:
+        links = _links(consumer)
+        parents[root(links[0])] = root(links[-1])
+    groups: dict[Hashable, list[LiveConsumerOut]] = {}
+    for consumer in consumers:
+        groups.setdefault(root(_links(consumer)[0]), []).append(consumer)
+    return [Worker(group) for group in groups.values()]
+
+
+def _links(consumer: LiveConsumerOut) -> list[Hashable]:
+    """Return the name and the process of a consumer. An empty name links only consumers of unknown processes."""
+    origin = consumer["host"], consumer["address"], consumer["key"]
+    links: list[Hashable] = []
+    if consumer["consumer"] or not consumer["host"]:
+        links.append((origin, consumer["consumer"]))
+    if consumer["host"]:
+        links.append((origin, consumer["pid"]))
+    return links

@@ -1,0 +1,184 @@
+"""Routes that retry or delete all messages that match a filter, a bounded part in each request.
+
+They list the matches, and submit the operation for a single message for each. The rules have no filter of their own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from typing import Annotated, Literal
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from trimaran.api.access.audit import CHANGE, add_details
+from trimaran.api.gateway.submit import submit, submit_with, submitter_of
+from trimaran.api.http.fields import Count, describe
+from trimaran.api.http.memory_budget import reservation_of
+from trimaran.api.http.problem import Problem, invalid
+from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, read_either, respond
+from trimaran.api.native.messages.tasks import Summary, summaries_in
+from trimaran.api.native.overview.browse import LIMIT_MAX, QUERIES_MAX, StateFilter, selecting_query
+from trimaran.api.openapi.route import Route
+from trimaran.cluster.audit import Detail
+from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
+from trimaran.storage.operations.redrive import RetryDeadLetter
+from trimaran.storage.operations.retries import RetryNow
+from trimaran.storage.operations.search import BrowsedWithTasks
+from trimaran.storage.rights import Right
+
+MATCHES_MAX = 1000
+"""A request ends once it has found this many matches."""
+_CURSOR = r"^([0-9]{1,15})-([0-9]{1,15})-([0-9]{1,15})$"
+"""The due time and the id at which the scan continues, and the time at which the first request began."""
+_Operation = CancelMessage | ChangeMessage | RetryDeadLetter | RetryNow
+_Action = Literal["retry", "delete"]
+
+
+class MatchingIn(RequestBody):
+    """Selects messages. All given filters must match."""
+
+    state: Annotated[StateFilter, describe("As in `GET …/browse`.")] = "all"
+    task: Annotated[str | None, describe("Only messages of this task; if empty, of no task.")] = None
+    reason_type: Annotated[str | None, describe("Only dead letters with this type of reason.")] = None
+    source: Annotated[str, describe("Only dead letters from this queue.")] = ""
+    dry_run: Annotated[bool, describe("Count the messages, and change nothing.")] = False
+    last_id: (
+        Annotated[int, msgspec.Meta(ge=0, le=MESSAGE_ID_MAX), describe("The `last_id` of the first response.")] | None
+    ) = None
+    cursor: Annotated[str, describe("The `cursor` of the previous response.", pattern=_CURSOR)] | None = None
+
+
+class MatchingOut(msgspec.Struct):
+    """The result for one part of the queue. Add up the counts of all parts."""
+
+    messages: Annotated[
+        dict[str, Count],
+        describe("The affected messages by their former state: ready, leased, retrying, scheduled or dead."),
+    ]
+    failed: Annotated[dict[str, Count], describe("The messages for which the change was refused, by cause.")]
+    last_id: Annotated[Count, describe("The highest id that is covered. Pass it back to exclude newer messages.")]
+    cursor: Annotated[str | None, describe("Pass it back to continue; null at the end.")]
+
+
+async def retry_matching(request: web.Request) -> web.Response:
+    """Deliver the matching retries now, and return the matching dead letters to their source queues.
+
+    Scheduled messages keep their time, unless `state` is `scheduled` or `delayed`.
+    """
+    return await _change_matching(request, "retry")
+
+
+async def delete_matching(request: web.Request) -> web.Response:
+    """Delete the matching messages, including leased ones."""
+    return await _change_matching(request, "delete")
+
+
+async def _change_matching(request: web.Request, action: _Action) -> web.Response:
+    params = await read_either(request, MatchingIn, MatchingIn)
+    if params.dry_run:
+        request.pop(CHANGE, None)  # a dry run changes nothing, so it is not audited
+    wanted = selecting_query(request, params.state, params.task, params.reason_type, params.source, dead_only=False)
+    after_ms, after_id, began_ms = _read_cursor(params.cursor)
+    resume: tuple[int, int] | None = after_ms, after_id
+    last_id = params.last_id
+    done = Counter[str]()
+    failed = Counter[str]()
+    try:
+        for number in range(QUERIES_MAX):
+            if resume is None or done.total() + failed.total() >= MATCHES_MAX:
+                break
+            scan = replace(wanted, oldest_first=True, after_ms=resume[0], after_id=resume[1], limit=LIMIT_MAX)
+            page = (await submit(request, scan, is_counted=number > 0)).outcome
+            assert isinstance(page, BrowsedWithTasks), "the query needs the level that has this outcome"
+            last_id = page.last_id if last_id is None else last_id
+            began_ms = began_ms or page.now_ms
+            resume = page.resume
+            if resume is not None and not resume[0] and resume[1] >= last_id:
+                resume = None  # a scan by id has reached the newer messages
+            matches = [each for each in summaries_in(page) if each[0].info.message_id <= last_id]
+            if action == "retry":
+                matches = [each for each in matches if _can_retry(each, params.state, began_ms)]
+            if params.dry_run:
+                done.update(map(_state_of, matches))
+            else:
+                await _perform(
+                    request, [(each, _operation(action, scan.queue, each)) for each in matches], done, failed
+                )
+    except ClusterError as error:
+        if done and not params.dry_run:
+            raise ClusterError("unknown", error.detail) from error  # a part of the request has taken effect
+        raise
+    finally:
+        _audit(request, params, done.total())
+    cursor = None if resume is None else f"{resume[0]}-{resume[1]}-{began_ms}"
+    return respond(request, MatchingOut(dict(done), dict(failed), last_id or 0, cursor))
+
+
+def _read_cursor(text: str | None) -> tuple[int, int, int]:
+    cursor = re.fullmatch(_CURSOR, "0-0-0" if text is None else text)
+    if cursor is None:
+        raise invalid("$.cursor", "this is not a cursor", "Use the cursor of the previous response, or omit it.")
+    return int(cursor[1]), int(cursor[2]), int(cursor[3])
+
+
+def _state_of(summary: Summary) -> str:
+    message, task = summary
+    if message.info.state == "leased":
+        return "leased"
+    if task.is_dead_letter:
+        return "dead"
+    if message.info.state == "delayed":
+        return "retrying" if task.is_retrying else "scheduled"
+    return message.info.state
+
+
+def _can_retry(summary: Summary, state_filter: str, began_ms: int) -> bool:
+    if summary[0].info.last_ms > began_ms:
+        return False  # It was delivered meanwhile. A message that keeps failing must not use up its attempts.
+    state = _state_of(summary)
+    return state in ("retrying", "dead") or (state == "scheduled" and state_filter != "all")
+
+
+def _operation(action: _Action, queue: str, summary: Summary) -> _Operation:
+    message, task = summary
+    message_id = message.info.message_id
+    if action == "delete":
+        return CancelMessage(queue, message_id)
+    if task.is_dead_letter:
+        return RetryDeadLetter(queue, message_id)
+    return RetryNow(queue, [(message_id, 1)]) if task.is_nacked else ChangeMessage(queue, message_id, delay_ms=0)
+
+
+async def _perform(
+    request: web.Request, steps: list[tuple[Summary, _Operation]], done: Counter[str], failed: Counter[str]
+) -> None:
+    """Submit the operations together, and count their results. Raises `ClusterError` after all have ended."""
+
+    async def perform(summary: Summary, operation: _Operation) -> None:
+        try:
+            await submit_with(submitter_of(request), reservation_of(request), None, operation, is_counted=True)
+        except Problem as problem:
+            failed[problem.document["title"]] += 1
+        else:
+            done[_state_of(summary)] += 1
+
+    for error in await asyncio.gather(*(perform(*step) for step in steps), return_exceptions=True):
+        if error is not None:
+            raise error
+
+
+def _audit(request: web.Request, params: MatchingIn, count: int) -> None:
+    values = {"state": params.state, "task": params.task, "source": params.source, "messages": str(count)}
+    add_details(request, *(Detail(name, new=value) for name, value in values.items() if value))
+
+
+_QUEUE = "/v1/queues/{queue}"
+ROUTES = (
+    Route("POST", f"{_QUEUE}/retry-matching", retry_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}),
+    Route("POST", f"{_QUEUE}/delete-matching", delete_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}),
+)

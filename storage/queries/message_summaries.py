@@ -1,0 +1,147 @@
+"""Summarizes a message for a list: its state, the start of its body, its task, and its last error."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+from trimaran.storage.base.protocols import State
+from trimaran.storage.block import StoredMessage
+from trimaran.storage.levels import TASK_LISTS_LEVEL, read_level
+from trimaran.storage.limits import ID_END
+from trimaran.storage.lookup import find_message, find_queue, read_messages, state_of
+from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
+from trimaran.storage.operations.search import (
+    Browsed,
+    BrowsedWithTasks,
+    MessageSummary,
+    SummarizeMessages,
+    TaskSummary,
+)
+from trimaran.storage.properties import decode_properties
+from trimaran.storage.queries import final_states
+from trimaran.storage.queries.messages import message_info
+from trimaran.storage.queries.summary import clock_ms
+from trimaran.storage.queries.task_arguments import format_arguments
+from trimaran.storage.queries.task_names import Call, find_call, nested, string
+from trimaran.storage.records import DEAD, Chunk, Queue, Segment
+from trimaran.storage.rules.redrive import is_dead_letter
+from trimaran.storage.work import history
+from trimaran.storage.work.segments import waits_for_retry
+
+READ_BYTES_MAX = 1024 * 1024
+"""Bytes of messages after which a query ends. A whole message is read to verify its checksum."""
+SUMMARY_BYTES = 8 * 1024
+"""The cost of a summary with a task, in bytes read."""
+EXCERPT_BYTES = 400
+ERROR_CHARACTERS_MAX = 400
+
+
+class Located(NamedTuple):
+    """A message and its records. The first three fields are those of `find_message`."""
+
+    chunk_id: int
+    chunk: Chunk
+    segment: Segment
+    message_id: int
+
+    def read(self, state: State) -> StoredMessage:
+        """Read the message from the log."""
+        position = self.message_id - self.chunk_id
+        (stored,) = read_messages(state, self.chunk, position, position + 1)
+        return stored
+
+
+def is_nacked(segment: Segment) -> bool:
+    """Whether the messages are delayed because their last delivery has failed."""
+    return waits_for_retry(segment, 0)
+
+
+def is_retrying(segment: Segment, call: Call | None) -> bool:
+    """Whether a message is delayed after a failure: its own, or that of the message which it repeats."""
+    return is_nacked(segment) or (state_of(segment) == "delayed" and call is not None and call.is_retry)
+
+
+class Page:
+    """Collects the summaries of one query, and counts the bytes that it has read."""
+
+    def __init__(self, state: State, queue: Queue) -> None:
+        self._state = state
+        self._queue = queue
+        self._has_tasks = read_level(state) >= TASK_LISTS_LEVEL
+        self._tasks: list[TaskSummary] = []
+        self.messages: list[MessageSummary] = []
+        self.bytes_left = READ_BYTES_MAX
+
+    def read(self, message: Located) -> tuple[StoredMessage, Call | None]:
+        """Read a message, and find its call."""
+        stored = message.read(self._state)
+        self.bytes_left -= stored.body_bytes
+        return stored, find_call(stored.body)
+
+    def add(self, message: Located, stored: StoredMessage, call: Call | None) -> None:
+        """Append the summary of a message."""
+        chunk_id, chunk, segment, message_id = message
+        error = self._last_error(message)
+        if self._has_tasks:
+            task = TaskSummary(
+                is_retrying=is_retrying(segment, call),
+                is_nacked=is_nacked(segment),
+                is_dead_letter=is_dead_letter(self._queue, segment),
+            )
+            if call is not None:
+                self.bytes_left -= SUMMARY_BYTES
+                task.name = call.name
+                task.arguments = format_arguments(call)
+                error = error or ("" if task.is_dead_letter else _error_of_retry(call))
+            self._tasks.append(task)
+        info = message_info(chunk_id, chunk, segment, message_id - chunk_id)
+        self.messages.append(MessageSummary(info, stored.body_bytes, _excerpt(stored), error))
+
+    def outcome(self, total: int, resume: tuple[int, int] | None) -> Browsed:
+        """Return the summaries in the format of the state's level."""
+        if not self._has_tasks:
+            return Browsed(self.messages, total, resume)
+        last_id = self._queue.next_id - 1
+        return BrowsedWithTasks(self.messages, total, resume, self._tasks, last_id, clock_ms(self._state))
+
+    def _last_error(self, message: Located) -> str:
+        segment = message.segment
+        if not (segment.attempts or (self._has_tasks and is_nacked(segment))) or segment.due_ms == DEAD:
+            return ""
+        known = final_states.history_of(self._state, self._queue, message.message_id, message[:3])
+        for event in () if isinstance(known, Refused) else reversed(known.events):
+            if event.what in (history.NACKED, history.LEASE_ENDED):
+                return event.why if event.what == history.NACKED else "lease expired"
+        return ""
+
+
+def _excerpt(stored: StoredMessage) -> str | None:
+    try:
+        is_binary = bool(stored.properties) and decode_properties(bytes(stored.properties)).binary
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        # The message was already garbled when it entered the Raft log.
+        is_binary = True
+    return None if is_binary else bytes(stored.body[:EXCERPT_BYTES]).decode(errors="ignore")
+
+
+def _error_of_retry(call: Call) -> str:
+    """Return the last line of the traceback that dramatiq sends with a retry. Celery and taskiq send none."""
+    traceback = string(nested(call.envelope.options).traceback)
+    return traceback.rstrip().rpartition("\n")[2][:ERROR_CHARACTERS_MAX]
+
+
+def summarize(state: State, query: SummarizeMessages) -> Browsed | Refused:
+    """Summarize the requested messages that exist, until the limit of bytes is reached."""
+    queue = find_queue(state, query.queue)
+    if queue is None:
+        return Refused(QUEUE_NOT_FOUND)
+    page = Page(state, queue)
+    for position, message_id in enumerate(query.message_ids):
+        if page.bytes_left <= 0 or position >= query.IDS_MAX:
+            return page.outcome(len(query.message_ids), (0, position))
+        if 0 <= message_id < ID_END and (found := find_message(state, queue, message_id)):
+            message = Located(*found, message_id)
+            page.add(message, *page.read(message))
+    return page.outcome(len(query.message_ids), None)

@@ -1,0 +1,110 @@
+"""Formats the arguments of a call for display, as in `7, currency="EUR"`.
+
+Only the start of their text is read, and no value is built, so size and nesting do not affect the cost.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+
+import msgspec
+
+from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, nested, string
+
+READ_CHARACTERS = 1500
+"""How much is read of the positional arguments, and of the keyword arguments."""
+VALUE_CHARACTERS_MAX = 100
+ARGUMENTS_CHARACTERS_MAX = 300
+_WORKFLOW_ARGUMENTS = ('"$step"', '"$workflow"')
+"""The arguments that link a call to its workflow. The task does not get them."""
+_TOKEN = re.compile(r""""(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?|[][(){},]""", re.DOTALL)
+"""A string, which may be cut off, a bracket or a comma, in JSON or in a Python `repr`."""
+_KEYWORD = re.compile(r"""(["'])([^"'\\]*)\1\s*:\s*""")
+_ESCAPES = re.compile(r"\\\\|(?:\\u[0-9a-fA-F]{4})+")
+_LINE_BREAK = re.compile(r"\n\s*")
+
+
+def format_arguments(call: Call) -> str:
+    """Return the arguments as one line of printable text. An ellipsis marks each omission."""
+    positional, keywords = _sources(call)
+    text = ""
+    for argument in _arguments(positional, keywords):
+        text += f", {argument}" if text else argument
+        if len(text) > ARGUMENTS_CHARACTERS_MAX:
+            break
+    return _shortened(text, ARGUMENTS_CHARACTERS_MAX)
+
+
+def _sources(call: Call) -> tuple[str, str]:
+    """Return the start of the list of positional arguments, and that of the mapping of keyword arguments."""
+    envelope = call.envelope
+    if is_object(envelope.arguments):
+        if envelope.task not in DJANGO_TASKS:
+            return "", _start(envelope.arguments)
+        inner = nested(envelope.arguments)
+        return _start(inner.args), _start(inner.kwargs)
+    if is_object(envelope.kwargs):
+        return _start(envelope.args), _start(envelope.kwargs)
+    # Celery's headers describe the arguments whatever the serializer is, and a sender can use them to hide secrets.
+    positional = string(envelope.headers.argsrepr)[:READ_CHARACTERS]
+    keywords = string(envelope.headers.kwargsrepr)[:READ_CHARACTERS]
+    if positional or keywords:
+        return positional, keywords
+    body = string(envelope.body)[:READ_CHARACTERS]
+    parts = _items(body) if body.startswith("[") else iter(["…"])
+    return next(parts, ""), next(parts, "")
+
+
+def _start(value: msgspec.Raw) -> str:
+    text = bytes(memoryview(value)[:READ_CHARACTERS]).decode(errors="replace")
+    return text if text.startswith(("[", "{")) else ""
+
+
+def _arguments(positional: str, keywords: str) -> Iterator[str]:
+    yield from map(_value, _items(positional))
+    for item in _items(keywords):
+        if keyword := _KEYWORD.match(item):
+            if not item.startswith(_WORKFLOW_ARGUMENTS):
+                yield f"{_value(keyword[2])}={_value(item[keyword.end() :])}"
+        else:
+            yield _value(item)
+
+
+def _items(text: str) -> Iterator[str]:
+    """Yield the elements of a list, a tuple or a mapping, which may be cut off. Any other text is one element."""
+    if not text.startswith(("[", "(", "{")):
+        yield from [text] if text else []
+        return
+    depth = 0
+    start = 1
+    for token in _TOKEN.finditer(text):
+        if token[0] in "[({":
+            depth += 1
+        elif token[0] in "])}":
+            depth -= 1
+        if depth == 0 or (depth == 1 and token[0] == ","):
+            if item := text[start : token.start()].strip():
+                yield item
+            start = token.end()
+        if depth == 0:
+            return
+    yield f"{text[start:].strip()}…"
+
+
+def _value(text: str) -> str:
+    text = _ESCAPES.sub(_unescaped, _LINE_BREAK.sub(" ", text))[: VALUE_CHARACTERS_MAX + 1]
+    if not text.isprintable():
+        text = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+    return _shortened(text, VALUE_CHARACTERS_MAX)
+
+
+def _unescaped(escapes: re.Match[str]) -> str:
+    """Return the characters that JSON has written as numbers, if they are printable."""
+    text: str = json.loads(f'"{escapes[0]}"')
+    return text if text.isprintable() and text != "\\" else escapes[0]
+
+
+def _shortened(text: str, length_max: int) -> str:
+    return text if len(text) <= length_max else f"{text[: length_max - 1]}…"

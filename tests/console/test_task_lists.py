@@ -1,0 +1,313 @@
+"""Tasks and retries in lists of messages, and changes of all messages that match a filter."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+
+from tests.api.conftest import locked, node
+from tests.api.fake_client import FakeClient, gateway
+from tests.api.keys import basic, make_granted_key
+from tests.api.validated_requests import ask, receipts, send
+from tests.console.test_browse import JOBS, listed
+from tests.console.visitor import Visitor
+from tests.storage.counted import Counted
+from tests.storage.harness import at_level
+from trimaran.api.console import selection_by_filter
+from trimaran.api.gateway.workers import group_by_worker
+from trimaran.api.native.messages import matching
+from trimaran.api.native.overview import browse as route
+from trimaran.cli.main import run
+from trimaran.storage.block import encode_block
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.operations.command import level_of
+from trimaran.storage.operations.search import BrowseByState, CountRetries
+from trimaran.storage.operations.send import Send
+from trimaran.storage.queries import browse
+from trimaran.storage.queries.answer import answer
+
+__all__ = ["locked", "node"]
+
+PAGE = "/queues/jobs"
+HOUR_MS = 3_600_000
+SYNC = {"dead": [1], "retrying": [2], "leased": [4], "scheduled": [5], "ready": [6]}
+"""The ids of the task `sync` after `stage`."""
+
+
+def call(task, **arguments):
+    return json.dumps({"task": task, "arguments": arguments})
+
+
+async def fail(node, *bodies, **nack):
+    await send(node, "jobs", *bodies)
+    held = await receipts(node, "jobs", len(bodies))
+    await ask(node, "POST", f"{JOBS}/nack", {"receipts": held, "reason": "ConnectionError: refused", **nack})
+
+
+async def stage(node):
+    await fail(node, call("sync", n=1), give_up=True)
+    await fail(node, call("sync", n=2), call("mail", n=3), delay_ms=HOUR_MS)
+    await send(node, "jobs", call("sync", n=4))
+    await receipts(node, "jobs", 1, lease_ms=HOUR_MS)
+    await ask(node, "POST", f"{JOBS}/messages", {"body": call("sync", n=5), "delay_ms": 2 * HOUR_MS})
+    await send(node, "jobs", call("sync", n=6), "plain")
+
+
+async def ids(node, state, task="sync"):
+    node.client.pass_time(1)
+    return sorted(await listed(node, f"state={state}&task={task}&dead_only=false"))
+
+
+@pytest.fixture
+def shell(capsys):
+    async def command(node, line):
+        capsys.readouterr()
+        code = await asyncio.to_thread(run, [*line.split(), "--url", f"http://127.0.0.1:{node.port}"])
+        return code, *capsys.readouterr()
+
+    return command
+
+
+async def test_task_filter_selects_each_state_and_dead_letters_by_default(node):
+    await stage(node)
+    assert {state: await ids(node, state) for state in SYNC} == SYNC
+    assert (await ids(node, "delayed"), await ids(node, "all")) == ([2, 5], [1, 2, 4, 5, 6])
+    assert await listed(node, "task=sync") == await listed(node, "task=sync&state=all") == [1]
+    messages = (await ask(node, "GET", f"{JOBS}/messages"))["messages"]
+    retrying = [(each["message_id"], each["state"], each["last_error"]) for each in messages if "retrying" in each]
+    assert retrying == [(number, "delayed", "ConnectionError: refused") for number in (2, 3)]
+    assert "task" not in messages[-1]
+    assert (await ask(node, "GET", JOBS))["delayed"] == 3
+
+
+@pytest.mark.parametrize(
+    "path", [PAGE, f"{PAGE}?key=k", f"{PAGE}?contains=sync", f"{PAGE}/messages/1", f"{PAGE}/consumers", "/consumers"]
+)
+async def test_task_heads_the_message_on_each_page_as_text(node, path):
+    await ask(node, "POST", f"{JOBS}/messages", {"body": call("<i>sync", to="<blink>\x1b[2J"), "key": "k"})
+    await receipts(node, "jobs")
+    visitor = Visitor(node)
+    for page in (await visitor.get(path), await visitor.send(PAGE, {"do": "delete", "m.1": "on"})):
+        assert r'<i>sync (to="<blink>\u001b[2J")' in page.text
+        assert "blink" not in page.tags
+
+
+async def test_task_heads_the_message_in_each_command(node, shell):
+    await stage(node)
+    for line in ("message list jobs --task sync", "message list jobs", "message show jobs 2"):
+        code, output, _ = await shell(node, line)
+        assert (code, "sync(n=2)\n  message 2, delayed until" in output) == (0, True), line
+        assert ", retrying, 1 attempts" in output
+        assert "  last error: ConnectionError: refused\n" in output
+        assert ('"arguments"' in output) == ("show" in line)
+    for line in ("find 4", "find sync --queue jobs", "consumers live"):
+        assert "sync(n=4)" in (await shell(node, line))[1], line
+        assert "sync(n=4)" not in (await shell(node, f"{line} --tsv"))[1], line
+    assert (await ask(node, "GET", f"{JOBS}/holders"))["holders"][0]["task"] == "sync"
+
+
+async def test_task_list_in_json_has_only_dead_letters_unless_a_state_is_given(node, shell):
+    await stage(node)
+    _, output, errors = await shell(node, "message list jobs --task sync --json")
+    assert (len(output.splitlines()), "--state all" in errors) == (1, True)
+    assert len((await shell(node, "message list jobs --task sync --state all --json"))[1].splitlines()) == 5
+
+
+async def test_task_arguments_and_errors_need_the_right_to_read(locked):
+    for letter, role in (("A", "admin"), ("M", "monitor"), ("P", "producer"), ("V", "viewer")):
+        make_granted_key(locked, letter * 20, "secret", f"{role}:*")
+    admin = {"Authorization": basic("A" * 20, "secret")}
+    await ask(locked, "POST", f"{JOBS}/messages", {"messages": [{"body": call("sync", pin="s3cr3t")}] * 2}, **admin)
+    first, _ = (await ask(locked, "POST", f"{JOBS}/receive", {"max": 2}, **admin))["messages"]
+    await ask(locked, "POST", f"{JOBS}/nack", {"receipts": [first["receipt"]], "delay_ms": HOUR_MS}, **admin)
+    paths = [f"/console{path}" for path in (PAGE, "/consumers", f"{PAGE}/messages/1", f"{PAGE}?contains=sync")]
+    paths += ["/v1/live-consumers", "/v1/search?text=1", f"{JOBS}/holders", f"{JOBS}/browse", f"{JOBS}/messages"]
+    for letter in "MPV":
+        key = {"Authorization": basic(letter * 20, "secret")}
+        for path in paths:
+            async with locked.http.get(path, headers=key) as response:
+                assert ("s3cr3t" in await response.text()) == (letter == "V"), (letter, path)
+        for action in ("retry", "delete"):
+            assert (await ask(locked, "POST", f"{JOBS}/{action}-matching", {}, **key)).status == 403
+
+
+async def test_retry_all_now_is_offered_with_the_count_and_leaves_scheduled_work(node):
+    await stage(node)
+    visitor = Visitor(node)
+    page = await visitor.get(PAGE)
+    assert "delayed 3 of these, retrying 2" in page.text
+    assert ("sync (n=2) ConnectionError: refused 2 retrying" in page.text, "(n=5) 5 delayed" in page.text) == (
+        True,
+        True,
+    )
+    await visitor.send(PAGE, page.form(do="retry-now"))
+    assert (await ids(node, "ready"), await ids(node, "ready", "mail"), await ids(node, "delayed")) == (
+        [2, 6],
+        [3],
+        [5],
+    )
+    assert "Retry all now" not in (await visitor.get(PAGE)).text
+
+
+@pytest.mark.parametrize(
+    ("action", "state", "changed"),
+    [
+        ("retry", "all", {"ready": [1, 2, 6], "retrying": [], "dead": []}),
+        ("retry", "scheduled", {"ready": [5, 6], "scheduled": []}),
+        ("retry", "dead", {"ready": [1, 6], "dead": []}),
+        ("delete", "retrying", {"retrying": []}),
+        ("delete", "leased", {"leased": []}),
+        ("delete", "all", {state: [] for state in SYNC}),
+    ],
+)
+@pytest.mark.parametrize("tool", ["console", "command"])
+async def test_matching_messages_are_changed_and_no_others(node, shell, tool, action, state, changed):
+    await stage(node)
+    if tool == "command":
+        line = f"message {action} jobs --task sync --state {state}"
+        assert (await shell(node, f"{line} --dry-run"))[1].startswith(f"would {action} ")
+        assert (await shell(node, line))[0] == 2, "without a terminal, it needs --yes"
+        assert {state: await ids(node, state) for state in SYNC} == SYNC
+        assert (await shell(node, f"{line} --yes"))[0] == 0
+    else:
+        path = f"{PAGE}?task=sync&state={state}"
+        assert f'value="{action}-matching"' in (await Visitor(node).get(path)).source
+        question = await Visitor(node).send(path, {"do": f"{action}-matching"})
+        await Visitor(node).send(path, question.form(do=f"{action}-matching-confirmed"))
+    assert {state: await ids(node, state) for state in SYNC} == SYNC | changed
+    assert (await ids(node, "retrying", "mail"), await ids(node, "ready", "")) == ([3], [7])
+
+
+async def test_matching_dead_letters_leave_a_dead_letter_queue_and_refusals_are_counted(node, shell):
+    await ask(node, "PUT", "/v1/queues/dead", {})
+    await ask(node, "PATCH", JOBS, {"dead_letter_queue": "dead"})
+    await fail(node, call("sync"), call("mail"), give_up=True)
+    path = "/queues/dead?state=dead&task=sync"
+    question = await Visitor(node).send(path, {"do": "retry-matching"})
+    assert "Retried 1 message." in (await Visitor(node).send(path, question.form(do="retry-matching-confirmed"))).text
+    assert await ids(node, "ready") == [3]
+    await ask(node, "DELETE", JOBS)
+    code, _, errors = await shell(node, "message retry dead --task mail --yes")
+    assert (code, "1 failed" in errors) == (1, True)
+
+
+@pytest.fixture
+def small_steps(monkeypatch):
+    monkeypatch.setattr(matching, "LIMIT_MAX", 2)
+    monkeypatch.setattr(matching, "MATCHES_MAX", 2)
+
+
+async def test_matching_change_continues_and_skips_messages_sent_after_the_count(node, small_steps, monkeypatch):
+    await send(node, "jobs", *[call("sync")] * 5)
+    path = f"{PAGE}?task=sync"
+    page = await Visitor(node).send(path, {"do": "delete-matching"})
+    assert "delete 5 messages?" in page.text
+    await send(node, "jobs", call("sync"))
+    monkeypatch.setattr(selection_by_filter, "WORK_S", 0)
+    for text in ("Deleted 2 messages so far", "Deleted 4 messages so far", "Deleted 5 messages."):
+        page = await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))
+        assert text in page.text
+    assert await ids(node, "all") == [6]
+    changes = (await ask(node, "GET", "/v1/audit"))["changes"]
+    assert sum(each["times"] for each in changes if each["what"] == "delete matching") == 3
+
+
+async def test_matching_retry_does_not_repeat_a_message_that_fails_again(node, small_steps):
+    await fail(node, *[call("sync")] * 3, delay_ms=HOUR_MS)
+    params = {"state": "retrying"}
+    first = await ask(node, "POST", f"{JOBS}/retry-matching", params)
+    node.client.pass_time(1)
+    await ask(node, "POST", f"{JOBS}/nack", {"receipts": await receipts(node, "jobs"), "delay_ms": HOUR_MS})
+    second = await ask(node, "POST", f"{JOBS}/retry-matching", params | {"cursor": first["cursor"]})
+    assert (first["messages"], second["messages"], second["cursor"]) == ({"retrying": 2}, {"retrying": 1}, None)
+    assert (await ask(node, "POST", f"{JOBS}/retry-matching", {"cursor": "7"})).status == 400
+
+
+async def test_retry_of_one_message_ends_its_backoff_but_no_other_delay(node, shell):
+    await stage(node)
+    assert [(await shell(node, f"message retry jobs {number}"))[0] for number in (2, 5)] == [0, 1]
+    assert await ids(node, "ready") == [2, 6]
+    for wrong in ("jobs", "jobs 2 --task sync", "jobs 2 --dry-run", "jobs --task= --yes"):
+        assert (await shell(node, f"message delete {wrong}"))[0] == 2, wrong
+
+
+async def test_task_that_is_rare_is_on_the_first_page(node, monkeypatch):
+    monkeypatch.setattr(route, "QUERIES_MAX", 1)
+    monkeypatch.setattr("trimaran.api.console.queue.SEARCH_S", 60)
+    await send(node, "jobs", call("rare"))
+    for _ in range(3):
+        await send(node, "jobs", *[call("common")] * 500)
+    assert "rare ()" in (await Visitor(node).get(f"{PAGE}?task=rare")).text
+
+
+async def test_task_and_retry_scans_cost_the_same_in_any_backlog(monkeypatch):
+    monkeypatch.setattr(browse, "SCAN_COST_MAX", 20)
+    client = FakeClient()
+    client.store = store = at_level(Counted())
+    async with gateway(client) as node:
+        await ask(node, "PUT", JOBS, {"delay_ms": HOUR_MS})
+        costs = []
+        for _ in range(2):
+            for _ in range(30):
+                client._apply(Send("jobs", 1), encode_block([(call("mail").encode(), b"")]))
+            store.reads.clear()
+            for query in (
+                CountRetries("jobs"),
+                BrowseByState("jobs", "delayed", is_retrying=True),
+                BrowseByState("jobs", task="sync", dead_only=False),
+            ):
+                assert answer(store, query)[0].resume is not None
+            costs.append(store.reads.total())
+        assert costs[0] == costs[1]
+
+
+async def test_task_lists_fall_back_during_an_upgrade(shell):
+    client = FakeClient()
+    client.store = at_level(MemoryStore(), 11)
+    async with gateway(client) as node:
+        await ask(node, "PUT", JOBS, {})
+        await stage(node)
+        visitor = Visitor(node)
+        for path in (PAGE, f"{PAGE}?task=sync", f"{PAGE}?contains=sync", f"{PAGE}/messages/2", "/consumers"):
+            page = await visitor.get(path)
+            assert (page.status, "all that match" in page.text, "Retrying" in page.text) == (200, False, False)
+        _, output, errors = await shell(node, "message list jobs --task sync")
+        assert (output.count("sync("), "level 12" in errors) == (1, True)
+        for line in ("message list jobs --state retrying", "message delete jobs --task sync --yes"):
+            code, _, errors = await shell(node, line)
+            assert (code, "level 12" in errors) == (1, True)
+        assert (await ask(node, "GET", f"{JOBS}/browse?state=retrying&consistency=local")).status == 409
+        assert (await ask(node, "POST", f"{JOBS}/delete-matching", {})).status == 409
+        await visitor.send(PAGE, (await visitor.get(PAGE)).form(do="retry-now"))
+        client.pass_time(1)
+        assert await listed(node, "state=delayed") == [5]
+        assert max(map(level_of, client.asked)) <= 11
+
+
+def test_worker_groups_join_the_names_of_a_process_and_the_processes_of_a_name():
+    def consumer(queue, name, pid, host="a"):
+        return {"queue": queue, "consumer": name, "host": host, "pid": pid, "address": "::1", "key": "", "messages": []}
+
+    supervised = [consumer(queue, f"w{pid}", each) for queue in "xy" for pid in (2, 3) for each in (pid, 1)]
+    celery = [consumer(queue, f"c-{queue}", 4) for queue in "xy"]
+    others = [consumer("x", "", 5), consumer("x", "", 6), consumer("x", "w2", 2, "b"), consumer("x", "", 0, "")]
+    workers = group_by_worker([*supervised, *celery, *others])
+    assert [each.pids for each in workers] == [[1, 2, 3], [4], [5], [6], [2], []]
+    assert workers[0].queues == workers[1].queues == ["x", "y"]
+
+
+async def test_worker_is_one_row_and_its_key_note_is_for_readers_of_the_audit_log(locked):
+    make_granted_key(locked, "A" * 20, "secret", "admin:*")
+    make_granted_key(locked, "V" * 20, "secret", "viewer:*")
+    admin, viewer = (basic(letter * 20, "secret") for letter in "AV")
+    params = {"roles": ["consumer"], "queues": ["*"], "note": "mail workers"}
+    key = await ask(locked, "POST", "/v1/keys", params, Authorization=admin)
+    for queue in "abcdefgh":
+        await ask(locked, "PUT", f"/v1/queues/{queue}", {}, Authorization=admin)
+        headers = {"Authorization": basic(key["id"], key["secret"]), "Trimaran_Process": "7@shop-1"}
+        await ask(locked, "POST", f"/v1/queues/{queue}/receive", {"consumer": f"w-{queue}"}, **headers)
+    for reader in (admin, viewer):
+        page = await Visitor(locked, Authorization=reader).get("/consumers")
+        assert (page.tags.count("tr"), "mail workers" in page.text) == (2, reader == admin)

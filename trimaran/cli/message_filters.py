@@ -1,0 +1,92 @@
+"""The filters of `trimaran message`, and the changes of all messages that match them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Annotated, Any, Literal
+
+from cyclopts import Parameter
+
+from trimaran.api.responses import MatchingOut, Status
+from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.prompt import confirm
+from trimaran.storage.levels import LEVEL_MIN, TASK_LISTS_LEVEL
+
+State = Annotated[
+    Literal["all", "ready", "leased", "delayed", "retrying", "scheduled", "dead"] | None,
+    Parameter(help="Only this state. A delayed message is retrying after a failure, and otherwise scheduled."),
+]
+Task = Annotated[str | None, Parameter(help="Only messages of the task with this name.")]
+DryRun = Annotated[bool, Parameter(help="With --task or --state: count the messages, and change nothing.")]
+NEEDS_UPGRADE = f"needs cluster level {TASK_LISTS_LEVEL}. See: trimaran cluster upgrade"
+_PARTICIPLES = {"retry": "retried", "delete": "deleted"}
+
+
+def has_task_lists(client: Client) -> bool:
+    """Whether all nodes can select messages in any state by task, and by their kind of delay."""
+    return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN) >= TASK_LISTS_LEVEL
+
+
+def read_filters(message_id: int | None, state: str | None, task: str | None, *, dry_run: bool) -> dict[str, str]:
+    """Return the filters that are given instead of a message's id. Raises `UsageError`."""
+    filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
+    if (message_id is None) != bool(filters):
+        raise UsageError("give either a message's id, or select messages with --task or --state")
+    if dry_run and not filters:
+        raise UsageError("--dry-run needs --task or --state instead of a message's id")
+    if task == "":  # an unset variable in a script must not select all messages without a task
+        raise UsageError("--task is empty: give the task's name")
+    return filters
+
+
+def change_matching(
+    client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool, json: bool
+) -> int:
+    """Retry or delete all messages that match. Without `yes`, count them and ask first."""
+    if not has_task_lists(client):
+        raise CommandError(f"selecting messages to {action} {NEEDS_UPGRADE}")
+    path = path_of("queue", queue, f"{action}-matching")
+    params: dict[str, Any] = dict(filters)
+    done = Counter[str]()
+    failed = Counter[str]()
+    if not (yes or dry_run):
+        counted = Counter[str]()
+        for part in _parts(client, path, params | {"dry_run": True}):
+            counted.update(part["messages"])
+            params["last_id"] = part["last_id"]
+        if counted:
+            confirm(f"This will {action} {_describe(counted, queue)}.", yes=False)
+        else:
+            params["last_id"] = 0  # a message that begins to match now was not confirmed
+    try:
+        for part in _parts(client, path, params | {"dry_run": dry_run}):
+            done.update(part["messages"])
+            failed.update(part["failed"])
+    except (CommandError, KeyboardInterrupt):
+        if done and not dry_run:
+            print_stderr(f"{_PARTICIPLES[action]} at least {_describe(done, queue)}. Repeat the command for the rest")
+        raise
+    if json:
+        print_json({"queue": queue, "dry_run": dry_run, "messages": done, "failed": failed})
+    else:
+        print_line(f"{f'would {action}' if dry_run else _PARTICIPLES[action]} {_describe(done, queue)}")
+    for cause, count in failed.most_common():
+        print_stderr(f"trimaran: {count:,} failed: {printable(cause)}")
+    return Exit.FAILED if failed else Exit.DONE
+
+
+def _parts(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:
+    while True:
+        part = client.request("POST", path, params, returns=MatchingOut)
+        yield part
+        if part["cursor"] is None:
+            return
+        params = params | {"cursor": part["cursor"], "last_id": part["last_id"]}
+
+
+def _describe(counts: Counter[str], queue: str) -> str:
+    total = counts.total()
+    states = ", ".join(f"{count:,} {state}" for state, count in counts.most_common())
+    return f"{total:,} {'message' if total == 1 else 'messages'} of {printable(queue)}{f' ({states})' if total else ''}"
