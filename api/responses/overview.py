@@ -56,6 +56,9 @@ class FoundMessageOut(TypedDict):
     timestamp: str
     by: Literal["consumer", "content", "id", "key", "webhook_id"]
     excerpt: NotRequired[str]
+    task: NotRequired[str]
+    arguments: NotRequired[str]
+    retrying: NotRequired[bool]
 
 
 class SearchOut(TypedDict):
@@ -99,6 +102,8 @@ class HeldMessageOut(TypedDict):
     message_id: int
     since: str
     last_delivered: str
+    task: NotRequired[str]
+    arguments: NotRequired[str]
 
 
 class LiveConsumerOut(TypedDict):
@@ -109,6 +114,7 @@ class LiveConsumerOut(TypedDict):
     address: str
     key: str
     messages: list[HeldMessageOut]
+    key_note: NotRequired[str]
 
 
 class LiveConsumersOut(TypedDict):
@@ -126,7 +132,10 @@ class DeadSummaryOut(TypedDict):
 
 class SummaryOut(TypedDict):
     message_id: int
+    task: NotRequired[str]
+    arguments: NotRequired[str]
     state: Literal["dead", "delayed", "leased", "ready"]
+    retrying: NotRequired[bool]
     attempts: int
     timestamp: str
     due: NotRequired[str]

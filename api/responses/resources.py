@@ -72,6 +72,7 @@ class ResultsOut(TypedDict):
 
 
 class ListedOut(TypedDict):
+    arguments: NotRequired[str]
     attempts: int
     attribute_types: NotRequired[dict[str, str]]
     attributes: dict[str, str | int | float | bool]
@@ -87,13 +88,16 @@ class ListedOut(TypedDict):
     group: NotRequired[str]
     key: NotRequired[str]
     last_delivered: NotRequired[str]
+    last_error: NotRequired[str]
     message_id: int
     occurrence: NotRequired[str]
     priority: NotRequired[int]
     producer: NotRequired[str]
+    retrying: NotRequired[bool]
     routing_key: NotRequired[str]
     schedule: NotRequired[str]
     state: Literal["dead", "delayed", "leased", "ready"]
+    task: NotRequired[str]
     timestamp: str
     topic: NotRequired[str]
     topic_message_id: NotRequired[int]
@@ -295,6 +299,13 @@ class RedrivesOut(TypedDict):
 
 class RetriedNowOut(TypedDict):
     retried: int
+
+
+class MatchingOut(TypedDict):
+    messages: dict[str, int]
+    failed: dict[str, int]
+    last_id: int
+    cursor: str | None
 
 
 class PlacedOut(TypedDict):
