@@ -43,6 +43,7 @@ nav:
           - use/http.md
           - use/ordering.md
           - use/dead-letters.md
+          - use/inspecting.md
           - use/message-lifetime.md
           - use/transactions.md
           - use/lost-consumers.md

@@ -28,7 +28,7 @@ from trimaran.storage.rights import Right
 
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""
-SEARCH_S = 2.0
+SEARCH_S = 4.0
 """How long a page keeps scanning for messages that match its filters."""
 _FILTERS = ("state", "order", "reason_type", "source", "key")
 _STATE_TABS = ("all", "ready", "leased", "delayed", "retrying", "scheduled", "dead")

@@ -49,11 +49,7 @@ async def perform(visit: Visit, action: str) -> web.Response:
     """Start or continue the confirmed change. It leaves out the messages that were sent after the count."""
     progress = Progress(read_number(visit.form, "last_id"), visit.form.get("cursor") or None)
     filters = _filters(visit.form)
-    error = ""
-    try:
-        await _run(visit, action, filters, progress, WORK_S)
-    except ClusterError as failure:
-        error = failure.detail
+    error = await _change(visit, action, filters, progress)
     return await _render(visit, action, filters, progress, earlier=read_number(visit.form, "earlier"), error=error)
 
 
@@ -63,12 +59,23 @@ async def retry_all_now(visit: Visit) -> web.Response:
     if has_task_lists(visit.request, queue):
         progress = Progress()
         filters = {"state": "retrying"}
-        await _run(visit, "retry", filters, progress, WORK_S)
+        error = await _change(visit, "retry", filters, progress)
         if progress.failed or not progress.is_complete:
-            return await _render(visit, "retry", filters, progress)
+            return await _render(visit, "retry", filters, progress, error=error)
     else:
         await visit.call("POST", path_of(queue, "retry-now"))
     return visit.redirect(visit.request.path, "retried-now")
+
+
+async def _change(visit: Visit, action: str, filters: dict[str, Any], progress: Progress) -> str:
+    """Change messages for a limited time. Return the error of the cluster, if the change can continue after it."""
+    try:
+        await _run(visit, action, filters, progress, WORK_S)
+    except ClusterError as error:
+        if progress.last_id is None:
+            raise
+        return error.detail
+    return ""
 
 
 def _filters(given: Mapping[str, str]) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules.redrive import is_dead_letter
 
 SCAN_COST_MAX = 500
-"""Maximum timers, segments and rejected messages that one query reads: a few milliseconds."""
+"""Maximum timers and segments that one query reads: a few milliseconds."""
 TIMED_STATES = ("leased", "delayed")
 
 _Place = tuple[int, int]
@@ -58,8 +58,6 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
             last = resume[0], message.message_id
             if _matches_call(query, segment, call):
                 page.add(message, stored, call)
-            else:
-                cost += 1
     return page.outcome(total, None)
 
 
@@ -87,7 +85,6 @@ def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
             call = None
             if not is_nacked(segment):
                 _, call = page.read(Located(chunk_id, chunk, segment, chunk_id + position))
-                cost += 1
             count += is_retrying(segment, call)
             last = resume[0], chunk_id + position
     return RetryCount(count, None)

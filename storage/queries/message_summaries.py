@@ -23,7 +23,7 @@ from trimaran.storage.properties import decode_properties
 from trimaran.storage.queries import final_states
 from trimaran.storage.queries.messages import message_info
 from trimaran.storage.queries.summary import clock_ms
-from trimaran.storage.queries.task_arguments import format_arguments
+from trimaran.storage.queries.task_arguments import READ_CHARACTERS, format_arguments
 from trimaran.storage.queries.task_names import Call, find_call, nested, string
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules.redrive import is_dead_letter
@@ -32,8 +32,12 @@ from trimaran.storage.work.segments import waits_for_retry
 
 READ_BYTES_MAX = 1024 * 1024
 """Bytes of messages after which a query ends. A whole message is read to verify its checksum."""
-SUMMARY_BYTES = 8 * 1024
+MESSAGE_BYTES = 2 * 1024
+"""The fixed cost of reading a message, in bytes read."""
+SUMMARY_BYTES = 4 * 1024
 """The cost of a summary with a task, in bytes read."""
+FORMAT_FACTOR = 16
+"""A byte that may be formatted as an argument counts as this many bytes read."""
 EXCERPT_BYTES = 400
 ERROR_CHARACTERS_MAX = 400
 
@@ -77,7 +81,7 @@ class Page:
     def read(self, message: Located) -> tuple[StoredMessage, Call | None]:
         """Read a message, and find its call."""
         stored = message.read(self._state)
-        self.bytes_left -= stored.body_bytes
+        self.bytes_left -= MESSAGE_BYTES + stored.body_bytes
         return stored, find_call(stored.body)
 
     def add(self, message: Located, stored: StoredMessage, call: Call | None) -> None:
@@ -91,7 +95,7 @@ class Page:
                 is_dead_letter=is_dead_letter(self._queue, segment),
             )
             if call is not None:
-                self.bytes_left -= SUMMARY_BYTES
+                self.bytes_left -= SUMMARY_BYTES + FORMAT_FACTOR * min(stored.body_bytes, 2 * READ_CHARACTERS)
                 task.name = call.name
                 task.arguments = format_arguments(call)
                 error = error or ("" if task.is_dead_letter else _error_of_retry(call))

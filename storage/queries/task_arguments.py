@@ -13,7 +13,7 @@ import msgspec
 
 from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, nested, string
 
-READ_CHARACTERS = 1500
+READ_CHARACTERS = 1000
 """How much is read of the positional arguments, and of the keyword arguments."""
 VALUE_CHARACTERS_MAX = 100
 ARGUMENTS_CHARACTERS_MAX = 300

@@ -20,6 +20,7 @@ from trimaran.api.gateway.workers import group_by_worker
 from trimaran.api.native.messages import matching
 from trimaran.api.native.overview import browse as route
 from trimaran.cli.main import run
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.command import level_of
@@ -212,6 +213,17 @@ async def test_matching_change_continues_and_skips_messages_sent_after_the_count
     assert await ids(node, "all") == [6]
     changes = (await ask(node, "GET", "/v1/audit"))["changes"]
     assert sum(each["times"] for each in changes if each["what"] == "delete matching") == 3
+
+
+async def test_matching_change_that_is_interrupted_offers_to_continue(node):
+    await send(node, "jobs", call("sync"))
+    path = f"{PAGE}?task=sync"
+    page = await Visitor(node).send(path, {"do": "delete-matching"})
+    node.client.fails_with = ClusterError("unknown", "the leader is lost")
+    page = await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))
+    assert (page.status, "the leader is lost" in page.text) == (503, True)
+    node.client.fails_with = None
+    assert "Deleted 1 message." in (await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))).text
 
 
 async def test_matching_retry_does_not_repeat_a_message_that_fails_again(node, small_steps):

@@ -115,6 +115,8 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
         raise
     finally:
         _audit(request, params, done.total())
+    if not (done or failed):
+        request.pop(CHANGE, None)
     cursor = None if resume is None else f"{resume[0]}-{resume[1]}-{began_ms}"
     return respond(request, MatchingOut(dict(done), dict(failed), last_id or 0, cursor))
 

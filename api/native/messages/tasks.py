@@ -29,7 +29,8 @@ from trimaran.storage.queries.task_names import find_call
 
 SUMMARY_QUERIES_MAX = 20
 """The most queries for the summaries of one list. Each reads up to a megabyte, and later messages get no summary."""
-COUNT_QUERIES_MAX = 10
+COUNT_QUERIES_MAX = 4
+"""The most scans for a count of retries, which a page repeats with each update."""
 
 Summary = tuple[MessageSummary, TaskSummary]
 
@@ -46,14 +47,19 @@ def summaries_in(page: Browsed) -> Iterator[Summary]:
 
 
 async def read_summaries(
-    request: web.Request, queue: str, message_ids: list[int], *, is_local: bool = True
+    request: web.Request,
+    queue: str,
+    message_ids: list[int],
+    *,
+    is_local: bool = True,
+    queries_max: int = SUMMARY_QUERIES_MAX,
 ) -> dict[int, Summary]:
     """Return summaries by id, as far as they are available. The caller has checked that the key may read the queue."""
     found: dict[int, Summary] = {}
-    if not has_task_lists(request, queue):
+    if not (message_ids and has_task_lists(request, queue)):
         return found
     with suppress(ClusterError, Problem):  # the list is useful without them
-        for _ in range(SUMMARY_QUERIES_MAX):
+        for _ in range(queries_max):
             if not message_ids:
                 break
             wanted = SummarizeMessages(queue, message_ids[: SummarizeMessages.IDS_MAX])
@@ -79,7 +85,8 @@ async def add_tasks(
             message["arguments"] = format_arguments(call)
     delayed = {message["message_id"]: message for message in messages if message["state"] == "delayed"}
     is_local = request.query.get("consistency") == "local"
-    for message_id, (summary, task) in (await read_summaries(request, queue, list(delayed), is_local=is_local)).items():
+    summaries = await read_summaries(request, queue, list(delayed), is_local=is_local, queries_max=len(delayed))
+    for message_id, (summary, task) in summaries.items():
         if task.is_retrying:
             delayed[message_id]["retrying"] = True
             if summary.last_error:
