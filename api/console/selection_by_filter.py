@@ -88,7 +88,7 @@ async def _run(visit: Visit, action: str, params: dict[str, Any], progress: Prog
     deadline_s = time.monotonic() + duration_s
     while True:
         position = {"last_id": progress.last_id, "cursor": progress.cursor}
-        part = await visit.call("POST", path, params | position, returns=MatchingOut)
+        part = await visit.call("POST", path, params | position, returns=MatchingOut, part=progress.cursor or "")
         progress.messages.update(part["messages"])
         progress.failed.update(part["failed"])
         progress.last_id = part["last_id"]

@@ -150,7 +150,7 @@ class ListedOut(MessageOut):
     webhook_id: NotRequired[Annotated[str, describe("Its id in push requests, if push is on. Not in lists.")]]
     traceback: NotRequired[Annotated[str, describe("Of its latest failure, or of `dead.reason`. Not in lists.")]]
     task: NotRequired[Task]
-    arguments: NotRequired[Arguments]
+    task_arguments: NotRequired[Arguments]
     retrying: NotRequired[Retrying]
     last_error: NotRequired[Annotated[str, describe("The failure after which it waits for a retry.")]]
 

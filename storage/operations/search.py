@@ -171,6 +171,9 @@ class TaskSummary(msgspec.Struct, array_like=True):
     is_nacked: bool = False
     """Whether a nack has delayed it. Celery, dramatiq and taskiq retry with a delayed send instead."""
     is_dead_letter: bool = False
+    sent_ms: int = 0
+    last_ms: int = 0
+    """Its arrival and its last delivery. These are compared with `RetriedNow.now_ms`, so they stay in cluster time."""
 
 
 class BrowsedWithTasks(Browsed, frozen=True, tag=230):
@@ -179,7 +182,6 @@ class BrowsedWithTasks(Browsed, frozen=True, tag=230):
     tasks: list[TaskSummary]
     last_id: int
     """The highest id that the queue has assigned."""
-    now_ms: Instant
 
 
 class WaitingConsumer(msgspec.Struct, array_like=True):

@@ -22,7 +22,6 @@ from trimaran.storage.operations.search import (
 from trimaran.storage.properties import decode_properties
 from trimaran.storage.queries import final_states
 from trimaran.storage.queries.messages import message_info
-from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.queries.task_arguments import READ_CHARACTERS, format_arguments
 from trimaran.storage.queries.task_names import Call, find_call, nested, string
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
@@ -93,6 +92,8 @@ class Page:
                 is_retrying=is_retrying(segment, call),
                 is_nacked=is_nacked(segment),
                 is_dead_letter=is_dead_letter(self._queue, segment),
+                sent_ms=chunk.sent_ms,
+                last_ms=segment.last_ms,
             )
             if call is not None:
                 self.bytes_left -= SUMMARY_BYTES + FORMAT_FACTOR * min(stored.body_bytes, 2 * READ_CHARACTERS)
@@ -108,7 +109,7 @@ class Page:
         if not self._has_tasks:
             return Browsed(self.messages, total, resume)
         last_id = self._queue.next_id - 1
-        return BrowsedWithTasks(self.messages, total, resume, self._tasks, last_id, clock_ms(self._state))
+        return BrowsedWithTasks(self.messages, total, resume, self._tasks, last_id)
 
     def _last_error(self, message: Located) -> str:
         segment = message.segment

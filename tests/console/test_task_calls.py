@@ -33,7 +33,7 @@ def cluster():
 
 def rows(cluster, query=""):
     found = cluster.request("GET", f"/v1/queues/{QUEUE}/browse?order=oldest&{query}")["messages"]
-    return [f"{each['task']}({each['arguments']})" for each in found]
+    return [f"{each['task']}({each['task_arguments']})" for each in found]
 
 
 def test_task_call_of_a_trimaran_task(cluster):
@@ -46,7 +46,7 @@ def test_task_call_of_a_trimaran_task(cluster):
     app.client.close()
     assert rows(cluster) == ['charge(order=7, name="Zoë")']
     (listed,) = cluster.request("GET", f"/v1/queues/{QUEUE}/messages")["messages"]
-    assert (listed["task"], listed["arguments"]) == ("charge", 'order=7, name="Zoë"')
+    assert (listed["task"], listed["task_arguments"]) == ("charge", 'order=7, name="Zoë"')
 
 
 @pytest.mark.parametrize("scheme", ["trimaran://", "sqs://any:any@"])

@@ -226,6 +226,14 @@ async def test_matching_change_that_is_interrupted_offers_to_continue(node):
     assert "Deleted 1 message." in (await Visitor(node).send(path, page.form(do="delete-matching-confirmed"))).text
 
 
+async def test_matching_change_that_is_repeated_with_its_key_spares_newer_messages(node):
+    for deleted in ({"ready": 1}, {}):
+        await send(node, "jobs", call("sync"))
+        assert (await ask(node, "POST", f"{JOBS}/delete-matching", {}, Idempotency_Key="k"))["messages"] == deleted
+        node.client.pass_time(1)
+    assert await ids(node, "all") == [2]
+
+
 async def test_matching_retry_does_not_repeat_a_message_that_fails_again(node, small_steps):
     await fail(node, *[call("sync")] * 3, delay_ms=HOUR_MS)
     params = {"state": "retrying"}

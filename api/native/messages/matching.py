@@ -22,13 +22,13 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, read_either, respond
 from trimaran.api.native.messages.tasks import Summary, summaries_in
 from trimaran.api.native.overview.browse import LIMIT_MAX, QUERIES_MAX, StateFilter, selecting_query
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.redrive import RetryDeadLetter
 from trimaran.storage.operations.retries import RetryNow
-from trimaran.storage.operations.search import BrowsedWithTasks
+from trimaran.storage.operations.search import BrowsedWithTasks, TaskSummary
 from trimaran.storage.rights import Right
 
 MATCHES_MAX = 1000
@@ -80,10 +80,14 @@ async def delete_matching(request: web.Request) -> web.Response:
 
 async def _change_matching(request: web.Request, action: _Action) -> web.Response:
     params = await read_either(request, MatchingIn, MatchingIn)
-    if params.dry_run:
-        request.pop(CHANGE, None)  # a dry run changes nothing, so it is not audited
     wanted = selecting_query(request, params.state, params.task, params.reason_type, params.source, dead_only=False)
     after_ms, after_id, began_ms = _read_cursor(params.cursor)
+    if params.dry_run:
+        request.pop(CHANGE, None)  # a dry run changes nothing, so it is not audited
+    else:
+        # Only this empty operation has the idempotency key. A repeated request gets the same time, and continues.
+        now_ms = (await submit(request, RetryNow(wanted.queue, []))).outcome.now_ms
+        began_ms = began_ms or now_ms
     resume: tuple[int, int] | None = after_ms, after_id
     last_id = params.last_id
     done = Counter[str]()
@@ -93,16 +97,17 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
             if resume is None or done.total() + failed.total() >= MATCHES_MAX:
                 break
             scan = replace(wanted, oldest_first=True, after_ms=resume[0], after_id=resume[1], limit=LIMIT_MAX)
-            page = (await submit(request, scan, is_counted=number > 0)).outcome
+            page = (await submit(request, scan, is_counted=number > 0 or not params.dry_run)).outcome
             assert isinstance(page, BrowsedWithTasks), "the query needs the level that has this outcome"
             last_id = page.last_id if last_id is None else last_id
-            began_ms = began_ms or page.now_ms
             resume = page.resume
             if resume is not None and not resume[0] and resume[1] >= last_id:
                 resume = None  # a scan by id has reached the newer messages
             matches = [each for each in summaries_in(page) if each[0].info.message_id <= last_id]
+            if not params.dry_run:
+                matches = [each for each in matches if not _is_newer(each[1], action, began_ms)]
             if action == "retry":
-                matches = [each for each in matches if _can_retry(each, params.state, began_ms)]
+                matches = [each for each in matches if _can_retry(each, params.state)]
             if params.dry_run:
                 done.update(map(_state_of, matches))
             else:
@@ -139,9 +144,12 @@ def _state_of(summary: Summary) -> str:
     return message.info.state
 
 
-def _can_retry(summary: Summary, state_filter: str, began_ms: int) -> bool:
-    if summary[0].info.last_ms > began_ms:
-        return False  # It was delivered meanwhile. A message that keeps failing must not use up its attempts.
+def _is_newer(task: TaskSummary, action: _Action, began_ms: int) -> bool:
+    """Whether a message has arrived since the change began, or was retried. Further retries would use its attempts."""
+    return task.sent_ms > began_ms or (action == "retry" and task.last_ms > began_ms)
+
+
+def _can_retry(summary: Summary, state_filter: str) -> bool:
     state = _state_of(summary)
     return state in ("retrying", "dead") or (state == "scheduled" and state_filter != "all")
 
@@ -181,6 +189,6 @@ def _audit(request: web.Request, params: MatchingIn, count: int) -> None:
 
 _QUEUE = "/v1/queues/{queue}"
 ROUTES = (
-    Route("POST", f"{_QUEUE}/retry-matching", retry_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}),
-    Route("POST", f"{_QUEUE}/delete-matching", delete_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}),
+    Route("POST", f"{_QUEUE}/retry-matching", retry_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}, [KEY]),
+    Route("POST", f"{_QUEUE}/delete-matching", delete_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}, [KEY]),
 )

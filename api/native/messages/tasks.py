@@ -82,7 +82,7 @@ async def add_tasks(
             await time_slice.wait_for_next()
         if (call := find_call(stored.body)) is not None:
             message["task"] = call.name
-            message["arguments"] = format_arguments(call)
+            message["task_arguments"] = format_arguments(call)
     delayed = {message["message_id"]: message for message in messages if message["state"] == "delayed"}
     is_local = request.query.get("consistency") == "local"
     summaries = await read_summaries(request, queue, list(delayed), is_local=is_local, queries_max=len(delayed))

@@ -50,7 +50,7 @@ class SummaryOut(msgspec.Struct, kw_only=True):
 
     message_id: Id
     task: Task | UnsetType = UNSET
-    arguments: Arguments | UnsetType = UNSET
+    task_arguments: Arguments | UnsetType = UNSET
     state: State
     retrying: Retrying | UnsetType = UNSET
     attempts: Count
@@ -99,15 +99,15 @@ def selecting_query(
 
 async def browse_messages(request: web.Request) -> web.Response:
     """List summaries of messages, newest first. Leased and delayed messages are listed by due time, soonest first."""
-    params = request.query
     state = choice(request, "state", *get_args(StateFilter))
-    after_ms, after_id = _read_cursor(params.get("cursor", "0-0"))
+    after_ms, after_id = _read_cursor(request.query.get("cursor", "0-0"))
     limit = integer(request, "limit", LIMIT_DEFAULT, 1, LIMIT_MAX)
     dead_only = choice(request, "dead_only", "true", "false") == "true"
     oldest_first = choice(request, "order", "newest", "oldest") == "oldest"
-    wanted = selecting_query(
-        request, state, params.get("task"), params.get("reason_type"), params.get("source", ""), dead_only=dead_only
-    )
+    task = request.query.get("task")
+    reason_type = request.query.get("reason_type")
+    source = request.query.get("source", "")
+    wanted = selecting_query(request, state, task, reason_type, source, dead_only=dead_only)
     wanted = msgspec.structs.replace(
         wanted, oldest_first=oldest_first, after_ms=after_ms, after_id=after_id, limit=limit
     )
@@ -140,7 +140,7 @@ def _summary(found: MessageSummary, task: TaskSummary) -> SummaryOut:
     out = SummaryOut(
         message_id=info.message_id,
         task=task.name or UNSET,
-        arguments=task.arguments if task.name else UNSET,
+        task_arguments=task.arguments if task.name else UNSET,
         retrying=task.is_retrying or UNSET,
         state=info.state,  # type: ignore[arg-type]
         attempts=info.attempts,

@@ -47,7 +47,7 @@ class HeldMessageOut(msgspec.Struct):
     since: Annotated[Time, describe("When it was received.")]
     last_delivered: Annotated[Time, describe("The value with which to release it.")]
     task: Task | UnsetType = UNSET
-    arguments: Arguments | UnsetType = UNSET
+    task_arguments: Arguments | UnsetType = UNSET
 
 
 class LiveConsumerOut(msgspec.Struct):
@@ -124,7 +124,7 @@ async def _add_tasks(request: web.Request, consumers: list[LiveConsumerOut]) -> 
             read_bytes += summary.body_bytes
             if task.name:
                 messages[message_id].task = task.name
-                messages[message_id].arguments = task.arguments
+                messages[message_id].task_arguments = task.arguments
         if read_bytes > TASK_BYTES_MAX:
             return
 

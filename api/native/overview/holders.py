@@ -30,7 +30,7 @@ class HolderOut(msgspec.Struct):
     until: Annotated[Time, describe("When its next lease expires.")]
     address: Annotated[str, describe("The address of the client with the oldest lease; empty if unknown.")]
     task: Task | UnsetType = UNSET
-    arguments: Arguments | UnsetType = UNSET
+    task_arguments: Arguments | UnsetType = UNSET
 
 
 class HoldersOut(msgspec.Struct):
@@ -77,7 +77,7 @@ async def list_holders(request: web.Request) -> web.Response:
         holder = HolderOut(each.consumer, each.leased, each.message_id, *times, address)
         if each.message_id in summaries and (task := summaries[each.message_id][1]).name:
             holder.task = task.name
-            holder.arguments = task.arguments
+            holder.task_arguments = task.arguments
         holders.append(holder)
     return respond(request, HoldersOut(holders, found.more), headers=headers)
 

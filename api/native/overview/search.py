@@ -58,7 +58,7 @@ class FoundMessageOut(msgspec.Struct):
     ]
     excerpt: Annotated[str, describe("The content around the match.")] | UnsetType = UNSET
     task: Task | UnsetType = UNSET
-    arguments: Arguments | UnsetType = UNSET
+    task_arguments: Arguments | UnsetType = UNSET
     retrying: Retrying | UnsetType = UNSET
 
 
@@ -105,7 +105,7 @@ async def _add_tasks(request: web.Request, messages: list[FoundMessageOut]) -> N
             if message.message_id in summaries:
                 _, task = summaries[message.message_id]
                 message.task = task.name or UNSET
-                message.arguments = task.arguments if task.name else UNSET
+                message.task_arguments = task.arguments if task.name else UNSET
                 message.retrying = task.is_retrying or UNSET
 
 

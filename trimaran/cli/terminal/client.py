@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from functools import partial
 from typing import Any, TypeVar, cast, overload
 from urllib.parse import quote, unquote
 
@@ -173,7 +172,7 @@ class Client:
             yield
         except errors.APIError as error:
             refused = Refused(error.status, error.problem, path, method, content)
-            refused.get = partial(self.request, "GET", returns=dict)
+            refused.get = lambda listing: self.request("GET", listing, returns=dict)
             raise refused from error
         except errors.Unavailable as error:
             reasons = "\n".join(f"{url}: {reason}" for url, reason in error.failures.items())

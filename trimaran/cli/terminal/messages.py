@@ -40,7 +40,7 @@ def describe_sent(message: SentMessageOut, queue: str) -> str:
 
 def describe_call(message: ListedOut | HeldMessageOut | FoundMessageOut) -> str:
     """Return a message's task with its arguments, or an empty string if it calls none."""
-    return printable(f"{message['task']}({message['arguments']})") if "task" in message else ""
+    return printable(f"{message['task']}({message['task_arguments']})") if "task" in message else ""
 
 
 def show_message(message: ListedOut | DeliveredOut, *, with_body: bool = True) -> None:
