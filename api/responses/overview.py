@@ -57,7 +57,7 @@ class FoundMessageOut(TypedDict):
     by: Literal["consumer", "content", "id", "key", "webhook_id"]
     excerpt: NotRequired[str]
     task: NotRequired[str]
-    arguments: NotRequired[str]
+    task_arguments: NotRequired[str]
     retrying: NotRequired[bool]
 
 
@@ -103,7 +103,7 @@ class HeldMessageOut(TypedDict):
     since: str
     last_delivered: str
     task: NotRequired[str]
-    arguments: NotRequired[str]
+    task_arguments: NotRequired[str]
 
 
 class LiveConsumerOut(TypedDict):
@@ -133,7 +133,7 @@ class DeadSummaryOut(TypedDict):
 class SummaryOut(TypedDict):
     message_id: int
     task: NotRequired[str]
-    arguments: NotRequired[str]
+    task_arguments: NotRequired[str]
     state: Literal["dead", "delayed", "leased", "ready"]
     retrying: NotRequired[bool]
     attempts: int

@@ -72,7 +72,6 @@ class ResultsOut(TypedDict):
 
 
 class ListedOut(TypedDict):
-    arguments: NotRequired[str]
     attempts: int
     attribute_types: NotRequired[dict[str, str]]
     attributes: dict[str, str | int | float | bool]
@@ -98,6 +97,7 @@ class ListedOut(TypedDict):
     schedule: NotRequired[str]
     state: Literal["dead", "delayed", "leased", "ready"]
     task: NotRequired[str]
+    task_arguments: NotRequired[str]
     timestamp: str
     topic: NotRequired[str]
     topic_message_id: NotRequired[int]
