@@ -24,8 +24,8 @@ DATES = {
     *(f"Schedule.{name}_ms" for name in ("next", "after", "resumed", "skipped", "last", "missed")),
 }
 """Fields that hold calendar time already."""
-FOR_GATEWAYS = {"RetriedNow.now_ms"}
-"""Cluster time that no client sees, because the gateway passes it back to the cluster."""
+FOR_GATEWAYS = {"RetriedNow.now_ms", "TaskSummary.sent_ms", "TaskSummary.last_ms"}
+"""Cluster time that no client sees, because the gateway only compares it or passes it back to the cluster."""
 
 
 def structs_in(hint):
