@@ -58,6 +58,9 @@ class FoundMessageOut(TypedDict):
     timestamp: str
     by: Literal["consumer", "content", "id", "key", "webhook_id"]
     excerpt: NotRequired[str]
+    task: NotRequired[str]
+    task_arguments: NotRequired[str]
+    retrying: NotRequired[bool]
 
 
 class SearchOut(TypedDict):
@@ -101,6 +104,8 @@ class HeldMessageOut(TypedDict):
     message_id: int
     since: str
     last_delivered: str
+    task: NotRequired[str]
+    task_arguments: NotRequired[str]
 
 
 class LiveConsumerOut(TypedDict):
@@ -111,6 +116,7 @@ class LiveConsumerOut(TypedDict):
     address: str
     key: str
     messages: list[HeldMessageOut]
+    key_note: NotRequired[str]
 
 
 class LiveConsumersOut(TypedDict):
@@ -128,7 +134,10 @@ class DeadSummaryOut(TypedDict):
 
 class SummaryOut(TypedDict):
     message_id: int
+    task: NotRequired[str]
+    task_arguments: NotRequired[str]
     state: Literal["dead", "delayed", "leased", "ready"]
+    retrying: NotRequired[bool]
     attempts: int
     timestamp: str
     due: NotRequired[str]
