@@ -123,6 +123,13 @@ NATIVE: dict[str, list[Any]] = {
         workflow,
         once("POST /v1/queues/jobs/workflows/w/cancel"),
     ],
+    "matching messages": [
+        messages,
+        never("POST /v1/queues/jobs/retry-matching", {"dry_run": True}),
+        once("POST /v1/queues/jobs/retry-matching", {"state": "retrying"}),
+        never("POST /v1/queues/jobs/delete-matching", {"task": "unknown"}),
+        once("POST /v1/queues/jobs/delete-matching", {"state": "ready"}),
+    ],
     "topics": [
         once("PUT /v1/topics/t", {}),
         once("PUT /v1/topics/t", {"labels": {"a": "b"}}),

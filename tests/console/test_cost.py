@@ -97,7 +97,7 @@ async def test_pages_do_not_iterate_over_all_queues(recorded: Recorded, monkeypa
     recorded.node.tables.offer(Queues(waiting))
     monkeypatch.setattr(queue_table, "REUSE_FACTOR", 1_000_000)
     monkeypatch.setattr(flow_history, "_SUMS", None)  # the sums of all queues may be read only to sort by rate
-    monkeypatch.setattr(problems, "_backlog", worded := Mock(wraps=problems._backlog))
+    monkeypatch.setattr(problems, "backlog", worded := Mock(wraps=problems.backlog))
     for path in ("/queues", "/queues?name=q1&down=1", "/queues/jobs", "/dead-letters", "/search?text=q"):
         touched.clear()
         assert (await Visitor(recorded.node).get(path)).status == 200
