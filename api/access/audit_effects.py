@@ -9,8 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from trimaran.api.access.audit_details import READ_TIMEOUT_MS
-from trimaran.api.access.sealing import SealFile
-from trimaran.api.push.endpoints import open_endpoint
+from trimaran.api.access.sealing import SealError, SealFile, push_subject
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.access_keys import AccessKeyEdited
@@ -66,7 +65,7 @@ async def is_redundant(client: ShardRouter, seal_file: SealFile, operation: Oper
     """Whether a resource is already as a command would leave it. False if the command's outcome will say so."""
     try:
         return await _compare(client, seal_file, operation)
-    except (ClusterError, _UnreadableError):
+    except (ClusterError, SealError, _UnreadableError):
         return False
 
 
@@ -114,8 +113,9 @@ async def _has_target(
         return False
     if replace(put.settings, endpoint=old.settings.endpoint) != old.settings:
         return False
-    endpoint = open_endpoint(seal_file, old)
-    return endpoint is not None and endpoint == open_endpoint(seal_file, replace(old, settings=put.settings))
+    sealer = seal_file.sealer()
+    subject = push_subject(queue)
+    return sealer.open(subject, old.settings.endpoint) == sealer.open(subject, put.settings.endpoint)
 
 
 async def _has_http_subscription(client: ShardRouter, seal_file: SealFile, put: PutHttpSubscription) -> bool:

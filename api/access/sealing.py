@@ -205,3 +205,8 @@ def make(path: Path) -> bool:
     Replacing an existing seal key would make all access keys unusable.
     """
     return write_atomically(path, seal_file.encode([secrets.token_bytes(KEY_BYTES)]), replace=False)
+
+
+def push_subject(queue: str) -> str:
+    """Return the id to which the sealed endpoint of a queue's push target is bound."""
+    return f"push {queue}"

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import msgspec
 from yarl import URL
 
-from trimaran.api.access.sealing import SealError, SealFile
+from trimaran.api.access.sealing import SealError, SealFile, push_subject
 from trimaran.storage.records.push import PushTarget
 
 URL_CHARACTERS_MAX = 2048
@@ -69,20 +69,15 @@ class Endpoint(msgspec.Struct, frozen=True, omit_defaults=True):
         return _CREDENTIALS.sub(rf"\1\2{MASK}@", self.url)
 
 
-def subject_of(queue: str) -> str:
-    """Return the id to which the sealed endpoint of a queue's target is bound."""
-    return f"push {queue}"
-
-
 def seal_endpoint(seal_file: SealFile, queue: str, endpoint: Endpoint) -> bytes:
     """Encrypt an endpoint for the target of `queue`. Raises `SealError`."""
-    return seal_file.sealer().seal(subject_of(queue), msgspec.json.encode(endpoint).decode())
+    return seal_file.sealer().seal(push_subject(queue), msgspec.json.encode(endpoint).decode())
 
 
 def open_endpoint(seal_file: SealFile, target: PushTarget) -> Endpoint | None:
     """Decrypt a target's endpoint. Return None if this node lacks the seal key that encrypted it."""
     try:
-        text = seal_file.sealer().open(subject_of(target.queue), target.settings.endpoint)
+        text = seal_file.sealer().open(push_subject(target.queue), target.settings.endpoint)
     except SealError:
         return None
     return msgspec.json.decode(text, type=Endpoint)

@@ -126,7 +126,7 @@ NATIVE: dict[str, list[Any]] = {
     "matching messages": [
         messages,
         never("POST /v1/queues/jobs/retry-matching", {"dry_run": True}),
-        once("POST /v1/queues/jobs/retry-matching", {"state": "retrying"}),
+        once("POST /v1/queues/jobs/retry-matching", {"state": "dead"}),
         never("POST /v1/queues/jobs/delete-matching", {"task": "unknown"}),
         once("POST /v1/queues/jobs/delete-matching", {"state": "ready"}),
     ],

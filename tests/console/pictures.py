@@ -43,6 +43,7 @@ PICTURES = {
     "overview": ("?span=2h", "light"),
     "flow": ("/queues/orders/flow?span=2h", "dark"),
     "messages": ("/queues/payments-dead", "light"),
+    "tasks": ("/queues/crm", "light"),
     "message": ("/queues/payments-dead/messages/1", "dark"),
     "dead-letters": ("/dead-letters/payments-dead", "light"),
 }

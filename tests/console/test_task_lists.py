@@ -139,7 +139,7 @@ async def test_retry_all_now_is_offered_with_the_count_and_leaves_scheduled_work
     visitor = Visitor(node)
     page = await visitor.get(PAGE)
     assert "delayed 3 of these, retrying 2" in page.text
-    assert ("sync (n=2) ConnectionError: refused 2 retrying" in page.text, "(n=5) 5 delayed" in page.text) == (
+    assert ("sync (n=2) ConnectionError: refused 2 retrying" in page.text, "(n=5) 5 scheduled" in page.text) == (
         True,
         True,
     )

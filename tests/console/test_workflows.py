@@ -155,7 +155,10 @@ async def test_workflow_steps_are_paged_alike_in_the_console_and_the_command(mon
         page = await visitor.get(HERE)
         assert "2 get succeeded fetch / 1 3 get dead fetch-dead / 1 Next" in page.text
         assert ("/queues/fetch/messages/1" in links(page), "?start=4" in page.source) == (True, True)
-        assert "fetch-dead / 2 5 waiting images ← First page Properties" in (await visitor.get(f"{HERE}?start=4")).text
+        assert (
+            "fetch-dead / 2 5 unnamed step waiting images ← First page Properties"
+            in (await visitor.get(f"{HERE}?start=4")).text
+        )
         url = f"http://127.0.0.1:{visitor.node.port}"
         assert await asyncio.to_thread(run, ["workflows", "steps", "w:images", "--start", "1", "--url", url]) == 0
         output = capsys.readouterr()

@@ -9,7 +9,7 @@ Each function starts an incident and returns its queue's name. It is reported af
 
 from __future__ import annotations
 
-import asyncio
+import math
 import threading
 import time
 import urllib.request
@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from tests.waiting import eventually_blocking
+from tests.waiting import eventually, eventually_blocking
 from trimaran.client.background import in_background
 from trimaran.tasks import App, RetryLater, current_task
 from trimaran.testing import InMemoryCluster, TestClient
@@ -86,8 +86,7 @@ class Stage:
 
         @app.task(name="encode_video", queue="videos", timeout=7200)
         async def encode_video(ends_s: float) -> None:
-            while self.elapsed_s < ends_s and not self.repaired.is_set():  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+            await eventually(lambda: self.elapsed_s >= ends_s or self.repaired.is_set(), timeout_s=math.inf)
 
         return app
 

@@ -117,7 +117,7 @@ def test_incidents_are_reported_and_healthy_patterns_are_not():
         ("orders", "queue-waits", "all its leases are old"),
         ("orders", "queue-waits", "restart it"),
         ("images", "queue-waits", "Start more consumers"),
-        ("statements", "queue-waits", "trimaran queues set statements age_warning="),
+        ("statements", "queue-waits", "raise the queue's age_warning"),
         ("scans", "message-overdue", "it has failed 14 times, and is now held by"),
         ("shop", "message-overdue", "times, and is delayed until"),
         ("shop", "message-overdue", "trimaran queues retry-now shop"),

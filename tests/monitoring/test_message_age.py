@@ -152,7 +152,7 @@ def test_overdue_message_fails_only_a_strict_doctor_and_its_advice_silences_ever
 
     assert [run(["doctor", "--url", url, *flags]) for flags in ([], ["--strict"])] == [0, 1]
     assert is_shown() == [True, True]
-    command = stage.problems()["q", "message-overdue"]["remedy"].rpartition("trimaran ")[2].rstrip(".")
-    assert run([*command.split(), "--url", url]) == 0
+    assert "age_warning" in stage.problems()["q", "message-overdue"]["remedy"]
+    assert run(["queues", "set", "q", "age_warning=12h", "--url", url]) == 0
     assert run(["doctor", "--strict", "--url", url]) == 0
     assert is_shown() == [False, False]

@@ -20,9 +20,8 @@ from contextlib import suppress
 
 import structlog
 
-from trimaran.api.access.sealing import Sealer, SealError, SealFile, sealed_with
+from trimaran.api.access.sealing import Sealer, SealError, SealFile, push_subject, sealed_with
 from trimaran.api.access.signing import certificate_path
-from trimaran.api.push.endpoints import subject_of
 from trimaran.api.push.stored_targets import all_pages
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
@@ -144,7 +143,7 @@ class KeyRotation:
         for info in await all_pages(lambda after: self._submit(ListPushTargets(after))):
             queue = info.target.queue
             old = info.target.settings.endpoint
-            if new := sealer.reseal(subject_of(queue), old):
+            if new := sealer.reseal(push_subject(queue), old):
                 found.append(ResealPushTarget(queue, old, new))
         return found
 

@@ -38,7 +38,7 @@ def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
     is_slowed = related is not None and related.code == "push-slowed"
     if related and is_slowed:
         cause = "the endpoint of its push target accepts them too slowly"
-        remedy = f"{related.remedy} {_if_intended('the wait', name)}"
+        remedy = f"{related.remedy} {_if_intended('the wait')}"
         command = f"trimaran push show {name}"
     elif related and queue.leased and not queue.settings.paused:
         cause = "all its leases are old, so its consumers may hang"
@@ -46,7 +46,7 @@ def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
         command = related.command
     else:
         cause, remedy, command = _backlog_advice(queue)
-        remedy = f"{remedy} {_if_intended('the wait', name)}"
+        remedy = f"{remedy} {_if_intended('the wait')}"
     what = f"{queue.ready:,} {'message is' if queue.ready == 1 else 'messages are'} waiting in {name}: {cause}"
     found = Finding("queue-waits", "warning", what, remedy, command, queue=name, since_ms=queue.oldest_ms)
     return SlowedBacklog(*astuple(found)) if is_slowed else found
@@ -80,8 +80,8 @@ def _count_leased(queue: QueueInfo) -> str:
     return f"{queue.leased:,} {'is' if queue.leased == 1 else 'are'} leased"
 
 
-def _if_intended(subject: str, queue: str, setting: str = "age_warning") -> str:
-    return f"If {subject} is intended, allow more time, as in: trimaran queues set {queue} {setting}=12h."
+def _if_intended(subject: str, setting: str = "age_warning") -> str:
+    return f"If {subject} is intended, raise the queue's {setting}."
 
 
 def overdue_message(queue: str, message: StuckMessage) -> Finding:
@@ -93,10 +93,10 @@ def overdue_message(queue: str, message: StuckMessage) -> Finding:
             "Its history shows the errors; if its leases expire, the consumer crashes or needs a longer lease. "
             f"Fix the cause, and then end the retry delays: trimaran queues retry-now {queue}. "
         )
-        remedy += _if_intended("retrying for so long", queue)
+        remedy += _if_intended("retrying for so long")
     elif message.state == "leased":
         cause = f"it had to wait, and {_present_state(message)}"
-        remedy = "Start more consumers, so that messages wait less. " + _if_intended("the wait", queue)
+        remedy = "Start more consumers, so that messages wait less. " + _if_intended("the wait")
         command = f"trimaran consumers live {queue}"
     else:
         cause = f"a consumer has handed it back, and it {_present_state(message)}"
@@ -104,7 +104,7 @@ def overdue_message(queue: str, message: StuckMessage) -> Finding:
             "Its history shows why. Workers hand back a task that they do not know or cannot start, so check that a "
             "worker with this task is running. "
         )
-        remedy += _if_intended("the wait", queue)
+        remedy += _if_intended("the wait")
     what = f"Message {message.message_id} of {queue} is overdue: {cause}"
     return StuckFinding(
         "message-overdue", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id
@@ -130,7 +130,7 @@ def old_lease(queue: QueueInfo, message: StuckMessage) -> Finding:
     setting = "lease_warning" if queue.settings.lease_warning_ms else "age_warning"
     remedy = (
         "If that process hangs, restart it, and its messages are delivered again. It may hang in another task, and "
-        f"have only prefetched this one, as Celery does by default. {_if_intended('such long work', name, setting)}"
+        f"have only prefetched this one, as Celery does by default. {_if_intended('such long work', setting)}"
     )
     command = f"trimaran consumers live {name}"
     return StuckFinding("lease-old", "warning", what, remedy, command, "", name, message.since_ms, message.message_id)
@@ -147,7 +147,7 @@ def lost_messages(queue: QueueInfo, series: Losses) -> Finding:
     else:
         what += "none was acked meanwhile"
         remedy = "Check that its consumers run, and that it is not paused."
-    remedy += f" If the loss is intended, run: trimaran queues set {name} loss_warning=false."
+    remedy += " If the loss is intended, set the queue's loss_warning=false."
     return Finding("messages-lost", "warning", what, remedy, f"trimaran queues show {name}", "", name, series.first_ms)
 
 

@@ -9,7 +9,7 @@ from tests.lifetime.procedures.members import restart_nodes
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation
 from tests.manual.pages import code_blocks
-from trimaran.storage.levels import ALL_OWNERS_LEVEL, OWNERS_LEVEL
+from trimaran.storage.levels import ALL_OWNERS_LEVEL, OWNERS_LEVEL, TASK_LISTS_LEVEL
 
 CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
 TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
@@ -22,6 +22,7 @@ DOCTOR = commands("monitoring.md", "Find problems with doctor")
 MONITORING = [
     commands("monitoring.md", heading) for heading in ("Watch queues with top", "Prometheus", "Alerts", "Audit log")
 ]
+ALLOW_AGE = commands("monitoring.md", "Stuck work")
 FIRST_AID = commands("runbooks.md", "Runbooks")
 ADD_DEAD_LETTER_QUEUE = commands("runbooks.md", "TrimaranMessageFailing", "queues set")
 INSPECT_OLD_QUEUE = commands("runbooks.md", "TrimaranQueueOld")
@@ -120,6 +121,25 @@ async def follow_runbooks(life: Life) -> None:
         raise Violation(f"{len(returned)} of 8 dead letters returned to their queue")
     for each in (name, f"{name}-dead"):
         await client.request("DELETE", f"/v1/queues/{each}")
+    if site.level >= TASK_LISTS_LEVEL:
+        await _retry_and_delete_by_task(life, f"{name}-nightly")
+
+
+async def _retry_and_delete_by_task(life: Life, name: str) -> None:
+    """In a queue with a long age, retry the failed jobs of one task, and delete those of another."""
+    site, client = life.site, life.traffic.client
+    await site.run(ALLOW_AGE, {"ledger": name})
+    calls = [{"body_json": {"task": task, "arguments": {}}} for task in ("book", "remind") * 3]
+    await client.request("POST", f"/v1/queues/{name}/messages", {"messages": calls})
+    received = await client.request("POST", f"/v1/queues/{name}/receive", {"max": len(calls), "lease_ms": 3_600_000})
+    nack = {"receipts": [each["receipt"] for each in received["messages"]], "delay_ms": 86_400_000}
+    await client.request("POST", f"/v1/queues/{name}/nack", nack)
+    await site.run(f"trimaran message retry {name} --task book --yes")
+    await site.run(f"trimaran message delete {name} --task remind --state retrying --yes")
+    received = await client.request("POST", f"/v1/queues/{name}/receive", {"max": 1, "wait_ms": 20_000})
+    if not received["messages"] or len(await client.listing(name)) != 3:
+        raise Violation("the jobs of one task were not retried, or those of the other were not deleted")
+    await client.request("DELETE", f"/v1/queues/{name}")
 
 
 @procedure(weight=0.5)
