@@ -159,7 +159,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     exceed that limit, and a send then evicts only as many messages as it adds.
     age_warning_ms: the age at which an unfinished message is reported as a problem. The age counts from when the
     message first became due. With 0, it is 15 minutes, and a leased message may also use a longer `lease_ms`; a queue
-    that deletes itself is then not reported.
+    that deletes itself within a day is then not reported.
     lease_warning_ms: if set, a leased message is reported when one delivery has lasted this long, whatever its age.
     Task workers set it if their tasks have long timeouts.
     loss_warning: report a problem if messages keep expiring or being dropped.
@@ -209,14 +209,6 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     def old_lease_ms(self) -> int:
         """How long one delivery may last before it is reported."""
         return self.lease_warning_ms or self.age_warning_ms or max(WARNING_AGE_MS, self.lease_ms)
-
-    @property
-    def allows_unread_messages(self) -> bool:
-        """Whether old and expired messages are normal, because they are replies or events for a client that may leave.
-
-        Such queues delete themselves. An explicit time for a warning shows that the queue holds work after all.
-        """
-        return self.delete_unused_after_ms > 0 and not (self.age_warning_ms or self.lease_warning_ms)
 
     @property
     def groups(self) -> bool:

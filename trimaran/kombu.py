@@ -27,7 +27,7 @@ from kombu.utils.json import loads
 import trimaran
 from trimaran import AccessDenied, APIError, AsyncMessage, Client, NotFound, TrimaranError, Unavailable
 from trimaran.adapters.amqp_arguments import warn_ignored
-from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, COMPRESSED, encode, send_options
+from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, COMPRESSED, drop_overridden_eta, encode, send_options
 from trimaran.adapters.kombu_options import url_parts, warn_about_options
 from trimaran.adapters.kombu_publisher import Publisher
 from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
@@ -262,6 +262,7 @@ class Channel(Topology):
             payload["properties"]["delivery_tag"] = message.receipt
             payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
             converted = self.Message(payload, channel=self)
+            drop_overridden_eta(converted.headers)
             if payload.get(COMPRESSED):  # The application may publish these headers again, with the plain body.
                 del converted.headers["compression"]
         except (ValueError, TypeError, KeyError) as error:

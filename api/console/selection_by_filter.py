@@ -13,7 +13,6 @@ from aiohttp import web
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Visit, path_of
 from trimaran.api.native.messages.tasks import has_task_lists
-from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.responses import MatchingOut
 from trimaran.cluster.client.errors import ClusterError
 
@@ -37,9 +36,6 @@ class Progress:
 async def confirm(visit: Visit, action: str) -> web.Response:
     """Count the messages that match the filters in the page's address, by state."""
     filters = _filters(visit.request.query)
-    queues = await visible_queues(visit.request)
-    if filters.get("state") == "dead" and visit.path_params["queue"] in queues.sources:
-        filters["state"] = "all"  # as in the list of a dead-letter queue, whose messages are ready
     progress = Progress()
     await _run(visit, action, filters | {"dry_run": True}, progress, COUNT_S)
     return await _render(visit, action, filters, progress, is_preview=True)

@@ -372,6 +372,11 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
     group: str
     consumer: str
 
+    @property
+    def is_running_normally(self) -> bool:
+        """Whether it is leased, and has failed at most once, as happens when a worker is replaced."""
+        return self.state == "leased" and self.failures < 2
+
 
 class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
     """The worst cases among the inspected messages of a queue. The caller decides whether they are worth reporting."""
@@ -407,7 +412,7 @@ class StuckMessagesWithAges(StuckMessagesWithProgress, frozen=True, tag=240):
     """The results from level 12 on."""
 
     oldest: dict[str, list[StuckMessage]]
-    """For each queue, the oldest leased message and the oldest that has returned from a consumer, if there are any.
+    """For each queue, the oldest message that is running normally, and the oldest other one that was delivered.
 
     Their `since_ms` is when they first became due.
     """

@@ -27,7 +27,7 @@ from trimaran.storage.queries.task_names import Call, find_call, nested, string
 from trimaran.storage.records import DEAD, Chunk, Queue, Segment
 from trimaran.storage.rules.redrive import is_dead_letter
 from trimaran.storage.work import history
-from trimaran.storage.work.segments import waits_for_retry
+from trimaran.storage.work.segments import is_scheduled, waits_for_retry
 
 READ_BYTES_MAX = 1024 * 1024
 """Bytes of messages after which a query ends. A whole message is read to verify its checksum."""
@@ -57,13 +57,15 @@ class Located(NamedTuple):
 
 
 def is_nacked(segment: Segment) -> bool:
-    """Whether the messages are delayed because their last delivery has failed."""
+    """Whether a nack has delayed the messages."""
     return waits_for_retry(segment, 0)
 
 
 def is_retrying(segment: Segment, call: Call | None) -> bool:
     """Whether a message is delayed after a failure: its own, or that of the message which it repeats."""
-    return is_nacked(segment) or (state_of(segment) == "delayed" and call is not None and call.is_retry)
+    if is_nacked(segment):
+        return not is_scheduled(segment)
+    return state_of(segment) == "delayed" and call is not None and call.is_retry
 
 
 class Page:

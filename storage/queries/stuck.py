@@ -137,12 +137,12 @@ class _Sample:
         return _describe(chunk_id, self._chunk(chunk_id), oldest, oldest.last_ms), by_age[-1][1].last_ms
 
     def oldest_delivered(self) -> list[StuckMessage]:
-        """Return the oldest leased message, and the oldest that has returned from a consumer, if there are any.
+        """Return the oldest message that is running normally, and the oldest other one, if there are any.
 
         Messages that have never been delivered are left out: `QueueInfo.oldest_ms` has their age.
         """
         self._read_retries()
-        leased = list[StuckMessage]()
+        running = list[StuckMessage]()
         returned = list[StuckMessage]()
         for chunk_id, chunk in self._cache.items():
             unfinished = [each for each in chunk.segments if _may_have_been_delivered(each)]
@@ -150,11 +150,12 @@ class _Sample:
                 continue
             since_ms = lifetimes.first_due_ms(self._state, self._queue.number, chunk_id, chunk)
             for segment in unfinished:
-                if segment.token > 0:
-                    leased.append(_describe(chunk_id, chunk, segment, since_ms))
+                message = _describe(chunk_id, chunk, segment, since_ms)
+                if message.is_running_normally:
+                    running.append(message)
                 elif segment.ready_ms > since_ms or segment.attempts or segment.due_ms:
-                    returned.append(_describe(chunk_id, chunk, segment, since_ms))
-        return [min(each, key=attrgetter("since_ms", "message_id")) for each in (leased, returned) if each]
+                    returned.append(message)
+        return [min(each, key=attrgetter("since_ms", "message_id")) for each in (running, returned) if each]
 
     def _read_retries(self) -> None:
         """Read more chunks that have a timer, because many scheduled messages may be due before a retry."""

@@ -169,10 +169,10 @@ class DatedLifetime(Lifetime):
 
 
 class AgedLifetime(DatedLifetime):
-    """A `Lifetime` of messages that were not due when they were sent. Written from level 12 on, and only for those."""
+    """A `Lifetime` of messages whose retention has restarted. Written from level 12 on, and only for those."""
 
     first_due_ms: int = 0
-    """When the delay ended for which they were scheduled, or when they were redriven. A retry does not change it."""
+    """The start of their age: their send, the end of a scheduled delay, or a redrive. A retry does not change it."""
 
 
 class Forward(msgspec.Struct, array_like=True, frozen=True):

@@ -142,7 +142,9 @@ def _change_lifetime(work: UnitOfWork, queue: Queue, operation: ChangeMessage, c
     lifetime = lifetimes.read(work, queue.number, operation.message_id)
     if max(operation.at_ms, operation.delay_ms) >= 0:
         lifetime = lifetime_for(work, ttl_ms, operation.at_ms, chunk.segments[0].due_ms)
-        lifetimes.restart_age(work, lifetime, work.now_ms)
+        lifetimes.start_age(work, lifetime, work.now_ms)
+    else:
+        lifetimes.start_age(work, lifetime, lifetimes.age_start_ms(lifetime, chunk))
     lifetime.ttl_ms = ttl_ms
     lifetime.starts = [RetentionStart(0, 1, work.now_ms)]
     lifetimes.write(work, queue.number, operation.message_id, lifetime)

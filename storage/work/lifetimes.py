@@ -109,6 +109,7 @@ def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int, *, is_retry
     if work.level < LIFETIMES_LEVEL or not segments:
         return
     lifetime = read(work, number, chunk.id)
+    start_age(work, lifetime, age_start_ms(lifetime, chunk.record) if is_retry else at_ms)
     starts = lifetime.starts
     for segment in segments:
         first = segment.first
@@ -118,25 +119,30 @@ def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int, *, is_retry
         if old := starts[place]:
             new = _clipped(old, 0, first) + new + _clipped(old, end, chunk.record.count)
         starts[place] = new
-    if not is_retry:
-        restart_age(work, lifetime, at_ms)
     write(work, number, chunk.id, lifetime)
 
 
 # --- the age of messages ----------------------------------------------------------------------------------------------
 
 
-def restart_age(work: Work, lifetime: AgedLifetime, at_ms: int) -> None:
+def start_age(work: Work, lifetime: AgedLifetime, at_ms: int) -> None:
     """Let the age of a chunk's messages count from `at_ms`. The caller writes the record."""
     if work.level >= MESSAGE_AGE_LEVEL:
         lifetime.first_due_ms = at_ms
 
 
+def age_start_ms(lifetime: AgedLifetime, chunk: Chunk) -> int:
+    """Return when the messages of a chunk first became due. If they did so at different times, it is the latest.
+
+    Below level 12, a retry cannot be told from the end of another delay. The age then counts from the latest of them.
+    """
+    return lifetime.first_due_ms or max((each.at_ms for each in lifetime.starts), default=chunk.sent_ms)
+
+
 def first_due_ms(state: State, number: int, chunk_id: int, chunk: Chunk) -> int:
-    """Return when the messages of a chunk first became due. If they did so at different times, it is the latest."""
+    """Like `age_start_ms`, for a query."""
     found = state.get(keys.lifetime_key(number, chunk_id))
-    recorded_ms = 0 if found is None else records.decode_lifetime(found).first_due_ms
-    return recorded_ms or chunk.sent_ms
+    return age_start_ms(AgedLifetime() if found is None else records.decode_lifetime(found), chunk)
 
 
 # --- when messages expire ---------------------------------------------------------------------------------------------

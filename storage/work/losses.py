@@ -1,7 +1,7 @@
 """Counts the messages that a queue has lost to expiry or eviction. An ack writes nothing here.
 
-The record covers one *series* of losses. A series is over when the queue has lost nothing for `WARNING_AGE_MS` and has
-acked as many messages as it lost, or when it has lost nothing for `SERIES_TIMEOUT_MS`. The next loss begins a new one.
+The record covers one *series* of losses, which is over when the queue has lost nothing for `SERIES_TIMEOUT_MS`. A few
+stray losses among more acks are over after `WARNING_AGE_MS`. The next loss then begins a new series.
 
 At level 11, any ack ends the series.
 """
@@ -15,6 +15,8 @@ from trimaran.storage.records.queues import Losses, Queue, decode_losses
 from trimaran.storage.settings import MINUTE_MS, WARNING_AGE_MS
 
 SERIES_TIMEOUT_MS = 60 * MINUTE_MS
+STRAY_LOSSES_MAX = 9
+"""More losses are remembered for the whole timeout, so that bursts which recur belong to one series."""
 
 
 def read(state: State, queue: Queue) -> Losses | None:
@@ -41,8 +43,8 @@ def add(state: State, queue: Queue, count: int, now_ms: int) -> None:
 
 def is_over(series: Losses, acked: int, now_ms: int) -> bool:
     """Whether a series of losses is over. `acked` is the queue's present count of acks."""
-    quiet_ms = now_ms - series.last_ms
-    return quiet_ms >= (WARNING_AGE_MS if is_mostly_acked(series, acked) else SERIES_TIMEOUT_MS)
+    are_stray = series.count <= STRAY_LOSSES_MAX and is_mostly_acked(series, acked)
+    return now_ms - series.last_ms >= (WARNING_AGE_MS if are_stray else SERIES_TIMEOUT_MS)
 
 
 def is_mostly_acked(series: Losses, acked: int) -> bool:

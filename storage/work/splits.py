@@ -44,7 +44,8 @@ def split_out(chunk: ChunkHandle, runs: list[Run], change: Callable[[int, Chunk]
         if origin is not None:
             for first in pieces:
                 origins.write(work.state, queue.number, chunk.id + first, origin.behind(first))
-        for first, piece in pieces.items() if lifetime.ttl_ms or lifetime.starts or lifetime.at_ms else ():
+        has_lifetime = lifetime.ttl_ms or lifetime.starts or lifetime.at_ms or lifetime.first_due_ms
+        for first, piece in pieces.items() if has_lifetime else ():
             lifetimes.write(work, queue.number, chunk.id + first, lifetimes.piece(lifetime, first, piece.count))
         for first in sorted(pieces.keys() - set(apart)):
             work.add_chunk(queue, chunk.id + first, pieces[first], unindexed)

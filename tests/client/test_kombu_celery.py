@@ -391,3 +391,12 @@ def test_rejected_task_is_dead_lettered_with_its_traceback(app, cluster):
         request.on_failure(failure)
     dead = cluster.request("GET", "/v1/queues/celery/messages/1")
     assert (dead["dead"]["reason"], "in refuses" in dead["traceback"]) == ("rejected", True)
+
+
+@pytest.mark.parametrize(("countdown", "keeps_eta"), [(50, True), (3600, False)])
+def test_task_that_an_operator_delivers_early_does_not_wait_for_its_eta(app, cluster, countdown, keeps_eta):
+    app.send_task("greet", countdown=countdown)
+    cluster.request("PATCH", "/v1/queues/celery/messages/1", {"delay_ms": 0})
+    with app.connection() as connection:
+        message = connection.default_channel.basic_get("celery")
+        assert bool(message.headers["eta"]) == keeps_eta

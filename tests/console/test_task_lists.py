@@ -331,3 +331,20 @@ async def test_worker_is_one_row_and_its_key_note_is_for_readers_of_the_audit_lo
     for reader in (admin, viewer):
         page = await Visitor(locked, Authorization=reader).get("/consumers")
         assert (page.tags.count("tr"), "mail workers" in page.text) == (2, reader == admin)
+
+
+async def test_dead_letters_in_a_dead_letter_queue_are_selected_as_dead(node, shell):
+    await ask(node, "PUT", "/v1/queues/failed", {})
+    await ask(node, "PATCH", JOBS, {"dead_letter_queue": "failed"})
+    await fail(node, call("sync", n=1), give_up=True)
+    await send(node, "failed", call("sync", n=2))
+    _, out, error = await shell(node, "message retry jobs --task sync --yes")
+    assert (out, error) == ("retried 0 messages of jobs\n", "The dead letters of jobs are in failed\n")
+    _, out, _ = await shell(node, "message delete failed --state dead --yes")
+    assert out == "deleted 1 message of failed (1 dead)\n"
+
+
+async def test_work_that_is_postponed_for_long_is_scheduled_and_not_retrying(node):
+    await fail(node, call("sync", n=1), delay_ms=60_000, failed=False)
+    await fail(node, call("sync", n=2), delay_ms=60_001, failed=False)
+    assert (await ids(node, "retrying"), await ids(node, "scheduled")) == ([1], [2])

@@ -37,6 +37,7 @@ def _ack_all(queue: Any) -> None:
 def celery_with_unread_results(stage: Stage) -> str:
     """The sender reads one result. It stays subscribed to its reply queue, and holds the later results."""
     app = Celery("shop", broker=stage.client.url.replace("http", "trimaran"), backend="rpc://", set_as_current=False)
+    app.conf.result_expires = 7 * 24 * HOUR_S
     stage.exits.callback(app.close)
     stage.exits.callback(app.backend.result_consumer.stop)
     replies = stage.client.queue(app.backend.oid)

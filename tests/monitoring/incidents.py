@@ -243,6 +243,25 @@ def consumer_crashes_on_a_message(stage: Stage) -> str:
     return queue.name
 
 
+def long_job_keeps_failing(stage: Stage) -> str:
+    """Each attempt takes one step, which is far less than the queue allows for an attempt."""
+    queue = stage.client.queue("renders").create(attempts_max=50, lease_warning=7200)
+    queue.send("scene")
+
+    def fail_and_start_again() -> None:
+        for message in stage.held.get(queue.name, ()):
+            message.nack("out of memory")
+        stage.held[queue.name] = queue.receive_batch()
+
+    stage.every_step.append(fail_and_start_again)
+    return queue.name
+
+
+def work_queue_with_an_expiry_has_no_consumer(stage: Stage) -> str:
+    stage.client.queue("invoices").create(delete_unused_after=7 * 86_400).send("invoice")
+    return "invoices"
+
+
 def nightly_queue_was_not_drained(stage: Stage) -> str:
     """Here a night is ten minutes. The setting also shows that a queue which deletes itself holds work."""
     stage.client.queue("statements").create(age_warning=600, delete_unused_after=86_400).send("statement")

@@ -61,6 +61,8 @@ CASES = (
     Case(incidents.hung_consumer, "lease-old queue-waits", "QueueOld"),
     Case(incidents.slow_consumer, "queue-waits", "QueueOld"),
     Case(incidents.nightly_queue_was_not_drained, "queue-waits", "QueueOld"),
+    Case(incidents.work_queue_with_an_expiry_has_no_consumer, "queue-waits", "QueueOld"),
+    Case(incidents.long_job_keeps_failing, "message-overdue", "WorkUnfinished:message-overdue"),
     Case(incidents.poison_message, "message-failing", "MessageFailing"),
     Case(incidents.consumer_crashes_on_a_message, "message-overdue", "WorkUnfinished:message-overdue"),
     Case(incidents.every_attempt_fails, "message-overdue", "WorkUnfinished:message-overdue"),

@@ -9,6 +9,8 @@ import pytest
 from tests.monitoring import incidents
 from trimaran.cli.main import run
 from trimaran.storage.queries.stuck import WINDOW
+from trimaran.storage.records import AgedLifetime, Chunk, RetentionStart
+from trimaran.storage.work.lifetimes import age_start_ms
 
 MINUTE = 60
 HOUR = 3600
@@ -156,3 +158,10 @@ def test_overdue_message_fails_only_a_strict_doctor_and_its_advice_silences_ever
     assert run(["queues", "set", "q", "age_warning=12h", "--url", url]) == 0
     assert run(["doctor", "--strict", "--url", url]) == 0
     assert is_shown() == [False, False]
+
+
+def test_age_of_a_message_that_became_due_before_the_upgrade_does_not_count_its_delay():
+    chunk = Chunk(1, 1000, [], b"", [])
+    assert age_start_ms(AgedLifetime(), chunk) == 1000
+    assert age_start_ms(AgedLifetime(starts=[RetentionStart(0, 1, 5000)]), chunk) == 5000
+    assert age_start_ms(AgedLifetime(starts=[RetentionStart(0, 1, 5000)], first_due_ms=2000), chunk) == 2000

@@ -145,6 +145,8 @@ def lose_and_ack(queue, *, lost, acked):
         pytest.param([0, 10], 1, 1, [], id="losses for ten minutes"),
         pytest.param([0, 20, 40], 1, 1, [], id="rare losses"),
         pytest.param([0, 10, 20], 1, 5, [20, 30], id="losses that continue among many acks"),
+        pytest.param([0, 30], 9, 20, [], id="a few losses that recur"),
+        pytest.param([0, 30], 10, 20, [30, 40], id="bursts that recur among more acks"),
         pytest.param([0], 5, 1, [20, 30, 40, 50], id="one burst with few acks"),
     ],
 )

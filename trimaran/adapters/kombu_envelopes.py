@@ -1,7 +1,8 @@
 """The body and the send options of the message that carries a kombu envelope."""
 
 from base64 import b64decode, b64encode
-from datetime import UTC, datetime
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from kombu.compression import compress
@@ -14,6 +15,8 @@ from trimaran.client.options import Options
 BODY_BYTES_MAX = 1024 * 1024
 PRIORITY_MAX = 9
 COMPRESSED = "compressed-by-transport"
+CLOCK_DIFFERENCE_MAX = timedelta(minutes=1)
+"""A task that arrives less early than this keeps its ETA, because the clocks of cluster and worker may differ."""
 
 
 def encode(message: dict[str, Any]) -> str:
@@ -51,11 +54,22 @@ def send_options(message: dict[str, Any], priority: int, transport_options: dict
     if (expiration := properties.get("expiration")) is not None and not expires_in_worker:
         options["ttl"] = max(int(expiration), 1) / 1000
     if eta := headers.get("eta"):
-        due = datetime.fromisoformat(eta)
-        options["at"] = due if due.tzinfo else due.replace(tzinfo=UTC)
+        options["at"] = _due_time(eta)
     if "task" in headers and (key := task_key(headers.get("id", ""))):
         options["key"] = key
     return options
+
+
+def _due_time(eta: str) -> datetime:
+    due = datetime.fromisoformat(eta)
+    return due if due.tzinfo else due.replace(tzinfo=UTC)
+
+
+def drop_overridden_eta(headers: dict[str, Any]) -> None:
+    """Remove the ETA of a task that an operator has made due early. The worker would otherwise still wait for it."""
+    with suppress(ValueError, TypeError):  # Celery reports an invalid ETA itself.
+        if (eta := headers.get("eta")) and _due_time(eta) - datetime.now(UTC) > CLOCK_DIFFERENCE_MAX:
+            headers["eta"] = None
 
 
 def task_key(task_id: object) -> str:

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 
 from cyclopts import Parameter
 
-from trimaran.api.responses import MatchingOut, Status
+from trimaran.api.responses import MatchingOut, QueueOut, Status
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import confirm
@@ -72,9 +72,16 @@ def change_matching(
         print_json({"queue": queue, "dry_run": dry_run, "messages": done, "failed": failed})
     else:
         print_line(f"{f'would {action}' if dry_run else _PARTICIPLES[action]} {_describe(done, queue)}")
+    if not (done or failed or json) and (target := _dead_letter_queue(client, queue)):
+        print_stderr(f"The dead letters of {printable(queue)} are in {printable(target)}")
     for cause, count in failed.most_common():
         print_stderr(f"trimaran: {count:,} failed: {printable(cause)}")
     return Exit.FAILED if failed else Exit.DONE
+
+
+def _dead_letter_queue(client: Client, queue: str) -> str:
+    settings = client.request("GET", path_of("queue", queue), returns=QueueOut)["settings"]
+    return settings["dead_letter_queue"] or ""
 
 
 def _parts(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:

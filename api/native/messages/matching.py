@@ -19,9 +19,10 @@ from trimaran.api.gateway.submit import submit, submit_with, submitter_of
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid
-from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, read_either, respond
+from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, queue_name, read_either, respond
 from trimaran.api.native.messages.tasks import Summary, summaries_in
 from trimaran.api.native.overview.browse import LIMIT_MAX, QUERIES_MAX, StateFilter, selecting_query
+from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
@@ -80,7 +81,10 @@ async def delete_matching(request: web.Request) -> web.Response:
 
 async def _change_matching(request: web.Request, action: _Action) -> web.Response:
     params = await read_either(request, MatchingIn, MatchingIn)
-    wanted = selecting_query(request, params.state, params.task, params.reason_type, params.source, dead_only=False)
+    # The dead letters in a dead-letter queue have the state `ready`.
+    scans_all = params.state == "dead" and queue_name(request) in (await visible_queues(request)).sources
+    state = "all" if scans_all else params.state
+    wanted = selecting_query(request, state, params.task, params.reason_type, params.source, dead_only=False)
     after_ms, after_id, began_ms = _read_cursor(params.cursor)
     if params.dry_run:
         note_no_change(request)
@@ -104,6 +108,8 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
             if resume is not None and not resume[0] and resume[1] >= last_id:
                 resume = None  # a scan by id has reached the newer messages
             matches = [each for each in summaries_in(page) if each[0].info.message_id <= last_id]
+            if scans_all:
+                matches = [each for each in matches if _state_of(each) == "dead"]
             if not params.dry_run:
                 matches = [each for each in matches if not _is_newer(each[1], action, began_ms)]
             if action == "retry":

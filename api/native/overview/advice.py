@@ -89,10 +89,9 @@ def overdue_message(queue: str, message: StuckMessage) -> Finding:
     command = f"trimaran message history {queue} {message.message_id}"
     if message.failures:
         cause = f"it has failed {_times(message.failures)}, and {_present_state(message)}"
-        remedy = (
-            "Its history shows the errors; if its leases expire, the consumer crashes or needs a longer lease. "
-            f"Fix the cause, and then end the retry delays: trimaran queues retry-now {queue}. "
-        )
+        remedy = "Its history shows the errors; if its leases expire, the consumer crashes or needs a longer lease. "
+        if message.state == "delayed":
+            remedy += f"After the fix, trimaran queues retry-now {queue} ends the retry delays. "
         remedy += _if_intended("retrying for so long")
     elif message.state == "leased":
         cause = f"it had to wait, and {_present_state(message)}"

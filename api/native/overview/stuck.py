@@ -18,6 +18,7 @@ and only backlogs are reported.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterator, Sequence
 from functools import partial
@@ -46,13 +47,15 @@ from trimaran.storage.operations.search import (
 from trimaran.storage.records.queues import Losses
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import QUEUES, SCHEDULES, TOPICS
-from trimaran.storage.settings import WARNING_AGE_MS
+from trimaran.storage.settings import DAY_MS, WARNING_AGE_MS
 from trimaran.storage.work import losses
 
 FAILURES_MIN = 10
 """The number of failed deliveries from which a message is reported, in a queue without `attempts_max`."""
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
+_CELERY_REPLIES = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
+"""The end of the name of a reply queue of `rpc://`. It lasts as long as `result_expires`, which may be many days."""
 QUEUES_PER_QUERY = 50
 WAIT_S = 2.0
 """How long a request waits for a check of all queues. A scrape that timed out would make the node look down."""
@@ -110,7 +113,7 @@ class StuckWork(msgspec.Struct):
                 findings.append(advice.failing_message(name, found.failing, settings.attempts_max))
         if lease := progress.oldest_lease:
             self.lease_ages_ms[name] = max(0, now_ms - lease.since_ms)
-            is_old = self.lease_ages_ms[name] > settings.old_lease_ms and not settings.allows_unread_messages
+            is_old = self.lease_ages_ms[name] > settings.old_lease_ms and not _holds_replies(queue)
             if is_old and lease.message_id != blocking_id:
                 findings.append(advice.old_lease(queue, lease))
                 if now_ms - progress.newest_lease_ms > settings.old_lease_ms:
@@ -156,20 +159,29 @@ def stuck_cache() -> Cached[StuckWork]:
 
 def has_old_backlog(queue: QueueInfo, now_ms: int) -> bool:
     """Whether a message has been ready for longer than its queue allows."""
+    return 0 < queue.oldest_ms < now_ms - queue.settings.allowed_age_ms and not _holds_replies(queue)
+
+
+def _holds_replies(queue: QueueInfo) -> bool:
+    """Whether old messages are normal in a queue, because they are replies or events that a client may never read.
+
+    Such a queue deletes itself soon after its client has left. An explicit time for a warning shows that it holds work.
+    """
     settings = queue.settings
-    return 0 < queue.oldest_ms < now_ms - settings.allowed_age_ms and not settings.allows_unread_messages
+    if not settings.delete_unused_after_ms or settings.age_warning_ms or settings.lease_warning_ms:
+        return False
+    return settings.delete_unused_after_ms <= DAY_MS or _CELERY_REPLIES.search(queue.queue) is not None
 
 
 def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int) -> StuckMessage | None:
     """Return the oldest of the messages that are older than their queue allows, if there is one."""
     settings = queue.settings
-    if settings.allows_unread_messages:
+    if _holds_replies(queue):
         return None
     for message in sorted(oldest, key=lambda each: each.since_ms):
-        is_leased = message.state == "leased"
-        if is_leased and settings.lease_warning_ms:
+        if message.is_running_normally and settings.lease_warning_ms:
             continue  # The queue has said how long a delivery may last, and `lease-old` checks that.
-        allowed_ms = settings.old_lease_ms if is_leased else settings.allowed_age_ms
+        allowed_ms = settings.old_lease_ms if message.is_running_normally else settings.allowed_age_ms
         if now_ms - message.since_ms > allowed_ms:
             return message
     return None
@@ -182,14 +194,17 @@ def _keeps_losing(queue: QueueInfo, series: Losses, now_ms: int) -> bool:
         return False
     if not (acked or queue.leased):  # no consumer has ever worked here
         return True
-    end_ms = series.last_ms if losses.is_mostly_acked(series, acked) else now_ms
-    return end_ms - series.first_ms > WARNING_AGE_MS
+    if losses.is_mostly_acked(series, acked):
+        return series.last_ms - series.first_ms > WARNING_AGE_MS > now_ms - series.last_ms
+    return now_ms - series.first_ms > WARNING_AGE_MS
 
 
 def _may_report_losses(queue: QueueInfo) -> bool:
+    """Queues that delete themselves are exempt, unless `age_warning_ms` shows that they hold work."""
     settings = queue.settings
     has_losses = queue.counts.expired + queue.counts.dropped > 0
-    return has_losses and settings.loss_warning and not settings.allows_unread_messages
+    is_exempt = settings.delete_unused_after_ms > 0 and not settings.age_warning_ms
+    return has_losses and settings.loss_warning and not is_exempt
 
 
 def _failures_min(queue: QueueInfo) -> int:

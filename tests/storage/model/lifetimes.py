@@ -18,7 +18,7 @@ class Lifetimes:
 
     model: Naive
     first_dues_ms: set[int] = field(default_factory=set)
-    """Every time at which the age of a message has restarted."""
+    """Every time from which the age of a message may count. Below level 12, that includes retries."""
 
     def is_over(self, queue: Queue, message: Message) -> bool:
         """Whether a ready or dead message has expired."""
@@ -60,6 +60,8 @@ class Lifetimes:
         """A delay has ended, or a redrive was undone: the retention counts from here."""
         if self.model.level >= 8:
             message.start_ms = at_ms
+        if self.model.level < 12:
+            self.first_dues_ms.add(at_ms)
         is_rescheduled = not message.receipt and message.due_ms - message.ready_ms > 60_000
         if message.state != "delayed" or not message.ready_ms or is_rescheduled:
             self.restart_age(message, at_ms)
@@ -67,7 +69,7 @@ class Lifetimes:
     def restart_age(self, message: Message, at_ms: int) -> None:
         if self.model.level >= 12:
             message.first_due_ms = at_ms
-            self.first_dues_ms.add(at_ms)
+        self.first_dues_ms.add(at_ms)
 
     def changed(self, queue: Queue, message: Message, old_ttl_ms: int, new_ttl_ms: int) -> None:
         """A PATCH has set the due time, or the time to live (else `new_ttl_ms` is -1)."""
@@ -77,6 +79,8 @@ class Lifetimes:
                 message.expires_ms = start_ms + (new_ttl_ms if new_ttl_ms > 0 else queue.settings.retention_ms)
             return
         message.start_ms = self.model.now_ms
+        if self.model.level < 12:
+            self.first_dues_ms.add(self.model.now_ms)
         message.ttl_ms = old_ttl_ms if new_ttl_ms < 0 else new_ttl_ms
         if new_ttl_ms == 0:
             message.expires_ms = 0

@@ -545,7 +545,7 @@ class Naive:
         if self.level < 12:
             return acked_since > 0
         quiet_minutes = (self.now_ms - queue.losses[-1][1]) / 60_000
-        return quiet_minutes >= 60 or (quiet_minutes >= 15 and acked_since >= len(queue.losses))
+        return quiet_minutes >= 60 or (quiet_minutes >= 15 and len(queue.losses) <= min(9, acked_since))
 
     def remove(self, queue: Queue, message: Message, what: str, why: str = "") -> None:
         if self.level >= 11 and what in ("expired", "dropped") and message.state != "dead":
