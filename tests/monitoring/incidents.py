@@ -9,7 +9,7 @@ Each function starts an incident and returns its queue's name. It is reported af
 
 from __future__ import annotations
 
-import asyncio
+import math
 import threading
 import time
 import urllib.request
@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from tests.waiting import eventually_blocking
+from tests.waiting import eventually, eventually_blocking
 from trimaran.client.background import in_background
 from trimaran.tasks import App, RetryLater, current_task
 from trimaran.testing import InMemoryCluster, TestClient
@@ -86,8 +86,7 @@ class Stage:
 
         @app.task(name="encode_video", queue="videos", timeout=7200)
         async def encode_video(ends_s: float) -> None:
-            while self.elapsed_s < ends_s and not self.repaired.is_set():  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+            await eventually(lambda: self.elapsed_s >= ends_s or self.repaired.is_set(), timeout_s=math.inf)
 
         return app
 
@@ -242,6 +241,25 @@ def consumer_crashes_on_a_message(stage: Stage) -> str:
     queue.send("too large")
     stage.every_step.append(lambda: stage.client.request("POST", "/v1/queues/scans/receive", {}))
     return queue.name
+
+
+def long_job_keeps_failing(stage: Stage) -> str:
+    """Each attempt takes one step, which is far less than the queue allows for an attempt."""
+    queue = stage.client.queue("renders").create(attempts_max=50, lease_warning=7200)
+    queue.send("scene")
+
+    def fail_and_start_again() -> None:
+        for message in stage.held.get(queue.name, ()):
+            message.nack("out of memory")
+        stage.held[queue.name] = queue.receive_batch()
+
+    stage.every_step.append(fail_and_start_again)
+    return queue.name
+
+
+def work_queue_with_an_expiry_has_no_consumer(stage: Stage) -> str:
+    stage.client.queue("invoices").create(delete_unused_after=7 * 86_400).send("invoice")
+    return "invoices"
 
 
 def nightly_queue_was_not_drained(stage: Stage) -> str:
