@@ -30,7 +30,7 @@ from trimaran.adapters.amqp_arguments import warn_ignored
 from trimaran.adapters.kombu_envelopes import BODY_BYTES_MAX, COMPRESSED, drop_overridden_eta, encode, send_options
 from trimaran.adapters.kombu_options import url_parts, warn_about_options
 from trimaran.adapters.kombu_publisher import Publisher
-from trimaran.adapters.kombu_replies import register_consumer, resend_later
+from trimaran.adapters.kombu_replies import has_consumer, register_consumer, resend_later
 from trimaran.adapters.kombu_topology import LITERAL_KEY, NO_KEY, Topology, has_wildcards, is_celery_event_exchange
 from trimaran.adapters.kombu_waker import HubWaker
 from trimaran.adapters.kombu_worker import adapt_worker
@@ -223,7 +223,12 @@ class Channel(Topology):
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         """Return one message without waiting, or None if the queue is empty."""
-        message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
+        try:
+            message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
+        except NotFound:
+            if has_consumer(queue):  # Its declaration may have been skipped. That consumer restores the queue.
+                return None
+            raise
         return None if message is None else self._to_kombu(message, no_ack)
 
     def deliver(self) -> int:

@@ -56,6 +56,7 @@ def test_result_survives_a_deletion_that_the_caller_has_not_noticed(call, app, c
     cluster.queue(app.thread_oid).delete()
     result = app.send_task("greet")
     store_result(app, result.id)
+    assert not result.ready()
     assert app.thread_oid not in test_kombu.queue_names(cluster)
     monkeypatch.undo()
     LOOP.run(channel._restore())

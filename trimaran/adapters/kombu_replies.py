@@ -41,6 +41,11 @@ def register_consumer(queue: str, consumer: ReplyConsumer) -> None:
     _CONSUMERS[os.getpid(), queue] = consumer
 
 
+def has_consumer(queue: str) -> bool:
+    """Whether a queue is a reply queue for which this process has started a consumer."""
+    return (os.getpid(), queue) in _CONSUMERS
+
+
 def is_watched(queue: str) -> bool:
     """Whether a reply queue needs no declaration, because this process would notice that it is missing."""
     consumer = _CONSUMERS.get((os.getpid(), queue))

@@ -91,7 +91,7 @@ class Prefetcher:
     def is_waiting_for(self, queue: AsyncQueue[str]) -> bool:
         """Whether the cluster may deliver from a queue now, and would also report that the queue is gone."""
         subscription = self._subscriptions.get(queue)
-        return subscription is not None and subscription.credit > 0
+        return subscription is not None and subscription.is_waiting
 
     async def add_queue(self, queue: AsyncQueue[str], lease: Duration | None = None) -> None:
         """Start fetching from a queue. It is polled first, because the others may already have had a turn.

@@ -84,6 +84,11 @@ class Subscription(Generic[T]):
         self._is_between_polls = False
         self._carried: tuple[list[str], asyncio.Future[Response | None]] | None = None
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it has credit on a stream, whose node reports at once if the queue is deleted."""
+        return self._pushing is not None and self.credit > 0
+
     def set_credit(self, credit: int) -> None:
         """Set the number of messages to deliver from now on."""
         change = credit - self.credit
