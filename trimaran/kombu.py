@@ -49,6 +49,8 @@ PROBE_TIMEOUT_S = 2.0
 """How long a new connection waits for one node before it tries the next."""
 ACK_WAIT_S = 0.05
 """The longest wait of an ack for others. If a worker is killed meanwhile, those tasks run again."""
+RESULT_ACK_FACTOR = 10
+"""The acks of `rpc://` results wait this many times as long, because no other process would receive those results."""
 SETTINGS_CHECK_INTERVAL_S = 5.0
 LIMITS_ON_UNACKED = ("fifo", "concurrency_max", "group_concurrency_max", "messages_max", "bytes_max")
 """The queue settings with which an unacked message can hold up others."""
@@ -303,12 +305,13 @@ class Channel(Topology):
         queue, *_ = self._callbacks[message.queue.name]
         is_limited = queue not in self._infos or any(map(self._infos[queue]["settings"].get, LIMITS_ON_UNACKED))
         previous_s, self._acked_s = self._acked_s, time.monotonic()
-        if self._acked_s - previous_s < ACK_WAIT_S and not is_limited:
+        wait_s = ACK_WAIT_S * RESULT_ACK_FACTOR if queue == self._reply_queue else ACK_WAIT_S
+        if self._acked_s - previous_s < wait_s and not is_limited:
             if self._acked_s - self._settings_checked_s > SETTINGS_CHECK_INTERVAL_S:  # An operator may set a limit.
                 self._settings_checked_s = self._acked_s
                 LOOP.start(self._refresh(queue))
             if self._ack_timer is None or self._ack_timer.done():
-                self._ack_timer = LOOP.start(asyncio.sleep(ACK_WAIT_S))
+                self._ack_timer = LOOP.start(asyncio.sleep(wait_s))
             await asyncio.wait({asyncio.wrap_future(self._ack_timer)})
         if not (queue == self._reply_queue and self._exiting.is_set()):  # The exit deletes that queue.
             with suppress(NotFound):

@@ -146,7 +146,8 @@ def call(app):
         assert result.get(timeout=TIMEOUT_S) == 7
 
     app.conf.result_backend = "rpc://"
-    return call
+    yield call
+    app.backend.result_consumer.stop()
 
 
 def test_acks_of_results_wait_and_ignore_a_deleted_reply_queue(call, app, cluster, caplog):
@@ -164,7 +165,7 @@ CALLER = """
 import atexit, sys, threading
 atexit.register(threading.Event().wait, 0.5)  # The acks' wait ends after the clients have closed.
 import celery, celery.app.task, trimaran.kombu
-trimaran.kombu.ACK_WAIT_S = 0.3
+trimaran.kombu.ACK_WAIT_S = 0.3 / trimaran.kombu.RESULT_ACK_FACTOR
 app = celery.Celery(broker=sys.argv[1], backend="rpc://")
 for result in [app.send_task("greet") for _ in range(3)]:
     app.backend.store_result(result.id, 7, "SUCCESS", request=celery.app.task.Context(reply_to=app.thread_oid))
