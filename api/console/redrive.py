@@ -40,9 +40,10 @@ def reason_link(visit: Visit, dead: DeadOut, task: str) -> dict[str, str]:
     """Return the parameters of this page that select the group of a dead letter."""
     by = grouping(visit)
     reason = dead["reason"] if by == "reason" else reason_type(dead["reason"])
-    return {"reason": reason, "from": dead["queue"], "by": by} | (
-        {"task": task} if task and visit.level >= TASK_VIEWS_LEVEL else {}
-    )
+    link = {"reason": reason, "from": dead["queue"], "by": by}
+    if task and visit.level >= TASK_VIEWS_LEVEL:
+        link["task"] = task
+    return link
 
 
 async def show(visit: Visit) -> web.Response:

@@ -66,15 +66,11 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import RegistrationOperation, RegistrationOutcome, RegistrationQuery
 from trimaran.storage.operations.retries import FindRetries, RetriedNow, RetriesFound, RetryNow
 from trimaran.storage.operations.schedules import FireSchedule, ScheduleOperation, ScheduleOutcome, ScheduleQuery
-from trimaran.storage.operations.search import (
-    SearchOutcome,
-    SearchQuery,
-    StuckOutcome,
-    StuckQuery,
-)
+from trimaran.storage.operations.search import SearchOutcome, SearchQuery
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import EndLeases, Settled, SettleOperation
 from trimaran.storage.operations.shards.operations import ShardOperation, ShardOutcome, ShardQuery
+from trimaran.storage.operations.stuck import StuckOutcome, StuckQuery
 from trimaran.storage.operations.tags import check_tags
 from trimaran.storage.operations.timers import RunTimers, SetCalendar, TimersRun
 from trimaran.storage.operations.topics import TopicOperation, TopicOutcome, TopicQuery

@@ -17,8 +17,9 @@ from trimaran.storage.operations.refusals import MOVED, Refused
 from trimaran.storage.operations.registrations import RegistrationQuery
 from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ScheduleQuery
-from trimaran.storage.operations.search import SearchQuery, StuckQuery
+from trimaran.storage.operations.search import SearchQuery
 from trimaran.storage.operations.shards.operations import GetPlacement, GetShardMap, ListNames, ListPart
+from trimaran.storage.operations.stuck import StuckQuery
 from trimaran.storage.operations.topics import TopicQuery
 from trimaran.storage.operations.workflows.queries import WorkflowQuery
 from trimaran.storage.queries import (

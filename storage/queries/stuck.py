@@ -19,7 +19,7 @@ from trimaran.storage.dates import read_calendar
 from trimaran.storage.levels import MESSAGE_AGE_LEVEL, WORK_WARNINGS_LEVEL, read_level
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES, SCHEDULE_LATE_MS
 from trimaran.storage.lookup import find_message, find_queue, state_of
-from trimaran.storage.operations.search import (
+from trimaran.storage.operations.stuck import (
     RAN_AHEAD,
     SKIPPING,
     FailingSchedule,

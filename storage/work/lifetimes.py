@@ -134,7 +134,7 @@ def start_age(work: Work, lifetime: AgedLifetime, at_ms: int) -> None:
 def age_start_ms(lifetime: AgedLifetime, chunk: Chunk) -> int:
     """Return when the messages of a chunk first became due. If they did so at different times, it is the latest.
 
-    Below level 12, a retry cannot be told from the end of another delay. The age then counts from the latest of them.
+    Below level 12, the record does not distinguish retries from other delays. The age then counts from the latest.
     """
     return lifetime.first_due_ms or max((each.at_ms for each in lifetime.starts), default=chunk.sent_ms)
 

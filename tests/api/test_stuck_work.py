@@ -15,7 +15,7 @@ from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
 from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.api.native.overview.stuck import FAILURES_MIN
-from trimaran.storage.operations.search import FindStuckMessages
+from trimaran.storage.operations.stuck import FindStuckMessages
 from trimaran.storage.queries import stuck
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import DAY_MS, MINUTE_MS

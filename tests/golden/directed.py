@@ -42,10 +42,10 @@ from trimaran.storage.operations.push.queries import (
 )
 from trimaran.storage.operations.receive import DeactivateConsumer, Receive
 from trimaran.storage.operations.retries import FindRetries, RetryNow
-from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.send import Send, SendKey
 from trimaran.storage.operations.settle import Ack, Claim, EndLeases, Extend, Nack
 from trimaran.storage.operations.shards import operations as shards
+from trimaran.storage.operations.stuck import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.timers import RunTimers, SetCalendar
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.workflows.commands import CancelWorkflow, CompleteStep, PlannedNode, UploadWorkflow

@@ -25,8 +25,8 @@ from trimaran.cluster.diagnosis.rollout import LEADERLESS_TIMEOUT_S, StartupGate
 from trimaran.cluster.network.wire import ResyncRequest, ScrubReport, ScrubRequest
 from trimaran.node.service_state import ServiceState
 from trimaran.storage.operations.queues import PutQueue
-from trimaran.storage.operations.search import FailingSchedule
 from trimaran.storage.operations.shards.operations import BeginSplit, EndSplit, Fence
+from trimaran.storage.operations.stuck import FailingSchedule
 from trimaran.storage.records.shards import Change, Step, Task
 from trimaran.storage.settings import QueueSettings
 

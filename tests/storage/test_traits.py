@@ -14,8 +14,8 @@ from trimaran.storage.operations.entry import Change, Keyed, Query
 from trimaran.storage.operations.queues import GetQueue, ListQueues, PurgeQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.search import FindStuckMessages
 from trimaran.storage.operations.send import Send
+from trimaran.storage.operations.stuck import FindStuckMessages
 from trimaran.storage.operations.traits import CommandTraits, Scope, Traits, check_traits
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.operations.waiting import wait_ms_of, with_wait

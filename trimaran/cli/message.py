@@ -91,7 +91,10 @@ def list_(
     listed = _browse(client, queue, filters) if filters else _by_id(client, queue, key, after, max_)
     found = 0
     for each in islice(listed, max_):
-        print_json(each) if json else _show(each, with_body="task" not in each)
+        if json:
+            print_json(each)
+        else:
+            _show(each, with_body="task" not in each)
         found += 1
         if not has_reader():
             break

@@ -16,7 +16,7 @@ from trimaran.api.monitoring.metrics.scrape import QUEUES_MAX, Scrape
 from trimaran.api.native.overview.push import FAILING_STATES
 from trimaran.api.native.overview.queue_table import STATES
 from trimaran.storage.operations.queues import QueueInfo
-from trimaran.storage.operations.search import SKIPPING
+from trimaran.storage.operations.stuck import SKIPPING
 from trimaran.storage.records import Counts
 
 TOP = 20

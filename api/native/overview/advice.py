@@ -12,7 +12,7 @@ from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import QueueInfo
-from trimaran.storage.operations.search import RAN_AHEAD, SKIPPING, FailingSchedule, StuckMessage
+from trimaran.storage.operations.stuck import RAN_AHEAD, SKIPPING, FailingSchedule, StuckMessage
 from trimaran.storage.records.queues import Losses
 
 SUGGESTED_ATTEMPTS_MAX = 10

@@ -34,7 +34,7 @@ from trimaran.api.native.overview.queue_table import TABLES, Cached
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.search import (
+from trimaran.storage.operations.stuck import (
     FailingSchedule,
     FindFailingSchedules,
     FindStuckMessages,

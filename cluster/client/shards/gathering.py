@@ -21,19 +21,17 @@ from trimaran.storage.operations.quotas import ListQuotas, QuotaList
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import GetRegistration, ListRegistrations, RegistrationList
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
-from trimaran.storage.operations.search import (
-    LAST_NUMBER,
+from trimaran.storage.operations.search import LAST_NUMBER, MessagesFound, SearchMessages
+from trimaran.storage.operations.shards.operations import Listing, ListPart
+from trimaran.storage.operations.stuck import (
     FailingSchedules,
     FindFailingSchedules,
     FindStuckMessages,
-    MessagesFound,
-    SearchMessages,
     StuckMessages,
     StuckMessagesWithAges,
     StuckMessagesWithProgress,
     StuckQueue,
 )
-from trimaran.storage.operations.shards.operations import Listing, ListPart
 from trimaran.storage.operations.topics import ListTopics, TopicList
 from trimaran.storage.placement import Routes
 from trimaran.storage.records import Usage

@@ -16,7 +16,8 @@ from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import ListPushTargets
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.schedules import ListSchedules
-from trimaran.storage.operations.search import FindFailingSchedules, SearchMessages
+from trimaran.storage.operations.search import SearchMessages
+from trimaran.storage.operations.stuck import FindFailingSchedules
 from trimaran.storage.operations.topics import ListTopics
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Quota, Usage

@@ -21,9 +21,10 @@ from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
 from trimaran.storage.operations.refusals import MALFORMED, QUOTA_EXCEEDED, Refused
 from trimaran.storage.operations.registrations import ListRegistrations, PutRegistration
 from trimaran.storage.operations.schedules import FireSchedule, GetSchedule, ListSchedules, PutSchedule
-from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages, SearchMessages
+from trimaran.storage.operations.search import SearchMessages
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.shards.operations import CopyQuotas, ListPart
+from trimaran.storage.operations.stuck import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.topics import ListTopics, PutTopic
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.placement import Routes

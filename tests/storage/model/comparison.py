@@ -57,9 +57,9 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations, RegistrationList
 from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
-from trimaran.storage.operations.search import FindStuckMessages
 from trimaran.storage.operations.send import Send, Sent, SentRun
 from trimaran.storage.operations.settle import Claim, Settled
+from trimaran.storage.operations.stuck import FindStuckMessages
 from trimaran.storage.operations.timers import RunTimers, TimersRun
 from trimaran.storage.operations.topics import (
     DeleteSubscription,

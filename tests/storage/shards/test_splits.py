@@ -22,7 +22,7 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.redrive import RetryDeadLetter
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.schedules import FireSchedule, GetSchedule, ListSchedules, PutSchedule
-from trimaran.storage.operations.search import FindFailingSchedules, FindStuckMessages, SearchMessages
+from trimaran.storage.operations.search import SearchMessages
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.operations.shards.operations import (
@@ -36,6 +36,7 @@ from trimaran.storage.operations.shards.operations import (
     ListPart,
     PutShardMap,
 )
+from trimaran.storage.operations.stuck import FindFailingSchedules, FindStuckMessages
 from trimaran.storage.operations.topics import ListSubscriptions, ListTopics, PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options, Plan, Run
