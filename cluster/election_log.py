@@ -51,22 +51,24 @@ class ElectionLog:
 
     def update(self, engine: Engine, connected: Container[str]) -> None:
         """Log what has happened since the last call. `connected` has the names of the connected replicas."""
-        if engine.election_steps.total() != self._steps.total():
-            for step, count in (engine.election_steps - self._steps).items():
+        if engine.elections.steps.total() != self._steps.total():
+            for step, count in (engine.elections.steps - self._steps).items():
                 if step != "asked":
-                    _log.info(ELECTION_STEPS[step], term=engine.current_term, times=count)
+                    _log.info(ELECTION_STEPS[step], term=engine.core.current_term, times=count)
                 elif time.monotonic() >= self._pre_vote_logged_s + PRE_VOTE_LOG_S:
                     self._pre_vote_logged_s = time.monotonic()
                     unreachable = [
-                        name for name in engine.membership.voters if name != self._node and name not in connected
+                        name
+                        for name in engine.memberships.latest.voters
+                        if name != self._node and name not in connected
                     ]
-                    _log.info(ELECTION_STEPS[step], term=engine.current_term, unreachable=unreachable)
+                    _log.info(ELECTION_STEPS[step], term=engine.core.current_term, unreachable=unreachable)
                 self._metrics.elections[step] = self._metrics.elections.get(step, 0) + count
-            self._steps = engine.election_steps.copy()
-        if engine.leader is not None:
+            self._steps = engine.elections.steps.copy()
+        if engine.core.leader is not None:
             self._pre_vote_logged_s = -inf
-        if engine.handovers.total() != self._handovers.total():
-            for cause, count in (engine.handovers - self._handovers).items():
-                _log.info("handing over", term=engine.current_term, cause=HANDOVERS[cause])
+        if engine.leader_role.handovers.total() != self._handovers.total():
+            for cause, count in (engine.leader_role.handovers - self._handovers).items():
+                _log.info("handing over", term=engine.core.current_term, cause=HANDOVERS[cause])
                 self._metrics.handovers[cause] = self._metrics.handovers.get(cause, 0) + count
-            self._handovers = engine.handovers.copy()
+            self._handovers = engine.leader_role.handovers.copy()

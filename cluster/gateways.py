@@ -177,7 +177,7 @@ class Gateways:
         self._connected.discard(gateway)
         self._metrics.pop(gateway, None)
         self._presence.lost(gateway)
-        self._lifecycle.replica.forget_gateway(gateway)
+        self._lifecycle.replica.requests.forget_gateway(gateway)
         self._check_local_gateways()
 
     def close_below(self, level: int) -> None:
@@ -224,15 +224,15 @@ class Gateways:
             self._end_silence(gateway)
         if kind == OPERATIONS:
             replica = self._lifecycle.replica
-            if replica.request(gateway, payload):
-                self._tick_by(replica.requests_due_s)
+            if replica.requests.submit(gateway, payload):
+                self._tick_by(replica.requests.due_s)
             else:
                 self._send_report(gateway)
         elif kind == CONTROL_REQUEST:
             self._on_control_request(gateway, control_request_decoder.decode(payload))
             self._tick_soon()
         elif kind == CANCEL and len(payload) == CANCEL_PAYLOAD.size:
-            self._lifecycle.replica.cancel(*CANCEL_PAYLOAD.unpack(payload))
+            self._lifecycle.replica.requests.cancel(*CANCEL_PAYLOAD.unpack(payload))
         elif kind != PING:
             raise ValueError(f"invalid frame of kind {kind} from a gateway")
 
@@ -263,7 +263,7 @@ class Gateways:
             case MemberChangeRequest():
                 if request.verb == "add" and self._add_member_error is not None:
                     send_change(gateway, MemberChangeResponse(request.number, "no_raft_port", self._add_member_error))
-                elif not self._lifecycle.replica.change_members(gateway, request, self._is_vacated(request)):
+                elif not self._lifecycle.replica.requests.change_members(gateway, request, self._is_vacated(request)):
                     self._send_report(gateway)
             case MetricsRequest():
                 self._metrics[gateway] = (request.name, request.own)
@@ -292,9 +292,9 @@ class Gateways:
                 self._checks = request.checks
             case HandoverRequest():
                 if not isinstance(replica := self._lifecycle.replica, RepairStub):
-                    replica.engine.transfer(request.to, cause="balance")
+                    replica.engine.leader_role.transfer(request.to, cause="balance")
             case ScrubRequest():
-                _respond(gateway, self._lifecycle.replica.begin_scrub(request.number))
+                _respond(gateway, self._lifecycle.replica.requests.begin_scrub(request.number))
             case ResyncRequest():
                 self._lifecycle.resync(request.source)
                 _respond(gateway, ResyncResponse(request.number))
@@ -302,12 +302,12 @@ class Gateways:
                 if isinstance(replica := self._lifecycle.replica, RepairStub):
                     _respond(gateway, refusal_of(self._node, request))
                 else:
-                    replica.backups.on_request(gateway, request, partial(_respond, gateway))
+                    replica.parts.backups.on_request(gateway, request, partial(_respond, gateway))
 
     def _is_vacated(self, request: MemberChangeRequest) -> bool:
         """Whether the connections show that no other member is at the requested address, as after a swap."""
         reached = {name: self._peers.address(name) for name in self._peers.reached()}
-        members = self._lifecycle.replica.engine.membership.members
+        members = self._lifecycle.replica.engine.memberships.latest.members
         holders = [name for name, address in members.items() if address == request.address]
         has_arrived = reached.get(request.name) == request.address
         have_left = all(reached.get(name, request.address) != request.address for name in holders)
@@ -354,7 +354,7 @@ class Gateways:
         """Return the interval between routine reports. The controller follows a learner's progress closely."""
         if report.serving or not (report.map_version or shard_of(self._node)):
             return REPORT_S
-        is_copying = shard_of(self._node) and self._node not in self._lifecycle.replica.engine.membership.voters
+        is_copying = shard_of(self._node) and self._node not in self._lifecycle.replica.engine.memberships.latest.voters
         return REPORT_S if is_copying or report.not_ready_reason is not None else SHARDED_REPORT_S
 
     def next_wakeup(self) -> float:
@@ -379,7 +379,7 @@ class Gateways:
         """Return the replica's report, corrected with this process's knowledge of connections and self-checks."""
         replica = self._lifecycle.replica
         report = replica.report()
-        voters = replica.engine.membership.voters
+        voters = replica.engine.memberships.latest.voters
         reachable = sum(name == self._node or self._peers.reachable(name) for name in voters)
         has_quorum = report.has_quorum and 2 * reachable > len(voters)
         has_no_leader = report.leader is None and not report.is_removed

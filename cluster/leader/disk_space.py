@@ -75,6 +75,8 @@ class ClusterDiskSpace:
         self.reserve_bytes = reserve_bytes
         self.has_local_space = True
         """Whether this replica has enough free space."""
+        self.is_local_space_low = False
+        """Whether less than twice the reserve is free. No log is then retained for absent members or backups."""
         self.size_limit: int | None = None
         """The store's size limit, if that leaves less space than the disk does."""
         self._since_s = 0.0
@@ -106,6 +108,7 @@ class ClusterDiskSpace:
         """Record how many bytes are free for this replica's store. See `Store.size_limit`."""
         had_space = self.has_local_space
         self.has_local_space = free_bytes >= self.reserve_bytes
+        self.is_local_space_low = free_bytes < 2 * self.reserve_bytes
         self.size_limit = size_limit
         if had_space is not self.has_local_space:
             self._since_s = now_s

@@ -40,17 +40,17 @@ class Holds:
         """Stop proposing, and return the index of the last entry. Return None if this replica is not the leader."""
         engine = self._engine
         self.forget(owner)
-        if engine.confirmed_since() == -inf:
+        if engine.leader_role.confirmed_since() == -inf:
             return None
         self.until_s = self._monotonic() + HOLD_S
-        self._holds[owner] = _Hold(engine.current_term, engine.last_index, self.until_s)
-        return engine.last_index
+        self._holds[owner] = _Hold(engine.core.current_term, engine.journal.last_index, self.until_s)
+        return engine.journal.last_index
 
     def release(self, owner: str) -> None:
         """Propose again, and ask the followers to confirm that this replica is still their leader."""
-        if (hold := self._holds.get(owner)) is not None and self._engine.is_leader:
+        if (hold := self._holds.get(owner)) is not None and self._engine.core.is_leader:
             hold.released_s = min(hold.released_s, self._monotonic())
-            self._engine.confirm_leadership()
+            self._engine.leader_role.request_heartbeats()
         else:
             self._holds.pop(owner, None)
         self._update()
@@ -62,9 +62,18 @@ class Holds:
         """
         engine = self._engine
         hold = self._holds.get(owner)
-        if hold is None or hold.released_s >= hold.until_s or not engine.is_leader or engine.current_term != hold.term:
+        if (
+            hold is None
+            or hold.released_s >= hold.until_s
+            or not engine.core.is_leader
+            or engine.core.current_term != hold.term
+        ):
             return False
-        return True if engine.confirmed_since() > hold.released_s and engine.applied_index >= hold.index else None
+        return (
+            True
+            if engine.leader_role.confirmed_since() > hold.released_s and engine.log.applied_index >= hold.index
+            else None
+        )
 
     def forget(self, owner: str) -> None:
         """End a hold without a confirmation."""

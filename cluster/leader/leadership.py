@@ -29,12 +29,12 @@ from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.filter_indexes import Indexing
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.member_changes import MemberChanges
+from trimaran.cluster.leader.outcome_buffer import OutcomeBuffer
 from trimaran.cluster.leader.reads import Reads
 from trimaran.cluster.leader.receives import Receives
 from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.scheduled_work import ScheduledWork
 from trimaran.cluster.leader.schedules import Occurrences
-from trimaran.cluster.leader.send_buffer import SendBuffer
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.presence import Consumer
 from trimaran.cluster.raft.clock import ClusterClock
@@ -94,7 +94,7 @@ class Leadership:
         engine: Engine,
         store: Store,
         clock: ClusterClock,
-        send_buffer: SendBuffer,
+        outcomes: OutcomeBuffer,
         disk_space: ClusterDiskSpace,
         *,
         monotonic: Callable[[], float],
@@ -107,11 +107,11 @@ class Leadership:
         """`check_level` returns the outcome of a request that the cluster's level decides on its own, or None."""
         self._check_level = check_level
         self._is_announced = is_announced
-        self.term = engine.current_term
+        self.term = engine.core.current_term
         self._engine = engine
         self._store = store
         self._clock = clock
-        self._send_buffer = send_buffer
+        self._outcomes = outcomes
         self._disk_space = disk_space
         self._monotonic = monotonic
         self._metrics = metrics
@@ -130,7 +130,7 @@ class Leadership:
         self._due_ms = inf
         self.lingers_until_s = -inf
         """Time until which nothing is proposed, unless the entries in flight are applied first (`Tuning.linger_s`)."""
-        self._next_handover_s = monotonic() + HANDOVER_BACKOFF_S if engine.was_handover_target else -inf
+        self._next_handover_s = monotonic() + HANDOVER_BACKOFF_S if engine.elections.was_forced else -inf
         """Earliest time at which this replica hands over because its disk is nearly full."""
         self._matching = Matching(monotonic)
         self._router = Router(store, self._matching)
@@ -138,7 +138,7 @@ class Leadership:
         occurrences = Occurrences(store, self._router, self._matching)
         self._scheduled_work = ScheduledWork(store, occurrences, self._indexing, self._matching)
         self._ownership = find_ownership(store)
-        self._reads = Reads(engine, send_buffer, monotonic, self._answer)
+        self._reads = Reads(engine.leader_role, engine.log, outcomes, monotonic, self._answer)
         self.receives = Receives(store, clock, monotonic, self._indexing, is_subscribed)
         self.completion_waiters = CompletionWaiters()
         new_until_s = monotonic() + tuning.election_min_s
@@ -178,23 +178,23 @@ class Leadership:
         if now_s < self._next_handover_s or not self._disk_space.is_confirmed_full(now_s):
             return
         target = self._disk_space.transfer_target(
-            self._engine.membership.voters, self._engine.handover_candidates, now_s
+            self._engine.memberships.latest.voters, self._engine.leader_role.handover_candidates, now_s
         )
         if target is not None:
             self._next_handover_s = now_s + HANDOVER_BACKOFF_S
-            self._engine.transfer(target, cause="no_room")
+            self._engine.leader_role.transfer(target, cause="no_room")
 
     # --- proposing ----------------------------------------------------------------------------------------------------
 
     @property
     def has_only_data_entries(self) -> bool:
         """Whether all unapplied entries contain only data operations, so that short ticks may apply them."""
-        return self._engine.last_index - self._engine.applied_index == len(self._data_entries)
+        return self._engine.journal.last_index - self._engine.log.applied_index == len(self._data_entries)
 
     def refresh_scheduled_work(self) -> None:
         """Recompute the scheduled work. Short ticks track new timers, but not the other effects of data operations."""
-        if self._refreshed_index != self._engine.applied_index:
-            self._refreshed_index = self._engine.applied_index
+        if self._refreshed_index != self._engine.log.applied_index:
+            self._refreshed_index = self._engine.log.applied_index
             self._scheduled_work.invalidate()
 
     def propose(self, now_s: float) -> None:
@@ -205,7 +205,7 @@ class Leadership:
         is_work_due = self._scheduled_work.next_ms() <= at_ms
         if not (self._has_pending or is_work_due or self.receives.are_due(now_s, at_ms)):
             return
-        is_full = not self._disk_space.may_accept_data(self._engine.membership.voters, now_s)
+        is_full = not self._disk_space.may_accept_data(self._engine.memberships.latest.voters, now_s)
         requests = self._due_requests(now_s, at_ms, is_full)
         items: list[bytes | memoryview] = [*self._scheduled_work.due(at_ms, STORE_FULL if is_full else "")]
         if not (requests or items):
@@ -216,7 +216,7 @@ class Leadership:
         owners: list[GatewayRequest | None] = [None] * len(items)
         items.extend(map(self._indexing.log_item, requests))
         owners.extend(requests)
-        index = self._engine.propose(encode_entry(at_ms, items))
+        index = self._engine.leader_role.propose(encode_entry(at_ms, items))
         self._proposals[index] = _Proposal(owners, self._monotonic())
         if is_data_entry:
             self._data_entries.add(index)
@@ -250,7 +250,7 @@ class Leadership:
                 break
             del self._pending[request.session, request.seq]
             if (decided := self._check_level(request.operation)) is not None:
-                self._send_buffer.reply(request, decided)
+                self._outcomes.reply(request, decided)
                 continue
             if request.is_damaged:
                 self._refuse(request, Refused(refusals.DAMAGED))
@@ -290,7 +290,7 @@ class Leadership:
             chosen.append(request)
             bytes_left -= len(request.raw)
             cost_left -= cost
-        self._costly.fill(chosen, self._engine.last_index + 1, cost_left, bytes_left + reserved_bytes)
+        self._costly.fill(chosen, self._engine.journal.last_index + 1, cost_left, bytes_left + reserved_bytes)
         # A receive claims as many messages as it may take, so no other is woken for the sends behind it. Their messages
         # would wait for the next entry.
         chosen.sort(key=lambda request: request.receive is not None)
@@ -298,9 +298,9 @@ class Leadership:
             sends = [inner for request in chosen if type(inner := request.operation.inner) is Send]
             chosen += self.receives.served_by(sends, cost_left)
         if self.receives.dispatcher.may_time_out(now_s):
-            self._reads.add_all(self.receives.pop_timed_out(now_s, self._engine.last_index))
+            self._reads.add_all(self.receives.pop_timed_out(now_s, self._engine.journal.last_index))
         while self._refused:  # a first attempt may be in any entry up to this one
-            self._refused[-1].index = self._engine.last_index + bool(chosen)
+            self._refused[-1].index = self._engine.journal.last_index + bool(chosen)
             self._reads.add(self._refused.pop())
         return chosen
 
@@ -313,7 +313,7 @@ class Leadership:
             fields = msgspec.structs.asdict(request) | {"raw": b"", "origin": None}
             self._refused.append(_RefusedUnlessRetry(**fields, refusal=refusal))
         else:
-            self._send_buffer.reply(request, refusal)
+            self._outcomes.reply(request, refusal)
 
     def _has_moved(self, queue: str) -> bool:
         """Whether another shard serves a queue. Its receives enter the Raft log: only rules refuse them safely."""
@@ -330,7 +330,7 @@ class Leadership:
             self._release_moved()
         for queue in result.deleted:
             for request in self.receives.dispatcher.take_all(queue):
-                self._send_buffer.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
+                self._outcomes.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
 
     def _release_moved(self) -> None:
         """End the waits for queues that have been fenced, so that the gateways repeat them in the new shard."""
@@ -369,12 +369,12 @@ class Leadership:
             if receive is not None:
                 self.receives.release_claim(receive)
             if receive is None or type(outcome) is not Received or receive.only_wait:
-                self._send_buffer.reply(request, outcome, b"", applied.encoded)
+                self._outcomes.reply(request, outcome, b"", applied.encoded)
             elif outcome.deliveries:
                 held, block = deliverer.received(receive.queue, outcome)
                 if receive.push_version:
                     held = with_origins(self._store, receive.queue, held)
-                self._send_buffer.reply(request, held, block, applied.encoded if held is outcome else b"")
+                self._outcomes.reply(request, held, block, applied.encoded if held is outcome else b"")
                 for retry in self.receives.dispatcher.pop_by_key(request.key):
                     self._enqueue(retry)
             elif self._has_moved(receive.queue):
@@ -402,16 +402,16 @@ class Leadership:
         receive = request.receive
         operation = request.operation
         if type(request) is _RefusedUnlessRetry:
-            self._send_buffer.reply(request, _first_outcome(self._store, request) or request.refusal)
+            self._outcomes.reply(request, _first_outcome(self._store, request) or request.refusal)
         elif (decided := self._check_level(operation)) is not None:
-            self._send_buffer.reply(request, decided)
+            self._outcomes.reply(request, decided)
         elif receive is not None and self._has_moved(receive.queue):
             self._enqueue(request)
         elif isinstance(operation, PreviewPublish | PreviewRedrive) and not is_misrouted(self._store, operation):
             line = f"dry run {operation.topic if isinstance(operation, PreviewPublish) else operation.queue}"
             self._matching.add(line, self._dry_run(request, operation), (request.session, request.seq))
         elif type(operation) is FindAbandonedLeases:
-            self._send_buffer.reply(request, self._find_abandoned_leases(operation))
+            self._outcomes.reply(request, self._find_abandoned_leases(operation))
         elif receive is None:
             assert is_query(request.operation)
             outcome, block = answer(self._store, request.operation)
@@ -426,18 +426,18 @@ class Leadership:
                 )
             elif type(operation) is ListWaiting and type(outcome) is WaitingList:
                 outcome = self.receives.dispatcher.waiting(operation.queue, self._monotonic())
-            self._send_buffer.reply(request, outcome, block)
+            self._outcomes.reply(request, outcome, block)
         elif self.receives.awaits_indexing(request, receive):
             return False
         elif find_queue(self._store, receive.queue) is None:
-            self._send_buffer.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
+            self._outcomes.reply(request, Refused(refusals.QUEUE_NOT_FOUND))
         elif self.receives.may_take(receive) or self.receives.is_remembered(request):
             self._enqueue(request)
         elif receive.filter and self.receives.dispatcher.is_claimed(receive.queue, receive.filter_id):
             # Another receive has claimed the newly indexed messages. It may leave some of them, so this receive waits.
             self.receives.park(request, receive)
         else:
-            self._send_buffer.reply(request, self._indexing.empty_outcome(request))
+            self._outcomes.reply(request, self._indexing.empty_outcome(request))
         return True
 
     def _find_abandoned_leases(self, query: FindAbandonedLeases) -> Outcome:
@@ -457,7 +457,7 @@ class Leadership:
                 outcome = Refused(refusals.MATCHING_TOO_LONG, PUBLISH_STEPS_MAX)
         else:
             outcome = redrive.answer(self._store, query, budget)
-        self._send_buffer.reply(request, outcome)
+        self._outcomes.reply(request, outcome)
 
     # --- wake-ups -----------------------------------------------------------------------------------------------------
 
@@ -470,7 +470,11 @@ class Leadership:
         now_s = self._monotonic()
         if self._reads.are_due:
             return now_s
-        if self._has_pending and self._engine.may_propose and self._engine.confirmed_since() > -inf:
+        if (
+            self._has_pending
+            and self._engine.leader_role.may_propose
+            and self._engine.leader_role.confirmed_since() > -inf
+        ):
             return max(now_s, self.lingers_until_s)
         wakeup_s = min(self.receives.dispatcher.next_deadline_s, self.completion_waiters.next_deadline_s)
         if self._due_ms < inf and self._clock.anchored:

@@ -55,15 +55,15 @@ class MemberChanges:
         engine = self._engine
         number = change.request.number
         if change.index:
-            return MemberChangeResponse(number) if engine.applied_index >= change.index else None
+            return MemberChangeResponse(number) if engine.log.applied_index >= change.index else None
         try:
-            wanted = _wanted(engine.membership, change.request, change.is_vacated)
-            if wanted == engine.membership:
+            wanted = _wanted(engine.memberships.latest, change.request, change.is_vacated)
+            if wanted == engine.memberships.latest:
                 return None if engine.memberships.pending_index else MemberChangeResponse(number)
             if engine.name not in wanted.voters:
                 self._hand_over(change)
-            elif engine.may_change:
-                change.index = engine.change_membership(wanted)
+            elif engine.leader_role.may_change:
+                change.index = engine.leader_role.change_membership(wanted)
         except ChangeRefusedError as refused:
             if refused.code == "no_majority_left" and self._is_new():
                 return None
@@ -74,9 +74,9 @@ class MemberChanges:
         """Hand over leadership first, because the leader itself is to be removed."""
         engine = self._engine
         if not change.has_started_handover:
-            engine.transfer(cause="removal")
+            engine.leader_role.transfer(cause="removal")
             change.has_started_handover = True
-        elif engine.may_propose:
+        elif engine.leader_role.may_propose:
             raise ChangeRefusedError(
                 "no_heir", f"{engine.name} is the leader, and no other voter is up to date and able to take over"
             )

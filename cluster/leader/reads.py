@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterable
 from math import inf
 
 from trimaran.cluster.leader.dispatcher import GatewayRequest
-from trimaran.cluster.leader.send_buffer import SendBuffer
-from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.leader.outcome_buffer import OutcomeBuffer
+from trimaran.cluster.raft.leader import LeaderRole
+from trimaran.cluster.raft.log import Log
 from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.storage.limits import ENTRY_RECEIVE_BYTES_MAX
 
@@ -25,14 +26,16 @@ class Reads:
 
     def __init__(
         self,
-        engine: Engine,
-        send_buffer: SendBuffer,
+        leader_role: LeaderRole,
+        log: Log,
+        outcomes: OutcomeBuffer,
         monotonic: Callable[[], float],
         answer: Callable[[GatewayRequest], bool],
     ) -> None:
         """`answer(request)` is called when a request may be answered. It returns False to keep the request waiting."""
-        self._engine = engine
-        self._send_buffer = send_buffer
+        self._leader_role = leader_role
+        self._log = log
+        self._outcomes = outcomes
         self._monotonic = monotonic
         self._answer = answer
         self._waiting: dict[tuple[int, int], GatewayRequest] = {}
@@ -44,7 +47,7 @@ class Reads:
     @property
     def are_due(self) -> bool:
         """Whether any reads were deferred by the last tick's limits, or have been confirmed since."""
-        return self._is_deferred or (self._awaited_s < inf and self._awaited_s <= self._engine.confirmed_since())
+        return self._is_deferred or (self._awaited_s < inf and self._awaited_s <= self._leader_role.confirmed_since())
 
     def add(self, request: GatewayRequest) -> None:
         """Queue a read."""
@@ -65,10 +68,10 @@ class Reads:
         self._awaited_s = inf
         if not self._waiting:
             return
-        confirmed_s = self._engine.confirmed_since()
-        applied_index = self._engine.applied_index
+        confirmed_s = self._leader_role.confirmed_since()
+        applied_index = self._log.applied_index
         deadline_s = self._monotonic() + TICK_S
-        bytes_max = min(ENTRY_RECEIVE_BYTES_MAX, self._send_buffer.answer_bytes + TICK_BYTES_MAX)
+        bytes_max = min(ENTRY_RECEIVE_BYTES_MAX, self._outcomes.answer_bytes + TICK_BYTES_MAX)
         requests, self._waiting = self._waiting, {}
         waiting: list[GatewayRequest] = []
         for request in requests.values():
@@ -77,7 +80,7 @@ class Reads:
                 self._awaited_s = min(self._awaited_s, request.arrived_s)
             elif request.index > applied_index:
                 waiting.append(request)
-            elif self._send_buffer.answer_bytes > bytes_max or self._monotonic() > deadline_s:
+            elif self._outcomes.answer_bytes > bytes_max or self._monotonic() > deadline_s:
                 waiting.append(request)
                 self._is_deferred = True
             elif not self._answer(request):
@@ -85,4 +88,4 @@ class Reads:
         self.add_all(waiting)
         if any(request.arrived_s > self._confirmation_requested_s for request in waiting):
             self._confirmation_requested_s = self._monotonic()
-            self._engine.confirm_leadership()
+            self._leader_role.request_heartbeats()

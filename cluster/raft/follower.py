@@ -51,8 +51,15 @@ class FollowerRole:
         self._retention = retention
         self._syncs = context.syncs
         self._assembler = EntryAssembler()
-        self.snapshot_cause = ""
-        """The `cause` of the latest `SnapshotNeeded`."""
+        self._snapshot_cause = ""
+
+    @property
+    def snapshot_cause(self) -> str:
+        """The leader's reason for releasing the log entries that this replica needed to catch up.
+
+        It is empty unless that happened and this replica is now fetching a snapshot instead.
+        """
+        return self._snapshot_cause if self._snapshots.is_active else ""
 
     # --- messages that need less than a full tick ---------------------------------------------------------------------
 
@@ -169,7 +176,7 @@ class FollowerRole:
         if message.term < self._core.current_term:
             return
         self._follow(node, message.term)
-        self.snapshot_cause = message.cause
+        self._snapshot_cause = message.cause
         snapshots = self._snapshots
         snapshots.start(message.sources, message.last_index)
         snapshots.on_leader_commit(message.commit_index, self._monotonic())

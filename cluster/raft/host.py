@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Protocol
+
+import msgspec
 
 from trimaran.cluster.raft.clock import Resumption
 from trimaran.cluster.raft.journal import ConflictError
@@ -57,6 +59,21 @@ class Host(Protocol):
 
     def on_conflict(self, node: str, error: ConflictError) -> None:
         """Handle a peer whose log or term conflicts with ours. The engine ignores it until it reconnects."""
+
+
+class HostStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The host's knowledge of disks and backups, which it passes to every `Engine.tick`."""
+
+    damaged_replicas: frozenset[str] = frozenset()
+    """Replicas whose store is damaged, possibly this one. They must not become the leader, or send snapshots."""
+    full_replicas: frozenset[str] = frozenset()
+    """Replicas whose disk is nearly full. One of them becomes the leader only if no other replica can."""
+    election_delay_s: float = 0.0
+    """Extra wait before this replica campaigns, so that a replica in a better condition wins the election first."""
+    is_low_on_space: bool = False
+    """Whether this replica has too little free space to retain log entries for disconnected members."""
+    backup_floors: Sequence[int] = ()
+    """For each running backup, the first log index that it still needs."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,10 +51,10 @@ class LeaderRole:
         self.handover = Handover()
         self.handovers: Counter[Cause] = Counter()
         """Number of handovers that this replica has started, by cause."""
-        self.ineligible: frozenset[str] = frozenset()
-        """Replicas that must not become leader, because their store is damaged."""
-        self.last_choice: frozenset[str] = frozenset()
-        """Replicas that should lead only if no other one can, because their disk is nearly full."""
+        self.damaged_replicas: frozenset[str] = frozenset()
+        """From the latest `HostStatus`: replicas that must not become the leader."""
+        self.full_replicas: frozenset[str] = frozenset()
+        """From the latest `HostStatus`: replicas that become the leader only if no other replica can."""
         self.allowance = Allowance(self._tuning.election_min_s / 2)
         """For the slow commits of this replica and of its followers."""
         self._syncs = context.syncs
@@ -81,7 +81,7 @@ class LeaderRole:
         return self._core.is_leader and not self.handover.is_active
 
     def propose(self, payload: bytes) -> int:
-        """Append an entry and return its index. Raises `NotLeaderError`."""
+        """Append an entry and return its index. `payload[0]` is the entry's kind. Raises `NotLeaderError`."""
         if not self.may_propose:
             raise self._not_leader()
         index = self._journal.last_index + 1
@@ -98,24 +98,24 @@ class LeaderRole:
             self._replication.replicate(self._snapshot_sources, self._log.commit_index, self._monotonic())
 
     def replicate_to_majority(self) -> None:
-        """Like `replicate`, but defer the entries for followers that a commit does not need."""
+        """Replicate only to the followers that a commit needs. `replicate` must follow within `Tuning.defer_s`."""
         if self._core.is_leader:
             voters = self._core.voters
             now_s = self._monotonic()
             # The follower with the longest log wins the next election, so it must be one that can lead.
-            candidates = (voters & self._connected) - self.ineligible - self.last_choice
+            candidates = (voters & self._connected) - self.damaged_replicas - self.full_replicas
             needed = self._replication.fastest(candidates, len(voters) // 2, now_s)
             self._replication.replicate(self._snapshot_sources, self._log.commit_index, now_s, needed)
 
     def _snapshot_sources(self, name: str) -> list[str]:
         """Return the replicas from which `name` can fetch a snapshot: caught-up followers first, the leader last."""
         followers = self.handover_candidates.keys() - {name}
-        return [*sorted(followers, key=lambda follower: (follower in self.last_choice, follower)), self._name]
+        return [*sorted(followers, key=lambda follower: (follower in self.full_replicas, follower)), self._name]
 
     # --- confirming leadership ----------------------------------------------------------------------------------------
 
     def request_heartbeats(self) -> None:
-        """Make the next `replicate` send a heartbeat to every follower."""
+        """Make the next `replicate` send a heartbeat to every follower. The responses advance `confirmed_since`."""
         self._replication.request_heartbeats()
 
     def confirmed_since(self) -> float:
@@ -214,6 +214,18 @@ class LeaderRole:
         if message.term == self._core.current_term and self._core.is_leader:
             self._replication.on_snapshot_progress(node, message)
 
+    def match_index(self, name: str) -> int | None:
+        """Return the last index that `name` is known to hold, or None if this replica is not the leader."""
+        if name == self._name and self._core.is_leader:
+            return self._journal.durable_index
+        follower = self._replication.followers.get(name)
+        return follower.match_index if follower is not None else None
+
+    def snapshot_percent(self, name: str) -> int | None:
+        """Return how much of a snapshot the follower `name` has fetched, or None if it is not fetching one."""
+        follower = self._replication.followers.get(name)
+        return follower.snapshot_percent if follower is not None else None
+
     def _admit_when_safe(self, node: str, follower: Progress) -> None:
         """Admit an untrusted follower once conditions (1) and (2) of `cluster.raft.trust` hold."""
         if follower.admit_index is None:
@@ -290,8 +302,12 @@ class LeaderRole:
 
     # --- leadership transfer ------------------------------------------------------------------------------------------
 
-    def transfer(self, to: str | None, cause: Cause) -> None:
-        """Start a handover, unless this replica cannot propose, is the only voter, or would balance to a silent one."""
+    def transfer(self, to: str | None = None, *, cause: Cause = "stop") -> None:
+        """Start handing the leadership over to `to`, or to the first follower that holds the whole log.
+
+        Proposals are refused meanwhile. After `Tuning.handover_timeout_s` without success, this replica keeps leading.
+        The call does nothing if this replica is not the leader, is already handing over, or is the only voter.
+        """
         if cause == "balance":
             # Do not hand over to a silent target. The controller may not know yet that it is lost, and the attempt
             # would only delay requests.
@@ -314,7 +330,7 @@ class LeaderRole:
         now_s = self._monotonic()
         if not slow_us or now_s < self._next_slow_handover_s or not self.may_propose:
             return
-        candidates = (self._eligible().keys() & self.healthy_members) - self.last_choice
+        candidates = (self._possible_successors().keys() & self.healthy_members) - self.full_replicas
         faster = [
             (follower.commit_us, name)
             for name, follower in self._replication.followers.items()
@@ -322,7 +338,7 @@ class LeaderRole:
         ]
         if faster:
             self._next_slow_handover_s = now_s + HANDOVER_BACKOFF_S
-            self.transfer(min(faster)[1], "slow_disk")
+            self.transfer(min(faster)[1], cause="slow_disk")
 
     @property
     def handover_candidates(self) -> dict[str, int]:
@@ -330,7 +346,9 @@ class LeaderRole:
         now_s = self._monotonic()
         lag_s = self._tuning.election_min_s
         followers = self._replication.followers
-        return {name: index for name, index in self._eligible().items() if followers[name].keeps_up(now_s, lag_s)}
+        return {
+            name: index for name, index in self._possible_successors().items() if followers[name].keeps_up(now_s, lag_s)
+        }
 
     def advance_handover(self) -> None:
         """Tell the handover's target to campaign, once it holds the whole log."""
@@ -338,16 +356,16 @@ class LeaderRole:
             return
         last_index = self._journal.last_index
         now_s = self._monotonic()
-        eligible = self._eligible()
+        eligible = self._possible_successors()
         followers = self._replication.followers
         without_backlog = {name: index for name, index in eligible.items() if not followers[name].has_backlog}
-        target = self.handover.choose_target(without_backlog or eligible, last_index, now_s, self.last_choice)
+        target = self.handover.choose_target(without_backlog or eligible, last_index, now_s, self.full_replicas)
         if target is not None:
             self._host.send(target, TimeoutNow(self._core.current_term))
 
-    def _eligible(self) -> dict[str, int]:
+    def _possible_successors(self) -> dict[str, int]:
         """Return the match index of each follower that may become leader."""
-        voters = self._connected & (self._core.voters - self.ineligible)
+        voters = self._connected & (self._core.voters - self.damaged_replicas)
         return {
             name: follower.match_index
             for name, follower in self._replication.followers.items()

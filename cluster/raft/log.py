@@ -53,6 +53,11 @@ class Log:
         """Whether it will take some time until all committed entries are applied."""
         return self.is_indexing or self.commit_index - self.applied_index > BACKLOG_ENTRIES
 
+    @property
+    def has_applied_fence(self) -> bool:
+        """Whether this replica is a copy in a shard split, and has applied the entry after which it stops following."""
+        return self.is_fenced and self.applied_index == self.journal.last_index
+
     def append(self, index: int, term: int, payload: bytes) -> bool:
         """Append an entry. Return whether that changed the membership in effect."""
         self.journal.append(index, term, payload)

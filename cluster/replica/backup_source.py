@@ -118,13 +118,13 @@ class BackupSource:
             self._sender.forget(reader.name)
             self.holds.forget(reader.name)
 
-    def floors(self) -> list[int]:
+    def floors(self, *, is_low_on_space: bool) -> list[int]:
         """Return the indexes from which the log is retained for backups."""
-        if not self._readers or self._engine.is_low_on_space:
+        if not self._readers or is_low_on_space:
             self._limit.reset()
             return []
         wanted = [reader.keep_after + 1 for reader in self._readers.values() if reader.keep_after is not None]
-        oldest = self._limit.oldest_index(self._engine.last_index, self._engine.appended_bytes)
+        oldest = self._limit.oldest_index(self._engine.journal.last_index, self._engine.journal.appended_bytes)
         return [max(index, oldest) for index in wanted + self._sender.floors]
 
     def step(self, *, is_damaged: bool) -> None:
@@ -164,17 +164,17 @@ class BackupSource:
         if self._continues(request):
             entries = []
             left = min(request.size, self._tuning.backup_tick_bytes)
-            for index in range(request.after + 1, engine.applied_index + 1):
+            for index in range(request.after + 1, engine.log.applied_index + 1):
                 if left <= 0:
                     break
-                entry = engine.entry(index)
+                entry = engine.journal.entry(index)
                 entries.append((entry.term, entry.payload))
                 left -= len(entry.payload) + ENTRY_OVERHEAD_BYTES
-        is_current = engine.is_leader and engine.has_applied_own_term and self._clock.anchored
+        is_current = engine.core.is_leader and engine.has_applied_own_term and self._clock.anchored
         calendar = read_calendar(self._store)
         shards = self._data_shards()
         is_encrypted = self._store.is_encrypted
-        status = (engine.applied_index, is_current, calendar.date_of(self._clock.now_ms()), shards, is_encrypted)
+        status = (engine.log.applied_index, is_current, calendar.date_of(self._clock.now_ms()), shards, is_encrypted)
         is_required = bool(read_key_record(self._store).requires_encryption)
         downtime_ms = self._clock.resumption.downtime_ms
         return BackupLogResponse(request.number, engine.name, entries, *status, calendar, is_required, downtime_ms)
@@ -185,12 +185,12 @@ class BackupSource:
         Terms repeat after a rollback, but the entries that were written again are later than the backup.
         """
         engine = self._engine
-        if not engine.first_index - 1 <= request.after <= engine.applied_index:
+        if not engine.journal.first_index - 1 <= request.after <= engine.log.applied_index:
             return False
-        if request.expected is None or request.after < engine.first_index:
+        if request.expected is None or request.after < engine.journal.first_index:
             return True
         (term, at_ms) = request.expected
-        entry = engine.entry(request.after)
+        entry = engine.journal.entry(request.after)
         stamp_ms = ENTRY_HEADER.unpack_from(entry.payload)[1] if entry.payload[0] == ENTRY_KIND else 0
         return entry.term == term and read_calendar(self._store).date_of(stamp_ms) <= at_ms
 

@@ -82,14 +82,14 @@ class Handshake:
         report = replica.report()
         return Hello(
             VERSION,
-            engine.membership.cluster,
+            engine.memberships.latest.cluster,
             self._shard,
             "replica",
             self._node,
-            engine.initialized,
-            engine.is_blank,
+            engine.trust.initialized,
+            engine.enrollment.is_blank,
             self._configured[self._node],
-            engine.data_id,
+            engine.enrollment.data_id,
             report.level,
             report.level_max,
             replica.migrated_index,
@@ -112,7 +112,7 @@ class Handshake:
         if connection.certified not in (None, node_of(hello.name)):
             return Refusal(f"the certificate of {connection.certified} is not valid for node {hello.name}")
         if is_local and hello.role == "gateway":
-            hello = msgspec.structs.replace(hello, cluster=self._engine().membership.cluster)
+            hello = msgspec.structs.replace(hello, cluster=self._engine().memberships.latest.cluster)
         if hello.role == "replica" and self._peers().has_other_data(hello):
             return Refusal(f"{hello.name} is already connected with different data: node names must be unique")
         refusal = self._check(hello)
@@ -165,8 +165,8 @@ class Handshake:
         local = LocalView(
             self._node,
             self._shard,
-            engine.is_blank,
-            engine.membership,
+            engine.enrollment.is_blank,
+            engine.memberships.latest,
             removed,
             self._configured,
             report.leader is not None,
@@ -217,4 +217,4 @@ class Handshake:
         others = {name: data for name, data in self._peers().data().items() if name in self._configured}
         founders = (hello for hello in self._hellos.values() if others.get(hello.name) == hello.data)
         existing = [hello.cluster for hello in founders if not hello.blank]
-        return existing[0] if existing else new_cluster_id(others | {self._node: self._engine().data_id})
+        return existing[0] if existing else new_cluster_id(others | {self._node: self._engine().enrollment.data_id})

@@ -70,8 +70,8 @@ class Health:
         resync one at a time, in the order of their names.
         """
         engine = self._engine
-        voters = self._engine.membership.voters.keys()
-        has_healthy_leader = engine.leader is not None and engine.leader not in self.damaged_nodes
+        voters = self._engine.memberships.latest.voters.keys()
+        has_healthy_leader = engine.core.leader is not None and engine.core.leader not in self.damaged_nodes
         ahead = sum(name < self._name for name in self.damaged_nodes)
         has_turn = (
             self._reset_poll is not None
@@ -85,7 +85,7 @@ class Health:
     @property
     def must_step_down(self) -> bool:
         """Whether this replica must not serve as leader, because its store is damaged and there are other voters."""
-        return self._reset_poll is not None and len(self._engine.membership.voters) > 1
+        return self._reset_poll is not None and len(self._engine.memberships.latest.voters) > 1
 
     @property
     def election_delay_s(self) -> float:
@@ -110,23 +110,25 @@ class Health:
         """
         if damage is not None:
             self.mark_damaged(damage)
-        if self.space_reset_poll is None and self._engine.needs_old_space:
+        if self.space_reset_poll is None and self._engine.snapshot_receiver.needs_old_space:
             self.space_reset_poll = self._new_poll(NO_SPACE)
         if (poll := self._reset_poll or self.space_reset_poll) is not None:
             poll.step(now_s)
         if self.must_step_down:
-            self._engine.transfer(cause="damage")
+            self._engine.leader_role.transfer(cause="damage")
 
     def on_reset_request(self, node: str, message: ResetRequest) -> None:
         """Record that `node` is damaged, and approve its reset if that is safe."""
         self._set_damage(node, message.cause)
         engine = self._engine
         is_healthy = (
-            (self._reset_poll or self.space_reset_poll) is None and engine.is_trusted and engine.leader is not None
+            (self._reset_poll or self.space_reset_poll) is None
+            and engine.trust.is_trusted
+            and engine.core.leader is not None
         )
         # Until an entry of the current term is applied here, this log may end with entries that were never committed.
-        if is_healthy and engine.has_applied_own_term and engine.durable_index >= message.index:
-            self._post(node, ResetApproved(engine.current_term, message.round, engine.memberships.known[0]))
+        if is_healthy and engine.has_applied_own_term and engine.journal.durable_index >= message.index:
+            self._post(node, ResetApproved(engine.core.current_term, message.round, engine.memberships.known[0]))
 
     def on_reset_approved(self, node: str, message: ResetApproved) -> None:
         """Count a peer's approval of this replica's reset."""
@@ -146,10 +148,10 @@ class Health:
         return ResetPoll(
             self._name,
             cause,
-            voters=lambda: engine.membership.voters,
+            voters=lambda: engine.memberships.latest.voters,
             broadcast=self._broadcast,
-            index=lambda: engine.commit_index,
-            term=lambda: engine.current_term,
+            index=lambda: engine.log.commit_index,
+            term=lambda: engine.core.current_term,
         )
 
     def _broadcast(self, message: Message) -> None:
@@ -160,6 +162,8 @@ class Health:
         """Record that `node` is damaged, or that it is healthy if `cause` is None."""
         if self.damaged_nodes.get(node) == cause:
             return
-        known = {name: known for name, known in self.damaged_nodes.items() if name != node}
-        self.damaged_nodes = known | ({} if cause is None else {node: cause})
-        self._engine.ineligible = frozenset(self.damaged_nodes)
+        # Reports that were built earlier refer to the dictionary, so it is replaced instead of changed.
+        damaged_nodes = {name: known for name, known in self.damaged_nodes.items() if name != node}
+        if cause is not None:
+            damaged_nodes[node] = cause
+        self.damaged_nodes = damaged_nodes

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.membership import Memberships
 from trimaran.cluster.raft.names import shard_of
 from trimaran.storage.base.disk import UnusableError
 from trimaran.storage.base.protocols import Store
@@ -33,18 +33,28 @@ class UnsupportedLevelError(UnusableError):
 class Levels:
     """Tracks the applied level and the levels that the other members support."""
 
-    def __init__(self, store: Store, engine: Engine, connected: Set[str], *, level_max: int, auto_finish: bool) -> None:
+    def __init__(
+        self,
+        name: str,
+        store: Store,
+        memberships: Memberships,
+        connected: Set[str],
+        *,
+        level_max: int,
+        auto_finish: bool,
+    ) -> None:
         """Read the level from the store. Raises `UnsupportedLevelError`.
 
         `level_max` is the highest level that this replica supports. With `auto_finish`, a replica of shard 0 raises the
         level as soon as it is the leader and all members support a higher one.
         """
         self._store = store
-        self._engine = engine
+        self._name = name
+        self._memberships = memberships
         self._connected = connected
         self.level_max = level_max
-        self._auto_finish = auto_finish and shard_of(engine.name) == 0
-        self._supported = {engine.name: level_max}
+        self._auto_finish = auto_finish and shard_of(name) == 0
+        self._supported = {name: level_max}
         """The highest level that each replica supports, as announced when it last connected."""
         self.is_founding = store.last_index <= 1 and store.applied[0] <= 1
         """Whether this replica started with an empty store, and has applied no operation since."""
@@ -88,13 +98,13 @@ class Levels:
 
     def _not_ready(self, level: int) -> list[str]:
         """Return the members that are disconnected, or that do not support `level`."""
-        present = {self._engine.name, *self._connected}
-        members = self._engine.membership.members
+        present = {self._name, *self._connected}
+        members = self._memberships.latest.members
         return sorted(name for name in members if name not in present or self._supported[name] < level)
 
     @property
     def _common_level(self) -> int:
-        return min(self._supported.get(name, LEVEL_MIN) for name in self._engine.membership.members)
+        return min(self._supported.get(name, LEVEL_MIN) for name in self._memberships.latest.members)
 
     @property
     def holds_requests(self) -> bool:

@@ -110,7 +110,7 @@ class Lifecycle:
         if self.store is not None and self._members.restore_founders(self.replica):
             self.replica = create_replica(self._members.current, self.store, self.counters, self._damage.cause)
         if self._known.tolerance.finding and isinstance(self.replica, Replica):
-            self.replica.scrub.verify_log()  # an upgrade may have corrected the check
+            self.replica.parts.scrub.verify_log()  # an upgrade may have corrected the check
 
     # --- opening ------------------------------------------------------------------------------------------------------
 
@@ -149,7 +149,7 @@ class Lifecycle:
             replica = self._create_replica(self._members.for_new_replica, store, self.counters, self._damage.cause)
         except DamageError as error:
             return self._open(error)
-        self._was_lost = replica.engine.is_lost
+        self._was_lost = replica.engine.trust.is_lost
         self._is_state_aside = False
         return replica
 
@@ -241,7 +241,7 @@ class Lifecycle:
                 return TickResult.NONE
         except SnapshotInstalledError:
             # Peers treat a replica that has requested a reset as damaged until it reconnects.
-            has_polled = isinstance(self.replica, Replica) and self.replica.space_reset_poll is not None
+            has_polled = isinstance(self.replica, Replica) and self.replica.parts.health.space_reset_poll is not None
             self.replica = self._open()
             return TickResult.RESTARTED if has_polled else TickResult.INSTALLED
         except BadChecksumError as error:
@@ -260,15 +260,15 @@ class Lifecycle:
         return TickResult.RESTARTED
 
     def _monitor(self, replica: Replica) -> None:
-        if replica.scrub.damage is not None:
+        if replica.parts.scrub.damage is not None:
             if self._damage.record is None:
                 self._check_files()
-            self._damage.add(replica.scrub.damage, replica.scrub.damaged_entries)
-        elif replica.damage is not None and self._damage.record is None:
-            self._repairs.request_resync(replica.damage)
+            self._damage.add(replica.parts.scrub.damage, replica.parts.scrub.damaged_entries)
+        elif replica.parts.health.cause is not None and self._damage.record is None:
+            self._repairs.request_resync(replica.parts.health.cause)
         if self.store is not None:
             self._known.step(self.store, self._monotonic())
-        is_lost = replica.engine.is_lost
+        is_lost = replica.engine.trust.is_lost
         if is_lost and not self._was_lost:
             self._was_lost = True
             self.counters.damages += 1
@@ -280,7 +280,7 @@ class Lifecycle:
             self._was_lost = False
             if self.counters.damages or not shard_of(self._name):  # every new replica of a data shard starts as lost
                 self.counters.repairs += 1
-                _log.warning("the replica is repaired", applied_index=replica.engine.applied_index)
+                _log.warning("the replica is repaired", applied_index=replica.engine.log.applied_index)
         self._members.follow(replica)
 
     def _make_space(self) -> bool:
@@ -290,17 +290,17 @@ class Lifecycle:
         poll.
         """
         replica = self.replica
-        if not isinstance(replica, Replica) or replica.space_reset_poll is None:
+        if not isinstance(replica, Replica) or replica.parts.health.space_reset_poll is None:
             return False
-        if replica.engine.needs_old_space:
-            if not replica.space_reset_poll.is_reset_approved:
+        if replica.engine.snapshot_receiver.needs_old_space:
+            if not replica.parts.health.space_reset_poll.is_reset_approved:
                 return False
             _log.warning("deleting the outdated store to make space for a snapshot: the other nodes have all its data")
             self.close()
             set_aside(self._directory)
             remove_damaged_store(self._directory)
             # With a damage record, the empty store is marked as lost when it is opened.
-            self._damage.record = DamageRecord(replica.space_reset_poll.cause)
+            self._damage.record = DamageRecord(replica.parts.health.space_reset_poll.cause)
         self.replica = self._open()
         return True
 
@@ -335,7 +335,7 @@ class Lifecycle:
     def _open_and_verify(self) -> None:
         self.replica = self._open()
         if isinstance(self.replica, Replica):
-            self.replica.scrub.verify_log()
+            self.replica.parts.scrub.verify_log()
 
     def _on_damage(self, error: DamageError) -> None:
         """Recover after a tick was rolled back because it hit damage.
@@ -419,7 +419,7 @@ class Lifecycle:
         cause = f"the operator requested a resync from {source}"
         self._repairs.request_resync(cause, source)
         if isinstance(self.replica, Replica):
-            self.replica.mark_damaged(cause)
+            self.replica.parts.health.mark_damaged(cause)
 
     def report_damage(self, error: DamageError | BadChecksumError) -> None:
         """Report damage that was found between ticks. The next tick handles it, unless it is known and harmless."""
@@ -432,7 +432,7 @@ class Lifecycle:
         """Answer a query from the replica's applied state, unless the replica is damaged."""
         if isinstance(self.replica, Replica):
             try:
-                return self.replica.read_local(request)
+                return self.replica.requests.read_local(request)
             except (BadChecksumError, DamageError) as error:
                 self.report_damage(error)
         return LocalReadResponse(request.number, Refused(REPLICA_DAMAGED), b"", 0, None)

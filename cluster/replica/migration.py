@@ -62,7 +62,7 @@ class MigrationAgreement:
 
     @property
     def _is_alone(self) -> bool:
-        return self._engine.membership.members.keys() == {self._engine.name}
+        return self._engine.memberships.latest.members.keys() == {self._engine.name}
 
     @property
     def is_undecided(self) -> bool:
@@ -80,7 +80,7 @@ class MigrationAgreement:
         if not self.is_undecided:
             return None if self._record.adopted_index == self._record.applied_index else NOT_ADOPTED
         # A leader without the record was migrated by release 0.1.0, and will never append a decision to the Raft log.
-        leader = self._engine.leader
+        leader = self._engine.core.leader
         return NOT_ADOPTED if leader in self._announced and self._announced[leader] is None else None
 
     def has_old_idempotency_keys(self, now_ms: int) -> bool:
@@ -93,7 +93,7 @@ class MigrationAgreement:
             return None
         if self._waiting_since_s is None:
             self._waiting_since_s = now_s
-        others = self._engine.membership.members.keys() - {self._engine.name}
+        others = self._engine.memberships.latest.members.keys() - {self._engine.name}
         absent = sorted(others - self._connected)
         if absent and now_s - self._waiting_since_s < WAIT_S:
             return None

@@ -45,7 +45,7 @@ class RememberedMembers:
 
     def other_voters(self, replica: Replica | RepairStub) -> set[str]:
         """Return the other voters, in the replica's membership and in the remembered one."""
-        return {*self.current.voters, *replica.engine.membership.voters} - {self._name}
+        return {*self.current.voters, *replica.engine.memberships.latest.voters} - {self._name}
 
     def restore_founders(self, replica: Replica | RepairStub) -> bool:
         """Return to the configured members if `members.json` lists others, although the cluster never changed them.
@@ -55,16 +55,16 @@ class RememberedMembers:
         """
         engine = replica.engine
         founders = self._configured.members
-        if shard_of(self._name) or not engine.is_trusted or engine.memberships.is_changed:
+        if shard_of(self._name) or not engine.trust.is_trusted or engine.memberships.is_changed:
             return False
-        if engine.membership.members.keys() == founders.keys():
+        if engine.memberships.latest.members.keys() == founders.keys():
             return False
-        self.current = configured(founders, engine.membership.cluster)
+        self.current = configured(founders, engine.memberships.latest.cluster)
         return True
 
     def follow(self, replica: Replica) -> None:
         """Remember the replica's membership, unless the replica may have lost data."""
-        if replica.engine.is_trusted and self.current is not replica.engine.membership:
+        if replica.engine.trust.is_trusted and self.current is not replica.engine.memberships.latest:
             self._persist(self._settled(replica))
 
     def keep_if_newer(self, replica: Replica | RepairStub) -> None:

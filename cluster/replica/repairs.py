@@ -144,11 +144,11 @@ class Repairs:
                 )
             elif now_s >= self._next_resync_s and isinstance(replica, RepairStub):
                 self._repair = StateResync(store, self._resync_attempts, self._post, now_s, record)
-            elif now_s >= self._next_resync_s and isinstance(replica, Replica) and replica.may_resync:
+            elif now_s >= self._next_resync_s and isinstance(replica, Replica) and replica.parts.health.may_resync:
                 return NextStep.STOP_REPLICA
         repair = self._repair
         if isinstance(repair, EntryRepairer):
-            learners = replica.engine.membership.learners.keys() - {self._name}
+            learners = replica.engine.memberships.latest.learners.keys() - {self._name}
             if repair.step(replica.connected_peers, other_voters, learners, now_s):
                 return self._finish(record)
             if self.blocking_entries and self.blocking_entries.isdisjoint(repair.entries):

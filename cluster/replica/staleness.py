@@ -39,6 +39,12 @@ class Staleness:
         self._goal: _CommitReport | None = None
         self._newest: _CommitReport | None = None
 
+    def milliseconds(self, now_s: float) -> int | None:
+        """Return the staleness, or None if the state has not been complete since the replica started."""
+        if self.since_s == -inf:
+            return None
+        return max(0, round(1000 * (now_s - self.since_s)))
+
     def committed(self, commit_index: int, at_s: float) -> None:
         """Record that the cluster's commit index was exactly `commit_index` at `at_s`."""
         self._newest = _CommitReport(commit_index, at_s)

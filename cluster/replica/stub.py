@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from dataclasses import dataclass
 from math import inf
-from typing import NamedTuple
 
 import msgspec
 
@@ -19,34 +19,78 @@ from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.records.key_record import NO_RECORD
 
 
+@dataclass(slots=True)
+class _EnrollmentStub:
+    is_blank: bool = False
+    data_id: str = ""
+    is_removed: bool = False
+
+    def mark_removed(self) -> None:
+        self.is_removed = True
+
+
+class _TrustStub:
+    is_trusted = False
+    initialized = True  # a store can only be damaged if the cluster was founded
+
+
+class _CoreStub:
+    is_leader = False
+
+
+class _MembershipsStub:
+    is_changed = True
+
+    def __init__(self, membership: Membership, version: int) -> None:
+        self.applied = membership
+        self.latest = membership
+        self.known = [membership]
+        self.version = version
+
+
 class EngineStub:
-    """Replaces the Raft engine while the store is unusable. It only tracks the membership."""
-
-    is_leader = is_blank = is_trusted = False
-    initialized = True  # a damaged store implies that the cluster was founded
-    data_id = ""
-
-    class _Memberships(NamedTuple):
-        applied: Membership
-        known: list[Membership]
-        version: int = 0
-        is_changed: bool = True
+    """Replaces the Raft engine while the store is unusable. It has those parts that connections to peers depend on."""
 
     def __init__(self, membership: Membership) -> None:
-        self.is_removed = False
-        self.membership = membership
-        self.memberships = self._Memberships(membership, [membership])
+        self.core = _CoreStub()
+        self.trust = _TrustStub()
+        self.enrollment = _EnrollmentStub()
+        self.memberships = _MembershipsStub(membership, version=0)
 
     def learn(self, membership: Membership) -> None:
         """Replace the membership with a later one."""
-        self.membership = membership
-        self.memberships = self._Memberships(membership, [membership], self.memberships.version + 1)
+        self.memberships = _MembershipsStub(membership, self.memberships.version + 1)
+
+
+class RequestsStub:
+    """Replaces `cluster.replica.requests.Requests` while the store is unusable. It accepts no request."""
+
+    due_s = inf
+
+    def submit(self, gateway: object, items: memoryview) -> bool:
+        """Reject operations."""
+        return False
+
+    def change_members(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> bool:
+        """Reject a membership change."""
+        return False
+
+    def begin_scrub(self, number: int) -> ScrubResponse:
+        """Refuse, because only a leader starts a scrub pass."""
+        return ScrubResponse(number, "this replica is not the leader")
+
+    def cancel(self, session: int, seq: int) -> None:
+        """Do nothing, because no request is waiting."""
+
+    def forget_gateway(self, gateway: object) -> None:
+        """Do nothing, because no request is waiting."""
 
 
 class RepairStub:
     """Replaces a replica whose store is unusable. It has the interface of `Replica`, but only polls for a reset."""
 
     has_work = False
+    leadership = None
     migrated_index = None
     key_record = NO_RECORD
 
@@ -64,17 +108,17 @@ class RepairStub:
         self._cause = cause
         self._counters = counters
         self.engine = EngineStub(membership)
-        self.initialized = self.engine.initialized
+        self.requests = RequestsStub()
         self.connected_peers: set[str] = set()
         """Names of the connected replicas."""
         self._post = post
         self._monotonic = monotonic
         self._reset_poll = ResetPoll(
-            name, cause, voters=lambda: self.engine.membership.voters, broadcast=self._broadcast
+            name, cause, voters=lambda: self.engine.memberships.latest.voters, broadcast=self._broadcast
         )
 
     def _broadcast(self, message: Message) -> None:
-        for node in sorted(self.engine.membership.members.keys() - {self.name}):
+        for node in sorted(self.engine.memberships.latest.members.keys() - {self.name}):
             self._post(node, message)
 
     @property
@@ -94,7 +138,7 @@ class RepairStub:
         """Count a reset approval, and adopt the membership in it if that is newer. Ignore all other messages."""
         if type(message) is ResetApproved:
             theirs = message.membership
-            known = self.engine.membership
+            known = self.engine.memberships.latest
             if theirs is not None and theirs.cluster == known.cluster and theirs.age > known.age:
                 self.engine.learn(theirs)
             self._reset_poll.on_approval(node, message)
@@ -109,52 +153,21 @@ class RepairStub:
         """Record that a replica has disconnected. It is polled again when it reconnects."""
         self.connected_peers.discard(node)
 
-    @property
-    def requests_due_s(self) -> float:
-        """Infinity, because a stub accepts no requests."""
-        return inf
-
-    def request(self, gateway: object, items: memoryview) -> bool:
-        """Reject operations."""
-        return False
-
-    def begin_scrub(self, number: int) -> ScrubResponse:
-        """Refuse, because only a leader starts a scrub pass."""
-        return ScrubResponse(number, "this replica is not the leader")
-
-    def change_members(self, gateway: object, request: MemberChangeRequest, is_vacated: bool = False) -> bool:
-        """Reject membership changes."""
-        return False
-
-    def mark_removed(self) -> None:
-        """Record that this replica was removed from the cluster."""
-        self.engine.is_removed = True
-
     def measure(self, process: ProcessMetrics, connected: Container[str]) -> ShardMetrics:
         """Return the metrics that are available without a store."""
-        others = self.engine.membership.members.keys() - {self.name}
+        others = self.engine.memberships.latest.members.keys() - {self.name}
         return ShardMetrics(process, ReplicaMetrics(), {name: PeerMetrics(name in connected) for name in others})
 
     def members(self) -> list[MemberReport]:
         """Return the members, for the report to gateways."""
-        membership = self.engine.membership
+        membership = self.engine.memberships.latest
         return [MemberReport(name, at, name in membership.voters) for name, at in membership.members.items()]
-
-    def cancel(self, session: int, seq: int) -> None:
-        """Do nothing, because a stub has no waiting receives."""
-
-    @property
-    def leadership(self) -> None:
-        """A stub never leads."""
-
-    def forget_gateway(self, gateway: object) -> None:
-        """Do nothing, because a stub holds no requests of gateways."""
 
     def report(self) -> Report:
         """Return the report for gateways."""
         reason = f"this replica's store is unusable and is waiting to be repaired from the other nodes: {self._cause}"
         scrub = self._counters.report(None, {self.name: self._cause})
-        cluster = self.engine.membership.cluster
+        cluster = self.engine.memberships.latest.cluster
         report = Report(self.name, None, 0, 0, 0, False, True, reason, cluster, scrub=scrub, store_state="unusable")
         return msgspec.structs.replace(report, release=__version__, level_max=LEVEL_MAX)
 

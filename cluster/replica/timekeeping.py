@@ -59,8 +59,8 @@ class Timekeeper:
         self._reference = None if stored is None else msgspec.msgpack.decode(stored, type=ClockReference)
         clock.resumption = self._reference.resumption if self._reference else NO_REFERENCE
         self._stored_s = -inf
-        self.boot_offset_ms_max = -inf
-        """If cluster time falls further behind the boot clock, `poll` must run before the tick is committed."""
+        self._boot_offset_ms_max = -inf
+        """How far cluster time may fall behind the boot clock before the stored reference must be replaced."""
         self._has_warned = False
         self.wall_clocks = WallClocks(name, clock)
         self.start_term()
@@ -84,7 +84,7 @@ class Timekeeper:
         resumption = resumption or max(clock.resumption, Resumption())
         if clock_ms and resumption != clock.resumption:
             clock.resumption = resumption
-            self.boot_offset_ms_max = -inf
+            self._boot_offset_ms_max = -inf
 
     def on_response(self, node: str, response: AppendResponse) -> None:
         """Record the clocks that a follower reported. Releases up to 0.3.0 have no estimate but their wall clock."""
@@ -112,7 +112,7 @@ class Timekeeper:
     def resume(self, connected: Container[str] = ()) -> None:
         """On a leader without cluster time: start it, once the voters have given their estimates."""
         clock = self._clock
-        voters = self._engine.membership.voters
+        voters = self._engine.memberships.latest.voters
         now_s = clock.uptime_s()
         self._estimates[self._name] = _Estimate(self.estimate_ms() - 1000 * now_s, False, clock.resumption)
         estimates = [each for node, each in self._estimates.items() if node in voters]
@@ -132,7 +132,7 @@ class Timekeeper:
             _warn_of_lost_time(int(1000 * now_s + max(current_ms)) - last_ms, cause)
         now_ms = int(max(1000 * now_s + min([agreed_ms, *running_ms]), last_ms))
         downtime_ms = latest.downtime_ms + (now_ms - last_ms if last_ms else 0)
-        self.follow(now_ms, Resumption(self._engine.current_term, downtime_ms))
+        self.follow(now_ms, Resumption(self._engine.core.current_term, downtime_ms))
         self.poll()
 
     def poll(self) -> None:
@@ -148,14 +148,19 @@ class Timekeeper:
         if clock.now_ms() - before_ms < TOLERANCE_MS // 2:
             self._store_reference(reference)
         calendar = read_calendar(self._store)
-        if not engine.is_leader:
+        if not engine.core.is_leader:
             self.wall_clocks.has_lasted(wall_ms - before_ms - calendar.offset_ms)
             return
         self._last_entry_ms = self._last_logged_ms()
         self.wall_clocks.record(self._name, wall_ms, before_ms)
-        step_ms = self.wall_clocks.compare(calendar, engine.membership.voters)
+        step_ms = self.wall_clocks.compare(calendar, engine.memberships.latest.voters)
         # The step is relative to the applied calendar, which must therefore be the latest.
-        self._step_ms = step_ms if engine.has_applied_own_term and engine.applied_index >= self._step_index else 0
+        self._step_ms = step_ms if engine.has_applied_own_term and engine.log.applied_index >= self._step_index else 0
+
+    def before_commit(self) -> None:
+        """Update the stored reference in this transaction, if a restart would otherwise overestimate cluster time."""
+        if self._clock.boot_offset_ms > self._boot_offset_ms_max:
+            self.poll()
 
     def propose(self) -> None:
         """Log a step of the calendar if one is due, or an empty entry if the last one is old."""
@@ -170,9 +175,9 @@ class Timekeeper:
         if step_ms and read_level(store) >= CALENDAR_LEVEL:
             _log.warning("the calendar follows the wall clocks", seconds=round(step_ms / 1000))
             step = SetCalendar(read_calendar(store).offset_ms + step_ms)
-            self._step_index = self._engine.propose(encode_entry(now_ms, [encode_item(0, 0, step)]))
+            self._step_index = self._engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, step)]))
         elif is_idle:
-            self._engine.propose(encode_entry(now_ms, []))
+            self._engine.leader_role.propose(encode_entry(now_ms, []))
 
     def _store_reference(self, reference: ClockReference) -> None:
         """Store the reference at once after a step of the wall clock, or if the stored one overestimates cluster time.
@@ -197,10 +202,10 @@ class Timekeeper:
             self._reference = reference
             self._stored_s = now_s
             self._store.set_meta(REFERENCE_META, msgspec.msgpack.encode(reference))
-        self.boot_offset_ms_max = (reference if is_due else stored).boot_offset_ms + TOLERANCE_MS
+        self._boot_offset_ms_max = (reference if is_due else stored).boot_offset_ms + TOLERANCE_MS
 
     def _last_logged_ms(self) -> int:
-        return self._engine.last_clock_ms() or clock_ms(self._store)
+        return self._engine.journal.clock_ms() or clock_ms(self._store)
 
 
 def _warn_of_lost_time(lost_ms: int, cause: str) -> None:

@@ -47,14 +47,14 @@ class Upgrades:
     def propose(self, now_ms: int, now_s: float) -> None:
         """Propose the next upgrade entry, if one is due and none is in flight. Only a serving leader calls this."""
         engine = self._engine
-        if not engine.has_applied_own_term or (engine.current_term, engine.applied_index) < self._proposed:
+        if not engine.has_applied_own_term or (engine.core.current_term, engine.log.applied_index) < self._proposed:
             return
         operation = self.migration.due(now_s) if self.migration.is_undecided else self._levels.due()
         if operation is not None:
-            index = engine.propose(encode_entry(now_ms, [encode_item(0, 0, operation)]))
-            self._proposed = (engine.current_term, index)
+            index = engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, operation)]))
+            self._proposed = (engine.core.current_term, index)
             is_founding = self._levels.is_founding and shard_of(engine.name) == 0
             is_recordable = isinstance(operation, RaiseLevel) and operation.level >= KEY_RECORD_LEVEL
             # Founders are all encrypted or all not (`cluster.network.admission`).
             if is_founding and is_recordable and self._store.is_encrypted:
-                engine.propose(encode_entry(now_ms, [encode_item(0, 0, RequireEncryption(True))]))
+                engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, RequireEncryption(True))]))

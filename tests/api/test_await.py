@@ -25,7 +25,7 @@ async def client() -> AsyncIterator[AsyncTestClient]:
 
 
 def waiters(client: AsyncTestClient) -> CompletionWaiters:
-    leadership = client.node.shard._replica._leadership
+    leadership = client.node.shard._replica.leadership
     assert leadership is not None
     return leadership.completion_waiters
 

@@ -18,7 +18,7 @@ from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.network.wire import HEADER, MemberChangeRequest, MemberChangeResponse, control_response_decoder
 from trimaran.cluster.replica.identity import claim_directory
 from trimaran.cluster.replica_config import ReplicaConfig
-from trimaran.cluster.replica_process import ReplicaProcess
+from trimaran.cluster.replica_process.process import ReplicaProcess
 from trimaran.node.certificates import issue_from_secret
 from trimaran.node.config import Config
 from trimaran.node.config_loading import load

@@ -82,7 +82,7 @@ class BackedUpCluster(DiskCluster):
         if node in self.replicas:
             self.asked.append(node)
             decoded = control_request_decoder.decode(msgspec.msgpack.encode(request))
-            self.replicas[node].backups.on_request("backup", decoded, respond)
+            self.replicas[node].parts.backups.on_request("backup", decoded, respond)
 
     def receive(self, timeout_s: float) -> BackupResponse | None:
         self._steps += 1
@@ -107,7 +107,7 @@ class BackedUpCluster(DiskCluster):
         self._steps = 0
         self._responses.clear()
         for replica in self.replicas.values():
-            replica.forget_gateway("backup")
+            replica.requests.forget_gateway("backup")
         listener = Listener(lambda point: None, self.warnings.append, lambda step, percent: None)
         return Writer(self, destination or self.catalog.destination, Codec(key), plan or BackupPlan(), listener, **more)
 

@@ -35,7 +35,7 @@ class Oracle:
         def recording(replica, index, term, payload):
             apply(replica, index, term, payload)
             if index not in self.payloads:
-                self.payloads[index], self.digests[index] = payload, digest_of(replica._store)
+                self.payloads[index], self.digests[index] = payload, digest_of(replica.parts.store)
 
         def checking(store, restoration, *more):
             self._check(store, restoration.point.shards[0].index)

@@ -107,7 +107,7 @@ def test_rollback_ends_the_stored_log(single, is_polled):
     if is_polled:
         assert not process.follow(single.now_s + 0.1)
     else:
-        single.replicas["a"].backups.floors = lambda: [1]  # the log is retained for another reason
+        single.replicas["a"].parts.backups.floors = lambda **_: [1]  # the log is retained for another reason
     for _ in range(6):
         single.produce("q")
     single.checkpoint()

@@ -133,7 +133,7 @@ def test_log_retention_for_a_stalled_writer_is_bounded_and_a_gap_causes_a_snapsh
                 for _ in range(8):
                     sent.extend(cluster.produce("q", 1, 60_000))
                     cluster.checkpoint()
-                    retained.append(engine.last_index + 1 - engine.first_index)
+                    retained.append(engine.journal.last_index + 1 - engine.journal.first_index)
             if len(cluster.recorded) == 2:
                 raise StoppedError
 
@@ -152,10 +152,10 @@ def test_log_retention_ends_at(single, cause):
     replica = single.replicas["a"]
     single.produce("q")
     single.checkpoint()
-    assert replica.engine.first_index <= replica.engine.last_index
-    single.fill("a") if cause == "low disk space" else replica.forget_gateway("backup")
+    assert replica.engine.journal.first_index <= replica.engine.journal.last_index
+    single.fill("a") if cause == "low disk space" else replica.requests.forget_gateway("backup")
     single.checkpoint()
-    assert replica.engine.first_index > replica.engine.last_index
+    assert replica.engine.journal.first_index > replica.engine.journal.last_index
 
 
 def test_prune_keeps_the_snapshot_and_log_of_the_oldest_wanted_point(single, tmp_path):
@@ -197,13 +197,13 @@ def test_log_retention_ends_on_a_replica_that_is_no_longer_the_source(three):
     three.stop(preferred)
     process.snapshot()
     assert follow(three, process)
-    assert three.replicas[other].backups.floors()
+    assert three.replicas[other].parts.backups.floors()
     three.start(preferred)
     three.settle()
     process.snapshot()
     assert follow(three, process)
-    three.lifecycles[other].replica.backups._sender.forget("0")  # a transfer expires only after ten seconds
-    assert [name for name, replica in three.replicas.items() if replica.backups.floors()] == [preferred]
+    three.lifecycles[other].replica.parts.backups._sender.forget("0")  # a transfer expires only after ten seconds
+    assert [name for name, replica in three.replicas.items() if replica.parts.backups.floors()] == [preferred]
 
 
 @pytest.mark.parametrize("is_arriving", [True, False])

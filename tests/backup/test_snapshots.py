@@ -32,7 +32,7 @@ def test_restore_builds_three_equal_paused_nodes_that_deliver_the_backlog_in_ord
 
     with RestoredCluster(tmp_path / "new", three.catalog, point, "xyz") as restored:
         restored.serve()
-        assert restored.replicas["x"].engine.membership.cluster == restored.restoration.cluster != "c"
+        assert restored.replicas["x"].engine.memberships.latest.cluster == restored.restoration.cluster != "c"
         assert isinstance(restored.do(Send("q", 1), encode_block([(b"too early", b"")])), Refused)
         restored.run(0.3)
         assert len(restored.digests()) == 1
@@ -127,7 +127,7 @@ def test_restore_of_a_month_old_backup_loses_nothing_while_paused(single, tmp_pa
         for _ in range(200):  # the cluster accepts a large jump of the clocks after three minutes
             restored.now_s += 1.0
             restored.run(0.02)
-        assert restored.replicas["x"].clock.now_ms() > restored.restoration.began_ms
+        assert restored.replicas["x"].parts.clock.now_ms() > restored.restoration.began_ms
         assert restored.do(GetQueue("lost")).ready == 5
         restored.do(PutQueue("short", QueueSettings(retention_ms=60 * DAY_MS)))
         restored.do(ResumeCluster())

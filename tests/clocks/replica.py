@@ -1,6 +1,6 @@
 """One replica's real timekeeping code as pure functions, so that the search can cache their results.
 
-A process is a pickled `Timekeeper`. Its engine, its store and its machine are all played by `HOST`.
+A process is a pickled `Timekeeper`. Its engine with all parts, its store and its machine are all played by `HOST`.
 """
 
 import pickle
@@ -25,11 +25,19 @@ class Clocks(NamedTuple):
 class Host:
     has_applied_own_term, applied_index = True, 0
 
+    core = journal = leader_role = log = memberships = property(lambda self: self)
+
     def __reduce__(self):
         return "HOST"
 
     def load(self, process, reference, clocks, log, *, is_leader=False):
-        self.reference, self.clocks, self.log, self.is_leader, self.proposed = reference, clocks, log, is_leader, None
+        self.reference, self.clocks, self.stored_log, self.is_leader, self.proposed = (
+            reference,
+            clocks,
+            log,
+            is_leader,
+            None,
+        )
         self.get = dict(log.records).get
         return process and pickle.loads(process)
 
@@ -48,8 +56,8 @@ class Host:
     def set_meta(self, name, value):
         self.reference = value
 
-    def last_clock_ms(self):
-        return self.log.last_ms
+    def clock_ms(self):
+        return self.stored_log.last_ms
 
     def propose(self, entry):
         self.proposed = entry
@@ -97,7 +105,7 @@ def lead(process: bytes, reference: bytes | None, clocks: Clocks, log: Log, size
     """Handle the followers' responses, and poll. Return the process, its reference and the entry that it proposes."""
     keeper = HOST.load(process, reference, clocks, log, is_leader=True)
     voters = ("self", "first", "second")[:size]
-    HOST.membership, HOST.current_term = SimpleNamespace(voters=voters), term
+    HOST.latest, HOST.current_term = SimpleNamespace(voters=voters), term
     connected = dict(zip(voters[1:], responses, strict=False))
     for name in connected or [None]:
         if name:

@@ -101,7 +101,7 @@ class DiskCluster(MemoryCluster):
     def scrub_now(self) -> None:
         """Request a scrub pass, and wait until every running replica has finished it or found damage."""
         before = {name: lifecycle.counters.passes for name, lifecycle in self.lifecycles.items()}
-        self.replicas[self.leader].scrub.request_pass()
+        self.replicas[self.leader].parts.scrub.request_pass()
         self.run_until(lambda: all(self._is_through(name, before[name]) for name in self.lifecycles))
 
     def _is_through(self, name: str, passes: int) -> bool:

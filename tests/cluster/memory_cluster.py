@@ -59,7 +59,9 @@ class MemoryCluster:
     def introduce(self, name: str, *, to: str) -> None:
         """Give replica `to` the contents of the hello of `name`."""
         replica = self.replicas[name]
-        self.replicas[to].connected(name, replica.initialized, replica.report().level_max, replica.migrated_index)
+        self.replicas[to].connected(
+            name, replica.engine.trust.initialized, replica.report().level_max, replica.migrated_index
+        )
 
     def _build(self, name: str) -> Replica:
         return self._replica(name, self.stores[name])
@@ -111,12 +113,12 @@ class MemoryCluster:
     def fill(self, *names: str) -> None:
         """Make the disks of these replicas count as full, by raising their reserve."""
         for name in names:
-            self.replicas[name]._disk_space.reserve_bytes = 1 << 62
+            self.replicas[name].parts.disk_space.reserve_bytes = 1 << 62
 
     def free_space(self, *names: str) -> None:
         """Undo `fill`."""
         for name in names:
-            self.replicas[name]._disk_space.reserve_bytes = 0
+            self.replicas[name].parts.disk_space.reserve_bytes = 0
 
     def heal(self) -> None:
         """Unblock all replicas."""
@@ -173,7 +175,9 @@ class MemoryCluster:
     def ask(self, operation: Operation, block: bytes = b"") -> int:
         """Submit an operation to the leader, and return its seq."""
         self._seq += 1
-        assert self.replicas[self.leader].request("gateway", memoryview(encode_item(7, self._seq, operation, block)))
+        assert self.replicas[self.leader].requests.submit(
+            "gateway", memoryview(encode_item(7, self._seq, operation, block))
+        )
         return self._seq
 
     def do(self, operation: Operation, block: bytes = b"") -> Outcome:

@@ -16,7 +16,7 @@ def test_leader_metrics_include_peers_and_entries() -> None:
     cluster = MemoryCluster()
     cluster.start()
     cluster.run(3.0)
-    before = cluster.replicas[cluster.leader].metrics.replications.count
+    before = cluster.replicas[cluster.leader].parts.host.metrics.replications.count
     for name in "qrs":
         cluster.do(PutQueue(name, QueueSettings(), True))
     leader = cluster.replicas[cluster.leader]
@@ -33,7 +33,7 @@ def test_leader_metrics_include_peers_and_entries() -> None:
     held = {name: peer.held_index or 0 for name, peer in response.peers.items()}
     assert held[away] < response.last_index
     assert held[other] == response.last_index
-    assert response.first_index <= response.last_index == leader.engine.last_index
+    assert response.first_index <= response.last_index == leader.engine.journal.last_index
     assert response.clock_ms > 0
 
 
@@ -43,9 +43,9 @@ def test_commit_latency_ignores_ticks_without_entries() -> None:
     cluster.run(3.0)
     cluster.do(PutQueue("q", QueueSettings(), True))
     cluster.run(1.0)
-    before = {name: replica.metrics.commits.count for name, replica in cluster.replicas.items()}
+    before = {name: replica.parts.host.metrics.commits.count for name, replica in cluster.replicas.items()}
     cluster.run(5.0)
-    assert {name: replica.metrics.commits.count for name, replica in cluster.replicas.items()} == before
+    assert {name: replica.parts.host.metrics.commits.count for name, replica in cluster.replicas.items()} == before
 
 
 def test_follower_metrics_have_its_role_but_no_match_indexes() -> None:

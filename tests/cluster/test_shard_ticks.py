@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import heapq
+import itertools
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest.mock import Mock, patch
 
+import msgspec
 import pytest
 
 from tests.api.test_serve import shard as shard_config
 from tests.cluster.disk_cluster import DiskCluster
-from trimaran.cluster.network.wire import GatewayHeartbeat, LocalReadRequest, LocalReadResponse
+from trimaran.cluster.network.wire import CONTROL_REQUEST, GatewayHeartbeat, LocalReadRequest, LocalReadResponse
 from trimaran.cluster.raft.tuning import TICK_S
-from trimaran.cluster.replica_process import PAUSE_S, STALL_S, ReplicaProcess
+from trimaran.cluster.replica_process import handover, process
+from trimaran.cluster.replica_process.ticks import PAUSE_S, STALL_S
 from trimaran.node.config_loading import load
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import encode_block
@@ -21,6 +25,70 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.settings import QueueSettings
 
 BLOCK = encode_block([(b"x", b"")])
+
+
+class SteppedLoop:
+    """An event loop on the cluster's clock. The test runs it one iteration at a time, and plays the sockets between."""
+
+    def __init__(self, cluster: DiskCluster) -> None:
+        self._cluster = cluster
+        self._callbacks: list[tuple[float, int, Callable[[], None], Mock]] = []
+        self._order = itertools.count()
+
+    def call_soon(self, callback: Callable[[], None]) -> Mock:
+        return self.call_later(0, callback)
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Mock:
+        handle = Mock()
+        heapq.heappush(self._callbacks, (self._cluster.now_s + delay_s, next(self._order), callback, handle))
+        return handle
+
+    def iterate(self) -> None:
+        """Run the callbacks that are due, but not those that they schedule."""
+        due = []
+        while self._callbacks and self._callbacks[0][0] <= self._cluster.now_s:
+            due.append(heapq.heappop(self._callbacks))
+        for _, _, callback, handle in due:
+            if not handle.cancel.called:
+                callback()
+
+
+class Leader:
+    """The leader's process, with the cluster's other replicas as its followers."""
+
+    def __init__(self, cluster: DiskCluster, loop: SteppedLoop, shard: process.ReplicaProcess) -> None:
+        self.cluster, self.loop, self.ticks, self.gateways = cluster, loop, shard._ticks, shard._gateways
+        self.name = cluster.leader
+        self.lifecycle = cluster.lifecycles[self.name]
+        self.replica = cluster.replicas[self.name]
+
+    def send(self) -> int:
+        """Submit a send as a gateway's connection would, and return its seq."""
+        seq = self.cluster.ask(Send("jobs", 1), BLOCK)
+        self.ticks.tick_by(self.replica.requests.due_s)
+        return seq
+
+    def followers_acknowledge(self) -> None:
+        """Let the followers sync what the leader has sent. Their responses stay in the sockets."""
+        self.cluster._deliver()
+        for name in self.cluster.replicas.keys() - {self.name}:
+            self.cluster._tick(name)
+
+    def read_sockets(self) -> None:
+        while self.cluster._mail:
+            source, target, message = self.cluster._mail.popleft()
+            if target == self.name:
+                self.ticks.deliver(source, message)
+            else:
+                self.cluster._arrive(source, target, message)
+
+    def request(self, gateway: Mock, request: object) -> None:
+        self.gateways.on_frame(gateway, CONTROL_REQUEST, memoryview(msgspec.msgpack.encode(request)))
+
+    def slow_commits(self, action: Callable[[], None]) -> object:
+        """Return a patch that runs `action` at the end of each of the leader's commits."""
+        commit = self.lifecycle.store.commit
+        return patch.object(self.lifecycle.store, "commit", lambda index: (commit(index), action()))
 
 
 @pytest.fixture
@@ -35,134 +103,139 @@ def cluster(tmp_path: Path) -> Iterator[DiskCluster]:
 
 
 @pytest.fixture
-def shard(cluster: DiskCluster, tmp_path: Path) -> Iterator[ReplicaProcess]:
-    """The leader's shard process, after a full tick. The test acts as its event loop."""
+def leader(cluster: DiskCluster, tmp_path: Path) -> Iterator[Leader]:
+    """The leader's process, after a full tick."""
+    loop = SteppedLoop(cluster)
     with (
-        patch("trimaran.cluster.replica_process.Lifecycle", return_value=cluster.lifecycles[cluster.leader]),
-        patch("trimaran.cluster.replica_process.asyncio"),
-        patch.object(ReplicaProcess, "_check_members"),
-        patch.object(ReplicaProcess, "_follow_members"),
+        patch.object(process, "Lifecycle", return_value=cluster.lifecycles[cluster.leader]),
+        patch.object(process, "check_members"),
+        patch.object(process.ConnectionUpkeep, "follow_members"),
+        patch("asyncio.get_running_loop", return_value=loop),
     ):
         (tmp_path / "node" / "shard-0").mkdir(parents=True)
-        shard = ReplicaProcess(shard_config(load({"data": str(tmp_path / "node")})))
-        shard._tick()
-        assert shard._wakeup_s > cluster.now_s
-        yield shard
+        leader = Leader(cluster, loop, process.ReplicaProcess(shard_config(load({"data": str(tmp_path / "node")}))))
+        leader.ticks.tick_soon()
+        loop.iterate()
+        yield leader
 
 
-def test_leader_reads_responses_after_a_slow_fsync_before_timing_out_followers(
-    cluster: DiskCluster, shard: ReplicaProcess
-) -> None:
-    leader = cluster.replicas[cluster.leader]
-    commit = leader._store.commit
-
-    def slowly(index: int) -> None:
-        commit(index)
-        cluster._deliver()
-        for name in cluster.replicas.keys() - {leader.name}:
-            cluster._tick(name)  # their responses stay in the sockets
+def test_leader_reads_responses_after_a_slow_fsync_before_timing_out_followers(cluster, leader):
+    def stall() -> None:
+        leader.followers_acknowledge()
         cluster.now_s += cluster.tuning.election_min_s + TICK_S
 
-    seq = cluster.ask(Send("jobs", 1), BLOCK)
-    with patch.object(leader._store, "commit", slowly):
-        shard._tick()
-    cluster._deliver()
-    shard._tick()
-    assert leader.engine.is_leader
+    seq = leader.send()
+    with leader.slow_commits(stall):
+        leader.loop.iterate()
+    leader.read_sockets()
+    cluster.now_s += PAUSE_S
+    leader.loop.iterate()
+    assert leader.replica.report().serving
     assert isinstance(cluster.answer(seq), Sent)
 
 
 @pytest.mark.parametrize("is_full_tick_due", [False, True])
-def test_request_that_arrives_while_the_leader_responds_joins_the_next_entry(
-    cluster: DiskCluster, shard: ReplicaProcess, is_full_tick_due: bool
-) -> None:
-    engine = cluster.replicas[cluster.leader].engine
-
-    def acknowledge() -> None:
-        cluster._deliver()
-        for name in cluster.replicas.keys() - {engine.name}:
-            cluster._tick(name)
-        cluster._deliver()
-
-    first = cluster.ask(Send("jobs", 1), BLOCK)
-    shard._tick()
-    lingering = cluster.ask(Send("jobs", 1), BLOCK)
-    acknowledge()
+def test_request_that_arrives_while_the_leader_responds_joins_the_next_entry(cluster, leader, is_full_tick_due):
+    first = leader.send()
+    leader.loop.iterate()
+    lingering = leader.send()
+    leader.followers_acknowledge()
+    leader.read_sockets()
     if is_full_tick_due:
-        shard._tick_soon()
-    shard._tick()
+        leader.ticks.tick_soon()
+    leader.loop.iterate()
     assert isinstance(cluster.answer(first), Sent)
-    assert shard._scheduled
-    late = cluster.ask(Send("jobs", 1), BLOCK)
-    shard._tick()
-    acknowledge()
-    shard._tick()
+
+    late = leader.send()
+    leader.loop.iterate()
+    leader.followers_acknowledge()
+    leader.read_sockets()
+    leader.loop.iterate()
     assert [type(cluster.answer(seq)) for seq in (lingering, late)] == [Sent, Sent]
 
 
+def test_lingering_request_is_proposed_after_a_response_tick_without_further_input(cluster, leader):
+    leader.send()
+    leader.loop.iterate()
+    leader.send()
+    leader.followers_acknowledge()
+    leader.read_sockets()
+    last_index = leader.replica.engine.journal.last_index
+    leader.loop.iterate()
+    leader.loop.iterate()
+    assert leader.replica.engine.journal.last_index == last_index + 1
+
+
+def test_timer_runs_the_heartbeats_of_an_idle_leader_until_it_is_stopped(cluster, leader):
+    def sends_heartbeats() -> bool:
+        cluster._mail.clear()
+        cluster.now_s += cluster.tuning.heartbeat_s + 0.01
+        leader.loop.iterate()  # the timer
+        leader.loop.iterate()  # the tick
+        return bool(cluster._mail)
+
+    assert [sends_heartbeats(), sends_heartbeats()] == [True, True]
+    leader.ticks.stop()
+    assert not sends_heartbeats()
+
+
 @pytest.mark.parametrize(("tick_s", "pause_s", "ticks"), [(TICK_S, 0, 2), (STALL_S, 0, 1), (STALL_S, PAUSE_S, 2)])
-def test_event_loop_runs_without_ticks_for_a_moment_after_a_stall(
-    cluster: DiskCluster, shard: ReplicaProcess, tick_s: float, pause_s: float, ticks: int
-) -> None:
-    def slowly() -> None:
+def test_event_loop_runs_without_ticks_for_a_moment_after_a_stall(cluster, leader, tick_s, pause_s, ticks):
+    commits = []
+
+    def stall() -> None:
+        commits.append(cluster.now_s)
         cluster.now_s += 1.01 * tick_s
 
-    with patch.object(shard, "_tick", side_effect=slowly) as tick:
-        shard._tick_unless_paused()
-        cluster.now_s += pause_s
-        shard._tick_unless_paused()
-    assert tick.call_count == ticks
+    with leader.slow_commits(stall):
+        for wait_s in (0, pause_s):
+            cluster.now_s += wait_s
+            leader.ticks.tick_soon()
+            leader.loop.iterate()
+    assert len(commits) == ticks
 
 
-def test_damage_in_a_slow_short_tick_is_handled_before_further_input(
-    cluster: DiskCluster, shard: ReplicaProcess
-) -> None:
-    leader = cluster.replicas[cluster.leader]
-
-    def badly(index: int) -> None:
+def test_damage_in_a_slow_short_tick_is_handled_before_further_input(cluster, leader):
+    def hit_damage() -> None:
         cluster.now_s += TICK_S
         raise DamageError("a bad page")
 
-    with patch.object(leader._store, "commit", badly):
-        shard._tick()
-    assert shard._lifecycle.counters.damages == 1
+    leader.send()
+    with leader.slow_commits(hit_damage):
+        leader.loop.iterate()
+    assert leader.lifecycle.counters.damages == 1
 
 
-def test_deferred_local_reads_are_answered_in_the_next_tick(cluster: DiskCluster, shard: ReplicaProcess) -> None:
-    gateway, read = Mock(), shard._lifecycle.read_local
+def test_deferred_local_reads_are_answered_in_the_next_tick(cluster, leader):
+    gateway, read = Mock(), leader.lifecycle.read_local
 
     def slowly(question: LocalReadRequest) -> LocalReadResponse:
         cluster.now_s += 1.1 * TICK_S
         return read(question)
 
     for number in (1, 2):
-        shard._gateways._on_control_request(gateway, LocalReadRequest(number, GetQueue("jobs")))
-    shard._tick_soon()
+        leader.request(gateway, LocalReadRequest(number, GetQueue("jobs")))
     with (
-        patch.object(shard._lifecycle, "read_local", slowly),
-        patch.object(shard._lifecycle, "next_wakeup", return_value=cluster.now_s + 1),
+        patch.object(leader.lifecycle, "read_local", slowly),
+        patch.object(leader.lifecycle, "next_wakeup", return_value=cluster.now_s + 1),
     ):
         for answered in (1, 2):
-            assert shard._scheduled
-            shard._tick()
+            leader.loop.iterate()
             assert gateway.send.call_count == answered
 
 
-def test_gateway_without_heartbeats_is_reported_but_not_after_one_stall(
-    cluster: DiskCluster, shard: ReplicaProcess
-) -> None:
+def test_gateway_without_heartbeats_is_reported_but_not_after_one_stall(cluster, leader):
     def silent_after(seconds: float) -> int:
         cluster.now_s += seconds
-        return shard._gateways.after_tick().silent_gateways
+        return leader.gateways.after_tick().silent_gateways
 
     for _ in range(2):
-        shard._gateways._on_control_request(Mock(), GatewayHeartbeat(0))
+        leader.request(Mock(), GatewayHeartbeat(0))
         assert [silent_after(seconds) for seconds in (600, *[1.1] * 6)] == [0] * 6 + [1]
 
 
-@pytest.mark.parametrize(("commit_us", "timeout_s"), [(0, 1.0), (100_000, 2.6), (4_000_000, 5.0)])
-async def test_handover_waits_longer_for_slow_disks(shard: ReplicaProcess, commit_us: int, timeout_s: float) -> None:
-    shard._replica.engine.syncs.last_us = commit_us
-    with patch("trimaran.cluster.replica_process.asyncio.timeout", side_effect=TimeoutError) as timeout:
-        await shard._hand_over()
-    timeout.assert_called_once_with(timeout_s)
+@pytest.mark.parametrize(
+    ("commit_s", "allowance_s", "timeout_s"), [(0, 0, 1.0), (0.1, 0, 2.6), (0, 1.5, 4.0), (4, 0, 5.0)]
+)
+def test_handover_waits_longer_for_slow_disks(commit_s, allowance_s, timeout_s):
+    assert handover.timeout_s(commit_s, allowance_s) == timeout_s

@@ -57,7 +57,6 @@ from tests.simulation.oracle import ObservedReplica
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.leader.dispatcher import Dispatcher
 from trimaran.cluster.leader.leadership import Leadership
-from trimaran.cluster.leader.send_buffer import SendBuffer
 from trimaran.cluster.leader.wall_clocks import WallClocks
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.raft.clock import ClusterClock
@@ -69,6 +68,7 @@ from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.reset import ResetPoll
+from trimaran.cluster.replica.transaction import Transaction
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import LogEntry
 from trimaran.storage.database.memory_store import MemoryStore
@@ -98,9 +98,9 @@ UNBROKEN = Variant()
 # --- durability -------------------------------------------------------------------------------------------------------
 
 
-def _send_early(send_buffer: SendBuffer, node: str, message: Message) -> None:
+def _send_early(transaction: Transaction, node: str, message: Message) -> None:
     """Send acknowledgements and votes before the commit."""
-    send_buffer._post(node, message)
+    transaction._host.post(node, message)
 
 
 class UnsyncedDisk(Disk):
@@ -266,13 +266,20 @@ class StallsIndexing(ObservedReplica):
 
     is_in_flight = False
 
-    def _update_leadership(self) -> Leadership | None:
-        before, now = self._leadership, super()._update_leadership()
-        if before is not None and before is not now:
-            self.is_in_flight |= before._indexing._is_in_flight
-        if now is not None and before is not now:
-            now._indexing._is_in_flight = self.is_in_flight
-        return now
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        follow_role = self._leader_steps.follow_role
+
+        def keep_step_in_flight() -> None:
+            before = self.leadership
+            follow_role()
+            now = self.leadership
+            if before is not None and before is not now:
+                self.is_in_flight |= before._indexing._is_in_flight
+            if now is not None and before is not now:
+                now._indexing._is_in_flight = self.is_in_flight
+
+        self._leader_steps.follow_role = keep_step_in_flight
 
 
 _abandon = ShardClient._abandon
@@ -297,7 +304,7 @@ BROKEN: dict[str, Variant] = {
     "snapshot-drops-log-suffix": Variant(patches={MemoryStore: {"_replace": _replace_all}}),
     "non-atomic-commit": Variant(disk=TornDisk),
     "never-syncs": Variant(disk=UnsyncedDisk),
-    "acks-before-sync": Variant(patches={SendBuffer: {"send": _send_early}}),
+    "acks-before-sync": Variant(patches={Transaction: {"send": _send_early}}),
     "installs-unverified-snapshot": Variant(
         patches={DiskStore: {"start_body_read": _give_half}, MemoryStore: {"_lacks_bodies": lambda self, saved: False}}
     ),

@@ -28,15 +28,19 @@ class DiskSpaces:
 
     def ticked(self, replica: Replica, has_room: Callable[[str], bool]) -> None:
         """Check a replica after its tick. `has_room(name)` gives the true state of a disk, not the reported one."""
-        engine, now_s = replica.engine, replica._monotonic()
-        voters = engine.membership.voters
-        if not engine.is_leader or replica.damage is not None or replica._disk_space.may_accept_data(voters, now_s):
+        engine, now_s = replica.engine, replica.parts.host.monotonic()
+        voters = engine.memberships.latest.voters
+        if (
+            not engine.core.is_leader
+            or replica.parts.health.cause is not None
+            or replica.parts.disk_space.may_accept_data(voters, now_s)
+        ):
             self._since_s.pop(replica, None)
             return
         followers = engine._replication.followers
         fit = {
             name
-            for name in engine.handover_candidates
+            for name in engine.leader_role.handover_candidates
             if followers[name]._catch_up_round[1] - followers[name].echo_s < QUICK_S
         }
         roomy = sorted(name for name in (replica.name, *fit) if has_room(name))

@@ -78,7 +78,7 @@ class Chaos:
         world, rng = self.world, self.rng
         if self.troubled:
             for node in world.nodes.values():
-                if node.engine is not None and node.engine.is_leader:
+                if node.engine is not None and node.engine.core.is_leader:
                     for _ in range(rng.choice((0, 1, 1, 2, 10))):
                         self.label += 1
                         world.propose(node.name, self.label, rng.choice((0, 0, 20, 100)))
@@ -178,7 +178,7 @@ class Chaos:
         leader = self.world.leader
         if leader is not None:
             target = self.rng.choice((None, b))
-            leader.notices.append(lambda engine: engine.transfer(target))
+            leader.notices.append(lambda engine: engine.leader_role.transfer(target))
 
     def _wipe(self, a: str, b: str) -> None:
         """Wipe one disk, but only while every other member still has its data."""
@@ -207,8 +207,8 @@ class Chaos:
         if None in engines:
             self.world.start()  # a crash may have been pending when the faults ended
             return False
-        last_index = max(engine.last_index for engine in engines if engine)
-        return all(engine and engine.initialized and engine.applied_index == last_index for engine in engines)
+        last_index = max(engine.journal.last_index for engine in engines if engine)
+        return all(engine and engine.trust.initialized and engine.log.applied_index == last_index for engine in engines)
 
 
 def failure_of(seed: int, *, engine_class: Callable[..., Engine] = Engine, release_early: bool = False) -> str | None:

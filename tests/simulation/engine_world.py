@@ -16,6 +16,7 @@ from typing import Any
 
 from tests.simulation.null_host import NullHost
 from trimaran.cluster.raft.engine import Engine, SnapshotInstalledError
+from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.messages import Message, decode_message, encode_message
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.storage.database.memory_store import MemoryStore
@@ -167,9 +168,10 @@ class World:
         return "; ".join(
             f"{n.name}: down"
             if n.engine is None
-            else f"{n.name}: term {n.engine.current_term} leads {n.engine.is_leader} follows {n.engine.leader} applied "
-            f"{n.engine.applied_index} commit {n.engine.commit_index} last {n.engine.last_index} "
-            f"born {n.engine.initialized}"
+            else f"{n.name}: term {n.engine.core.current_term} leads {n.engine.core.is_leader} "
+            f"follows {n.engine.core.leader} applied "
+            f"{n.engine.log.applied_index} commit {n.engine.log.commit_index} last {n.engine.journal.last_index} "
+            f"born {n.engine.trust.initialized}"
             for n in self.nodes.values()
         )
 
@@ -200,7 +202,7 @@ class World:
             rng=random.Random(self.rng.getrandbits(64)),
             tuning=self.tuning,
         )
-        node.seen_commit = node.engine.commit_index
+        node.seen_commit = node.engine.log.commit_index
         self._wake(node, 0.0)
 
     def crash(self, name: str) -> None:
@@ -259,16 +261,16 @@ class World:
             return
         notices, node.notices = node.notices, []
         inbox, node.inbox = node.inbox, []
-        last_index = engine.last_index
+        last_index = engine.journal.last_index
         store.begin()
         for notice in notices:
             notice(engine)
         for source, epoch, message in inbox:
             if self.epochs.get(frozenset((source, node.name))) == epoch:
                 engine.receive(source, message)
-        engine.tick()
+        engine.tick(HostStatus())
         self._propose(node, engine)
-        engine.replicate()
+        engine.leader_role.replicate()
         self._check(node, engine)
         # Sorted, because PySyncObj iterates over sets, whose order differs between processes.
         outbox = sorted(self._outbox, key=lambda item: item[0])
@@ -285,7 +287,7 @@ class World:
             if node.incarnation != incarnation:
                 return
             node.busy = False
-            store.commit(engine.commit_index)
+            store.commit(engine.log.commit_index)
             for target, message, epoch in promised:
                 if self.epochs.get(frozenset((node.name, target))) == epoch:
                     self._transmit(node.name, target, message)
@@ -302,7 +304,7 @@ class World:
 
         disk_s = self.rng.uniform(*self.disk_s)
         self.at(disk_s, synced)
-        if node.doomed and (engine.is_leader or engine.last_index > last_index):
+        if node.doomed and (engine.core.is_leader or engine.journal.last_index > last_index):
             self.at(disk_s * self.rng.random(), lambda: node.incarnation == incarnation and self.crash(node.name))
 
     def _receive_now(self, node: Node, engine: Engine) -> bool:
@@ -327,12 +329,12 @@ class World:
         return True
 
     def _propose(self, node: Node, engine: Engine) -> None:
-        if engine.may_propose:
+        if engine.leader_role.may_propose:
             for payload in node.proposals:
-                index = engine.propose(payload)
-                node.waiting[index] = (engine.current_term, payload)
+                index = engine.leader_role.propose(payload)
+                node.waiting[index] = (engine.core.current_term, payload)
             node.proposals = []
-        elif not engine.is_leader:
+        elif not engine.core.is_leader:
             node.proposals = []
 
     def _acknowledge(self, node: Node, engine: Engine) -> None:
@@ -343,15 +345,15 @@ class World:
                 self.acknowledged[payload[1:9]] = index
                 self.must_see = max(self.must_see, index)
         node.applied_now = []
-        if not engine.is_leader:
+        if not engine.core.is_leader:
             node.waiting = {}
             node.reads = []
             return
-        confirmed_s, kept = engine.confirmed_since(), []
+        confirmed_s, kept = engine.leader_role.confirmed_since(), []
         for read in node.reads:
-            if confirmed_s >= read.arrived_s and engine.applied_index >= read.commit_index:
+            if confirmed_s >= read.arrived_s and engine.log.applied_index >= read.commit_index:
                 self.counts["reads"] += 1
-                if engine.applied_index < read.must_see:
+                if engine.log.applied_index < read.must_see:
                     raise Violation(f"{node.name} answers a query without entry {read.must_see}")
             else:
                 kept.append(read)
@@ -362,8 +364,8 @@ class World:
     @property
     def leader(self) -> Node | None:
         """The leader of the highest term, if it is up."""
-        leaders = [node for node in self.nodes.values() if node.engine is not None and node.engine.is_leader]
-        return max(leaders, key=lambda node: node.engine.current_term if node.engine else 0, default=None)
+        leaders = [node for node in self.nodes.values() if node.engine is not None and node.engine.core.is_leader]
+        return max(leaders, key=lambda node: node.engine.core.current_term if node.engine else 0, default=None)
 
     def propose(self, name: str, label: int, size: int = 0) -> bytes:
         payload = bytes((ENTRY_KIND,)) + label.to_bytes(8, "big") + bytes(size)
@@ -374,9 +376,9 @@ class World:
 
     def read(self, name: str) -> None:
         node = self.nodes[name]
-        if node.engine is not None and node.engine.is_leader:
-            node.reads.append(Read(self.now_s, node.engine.commit_index, self.must_see))
-            node.engine.confirm_leadership()
+        if node.engine is not None and node.engine.core.is_leader:
+            node.reads.append(Read(self.now_s, node.engine.log.commit_index, self.must_see))
+            node.engine.leader_role.request_heartbeats()
             self._wake(node, 0.0)
 
     def engine(self, name: str) -> Engine:
@@ -399,7 +401,7 @@ class World:
         epoch = self.epochs[pair] = self._link_number
         for node, other in (both, both[::-1]):
             assert other.engine is not None
-            self._notify(node, other.name, epoch, connected=True, initialized=other.engine.initialized)
+            self._notify(node, other.name, epoch, connected=True, initialized=other.engine.trust.initialized)
 
     def cut(self, a: str, b: str) -> None:
         """Break the connection. Each end notices after its own delay, and they reconnect automatically."""
@@ -475,30 +477,31 @@ class World:
     # --- the oracle ---------------------------------------------------------------------------------------------------
 
     def _check(self, node: Node, engine: Engine) -> None:
-        if engine.is_leader and node.was_leader_in != engine.current_term:
-            node.was_leader_in = engine.current_term
+        if engine.core.is_leader and node.was_leader_in != engine.core.current_term:
+            node.was_leader_in = engine.core.current_term
             self.counts["elections"] += 1
-            if self.leaders.setdefault(engine.current_term, node.name) != node.name:
+            if self.leaders.setdefault(engine.core.current_term, node.name) != node.name:
                 raise Violation(
-                    f"{self.leaders[engine.current_term]} and {node.name} both lead in term {engine.current_term}"
+                    f"{self.leaders[engine.core.current_term]} and {node.name} both lead "
+                    f"in term {engine.core.current_term}"
                 )
             for index, entry in self.committed.items():
-                if self.committed_in[index] < engine.current_term and index >= node.store.first_index:
+                if self.committed_in[index] < engine.core.current_term and index >= node.store.first_index:
                     self._compare(node, index, entry)
-        if engine.commit_index > engine.last_index:
-            raise Violation(f"{node.name} has committed {engine.commit_index} of {engine.last_index}")
-        if engine.commit_index < node.seen_commit:
+        if engine.log.commit_index > engine.journal.last_index:
+            raise Violation(f"{node.name} has committed {engine.log.commit_index} of {engine.journal.last_index}")
+        if engine.log.commit_index < node.seen_commit:
             raise Violation(f"{node.name} takes a commit back")
-        for index in range(node.seen_commit + 1, engine.commit_index + 1):
+        for index in range(node.seen_commit + 1, engine.log.commit_index + 1):
             logged = node.store.get_entry(index)
             if logged is None and index < node.store.first_index:
                 continue  # applied and compacted in one tick, and already verified by the digest
             if logged is None:
                 raise Violation(f"{node.name} committed entry {index}, which it does not hold")
             entry = self.committed.setdefault(index, (logged.term, logged.payload))
-            self.committed_in.setdefault(index, engine.current_term)
+            self.committed_in.setdefault(index, engine.core.current_term)
             self._compare(node, index, entry)
-        node.seen_commit = engine.commit_index
+        node.seen_commit = engine.log.commit_index
 
     def _compare(self, node: Node, index: int, entry: tuple[int, bytes]) -> None:
         logged = node.store.get_entry(index)

@@ -119,7 +119,7 @@ def transfer(world: World, machines: list[Machine], event: Event) -> None:
     leader = world.leader()
     if leader is not None and leader.replica is not None and leader.shard is not None:
         target = None if machines[0] is leader else machines[0].name
-        leader.shard.dispatch(leader.replica.engine.transfer, target)
+        leader.shard.dispatch(leader.replica.engine.leader_role.transfer, target)
 
 
 @fault
@@ -156,7 +156,7 @@ def leave(world: World, machines: list[Machine], event: Event) -> None:
     leader, leaver = world.leader(), next((machine for machine in machines if machine.is_member), None)
     if leader is None or leader.replica is None or leaver is None or world.changes:
         return
-    if len(leader.replica.engine.membership.voters.keys() - {leaver.name}) >= VOTERS_MIN:
+    if len(leader.replica.engine.memberships.latest.voters.keys() - {leaver.name}) >= VOTERS_MIN:
         world.spawn(world.leave(leaver.name))
 
 
@@ -292,7 +292,7 @@ def wipe_sole_follower(world: World, machines: list[Machine], event: Event) -> N
     def follow_up(patience: int) -> None:
         if world.healed != healed:
             return
-        if patience and not (only.replica is not None and only.replica.engine.is_trusted):
+        if patience and not (only.replica is not None and only.replica.engine.trust.is_trusted):
             world.scheduler.later(0.005, follow_up, patience - 1)
         else:
             replace_leader(world, lead, ways)

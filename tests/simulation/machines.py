@@ -37,8 +37,9 @@ import trimaran.cluster.metrics
 import trimaran.cluster.network.peers
 import trimaran.cluster.replica.levels
 import trimaran.cluster.replica.lifecycle
-import trimaran.cluster.replica.replica
-import trimaran.cluster.replica_process
+import trimaran.cluster.replica.parts
+import trimaran.cluster.replica_process.factory
+import trimaran.cluster.replica_process.process
 import trimaran.cluster.runtime.machine_clock
 import trimaran.cluster.runtime.process
 from tests.simulation.broken import Variant
@@ -73,7 +74,7 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.cluster.replica.timekeeping import REFERENCE_META
 from trimaran.cluster.replica_config import ReplicaConfig
-from trimaran.cluster.replica_process import ReplicaProcess
+from trimaran.cluster.replica_process.process import ReplicaProcess
 from trimaran.cluster.runtime.time_slices import TimeSlice
 from trimaran.storage import machine as rules
 from trimaran.storage.base.protocols import StorageFailure
@@ -223,7 +224,7 @@ class Machine:
 
     @property
     def leads(self) -> bool:
-        return self.replica is not None and self.replica.engine.is_leader
+        return self.replica is not None and self.replica.engine.core.is_leader
 
 
 class SimulatedTime:
@@ -321,13 +322,13 @@ class World:
                 for library, (real, simulated) in stands_for.items():
                     if name.startswith("trimaran.cluster.") and getattr(module, library, None) is real:
                         put(module, **{library: simulated})
+            put(trimaran.cluster.replica_process.factory, DiskStore=self._open_store, Replica=self._make_replica)
             put(
-                trimaran.cluster.replica_process,
-                DiskStore=self._open_store,
+                trimaran.cluster.replica_process.process,
                 Lifecycle=self._make_lifecycle,
-                Replica=self._make_replica,
+                Tuning=self._tune,
+                fail=self._fail,
             )
-            put(trimaran.cluster.replica_process, Tuning=self._tune, fail=self._fail)
             # Sets of connections would otherwise be ordered by memory address.
             create = Connection.__init__
 
@@ -355,7 +356,7 @@ class World:
                 boot_id=lambda: str(self.present.machine.boots),
             )
             put(trimaran.cluster.leader.wall_clocks, STABLE_S=STEP_WAIT_S)
-            put(trimaran.cluster.replica.replica, machine=_Rules(self.oracle), Engine=self.variant.engine)
+            put(trimaran.cluster.replica.parts, machine=_Rules(self.oracle), Engine=self.variant.engine)
             put(filter_indexes, FILTER_INDEXES_MAX=FILTER_INDEXES_MAX, FILTER_INDEX_WINDOW_MS=WINDOW_MS)
             put(queue_queries, FILTER_INDEX_WINDOW_MS=WINDOW_MS)  # a receive refreshes its index after half the window
             put(indexer, INDEXING_MESSAGES_MAX=INDEXING_MESSAGES_MAX)
@@ -665,7 +666,9 @@ class World:
         """The leader of the highest term."""
         leaders = [machine for machine in self.machines.values() if machine.leads]
         return max(
-            leaders, key=lambda machine: machine.replica.engine.current_term if machine.replica else 0, default=None
+            leaders,
+            key=lambda machine: machine.replica.engine.core.current_term if machine.replica else 0,
+            default=None,
         )
 
     # --- clients ------------------------------------------------------------------------------------------------------

@@ -58,4 +58,4 @@ class ManualCluster(Run):
     def cluster(self, name: str) -> str:
         replica = self.world.machines[name].replica
         assert replica is not None
-        return replica.engine.membership.cluster
+        return replica.engine.memberships.latest.cluster

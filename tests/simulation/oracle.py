@@ -157,24 +157,26 @@ class Oracle(Watch):
 
     def began(self, replica: Replica) -> None:
         self._seen = {other: seen for other, seen in self._seen.items() if other.name != replica.name}
-        self._seen[replica] = [replica.engine.commit_index, 0]
+        self._seen[replica] = [replica.engine.log.commit_index, 0]
 
     def ticked(self, replica: Replica) -> None:
         """Check a replica after it has finished and committed a tick."""
         engine, seen = replica.engine, self._seen[replica]
-        commit_index = engine.commit_index
-        if engine.is_leader and seen[1] != engine.current_term:
-            seen[1] = engine.current_term
-            self._elected(replica, engine.current_term)
-        self.levels.holds(replica.name, replica._levels.level_max, engine.applied_index)
+        commit_index = engine.log.commit_index
+        if engine.core.is_leader and seen[1] != engine.core.current_term:
+            seen[1] = engine.core.current_term
+            self._elected(replica, engine.core.current_term)
+        self.levels.holds(replica.name, replica.parts.levels.level_max, engine.log.applied_index)
         self._rooms.ticked(replica, self._has_room)
         if commit_index == seen[0]:
             return
         if commit_index < seen[0]:
             self.violate("a commit is final", f"{replica.name} goes back from {seen[0]} to {commit_index}")
-        if commit_index > engine.last_index:
-            self.violate("a commit is final", f"{replica.name} has committed {commit_index} of {engine.last_index}")
-        store: Any = replica._store
+        if commit_index > engine.journal.last_index:
+            self.violate(
+                "a commit is final", f"{replica.name} has committed {commit_index} of {engine.journal.last_index}"
+            )
+        store: Any = replica.parts.store
         for index in range(seen[0] + 1, commit_index + 1):
             found = store._log.values.get(index)
             if found is None:
@@ -188,11 +190,11 @@ class Oracle(Watch):
                     f"{replica.name} has committed entry {index} of term {found[0]}, but it was one of term "
                     f"{self.committed[index][0]}",
                 )
-            self.committed_in.setdefault(index, engine.current_term)
+            self.committed_in.setdefault(index, engine.core.current_term)
         seen[0] = commit_index
 
     def _has_room(self, name: str) -> bool:
-        stores: list[Any] = [replica._store for replica in self._seen if replica.name == name]
+        stores: list[Any] = [replica.parts.store for replica in self._seen if replica.name == name]
         return all(store._disk.room_bytes is None for store in stores)
 
     def _elected(self, replica: Replica, term: int) -> None:
@@ -200,7 +202,7 @@ class Oracle(Watch):
         name = self.leaders.setdefault(term, replica.name)
         if name != replica.name:
             self.violate("one leader per term", f"{name} and {replica.name} both lead in term {term}")
-        store: Any = replica._store
+        store: Any = replica.parts.store
         for index in range(store.first_index, max(self.committed, default=0) + 1):
             if index in self.committed and self.committed_in[index] < term:
                 found = store._log.values.get(index)
@@ -416,12 +418,17 @@ class ObservedReplica(Replica):
     def __init__(self, oracle: Oracle, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.oracle = oracle
-        self._announced = {self.name: self._levels.level_max}
+        self._announced = {self.name: self.parts.levels.level_max}
         """The highest level of each replica, by its last hello."""
         self._lost: set[str] = set()
         self._has_read_clocks = False
-        self._store_reference, self._timekeeper._store_reference = self._timekeeper._store_reference, self._read_clocks
-        self._resume, self._timekeeper.resume = self._timekeeper.resume, self._resume_time
+        timekeeper, steps = self.parts.timekeeper, self._leader_steps
+        self._store_reference, timekeeper._store_reference = timekeeper._store_reference, self._read_clocks
+        self._resume, timekeeper.resume = timekeeper.resume, self._resume_time
+        self._commit, self._transaction._commit = self._transaction._commit, self._observe_commit
+        self._submit, self.requests.submit = self.requests.submit, self._observe_requests
+        steps.run_full = partial(self._watch_proposals, steps.run_full)
+        steps.run_short = partial(self._watch_proposals, steps.run_short)
 
     def connected(
         self, node: str, initialized: bool, level_max: int = LEVEL_MAX, migrated_index: int | None = None
@@ -434,47 +441,41 @@ class ObservedReplica(Replica):
         self._lost.add(node)
         super().disconnected(node)
 
-    def request(self, gateway: object, items: memoryview) -> bool:
-        if (level_max := self._levels.level_max) < LEVEL_MAX:
+    def _observe_requests(self, gateway: object, items: memoryview) -> bool:
+        if (level_max := self.parts.levels.level_max) < LEVEL_MAX:
             self.oracle.levels.requested(self.name, level_max, [item.operation for item, _ in decode_items(items)])
-        return super().request(gateway, items)
+        return self._submit(gateway, items)
 
     def _read_clocks(self, reference: Any) -> None:
         self._store_reference(reference)
         self._has_read_clocks = True
 
-    def _commit(self) -> None:
-        super()._commit()
+    def _observe_commit(self) -> None:
+        self._commit()
         if self._has_read_clocks:
-            machine = self._store._process.machine
+            machine = self.parts.store._process.machine
             self._has_read_clocks, machine.has_stepped, machine.clocks_read_in_boot = False, False, machine.boots
             machine.has_missed_pause = False
 
     def _resume_time(self, connected: set[str]) -> None:
         """Excuse a gain of cluster time if most machines cannot know how long they were down."""
         self._resume(connected)
-        if self.clock.anchored:
+        if self.parts.clock.anchored:
             self.oracle.count("cluster time resumed")
-            voters = self.engine.membership.voters
+            voters = self.engine.memberships.latest.voters
             if 2 * sum(map(self.oracle.is_clock_unreliable, voters)) > len(voters):
                 self.oracle.count("gains of time excused")
                 self.oracle.time.excuse()
 
-    def _lead(self, leadership: Leadership, now_s: float) -> None:
-        self._watch_proposals(super()._lead, leadership, now_s)
-
-    def _lead_short_tick(self, leadership: Leadership, now_s: float) -> None:
-        self._watch_proposals(super()._lead_short_tick, leadership, now_s)
-
     def _watch_proposals(self, lead: Callable[[Leadership, float], None], leadership: Leadership, now_s: float) -> None:
-        engine, before_index = self.engine, self.engine.last_index
-        members = engine.membership.members
+        engine, before_index = self.engine, self.engine.journal.last_index
+        members = engine.memberships.latest.members
         lead(leadership, now_s)
-        for index in range(before_index + 1, engine.last_index + 1):
-            self.oracle.looks[index, engine.current_term] = engine.applied_index
-            self.oracle.time.proposed(self._store._log.values[index][1])
-            if self._levels.level < LEVEL_MAX:
-                self._watch_raises(self._store._log.values[index][1], members)
+        for index in range(before_index + 1, engine.journal.last_index + 1):
+            self.oracle.looks[index, engine.core.current_term] = engine.log.applied_index
+            self.oracle.time.proposed(self.parts.store._log.values[index][1])
+            if self.parts.levels.level < LEVEL_MAX:
+                self._watch_raises(self.parts.store._log.values[index][1], members)
 
     def _watch_raises(self, entry: bytes, members: Iterable[str]) -> None:
         for item in decode_entry(entry)[1] if entry[0] == ENTRY_KIND else ():

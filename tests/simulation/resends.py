@@ -43,7 +43,7 @@ def _hand_over(world: World, heir: str, seen_by: Machine, then: Callable[[], obj
     """Make `heir` the leader, and continue once the gateway of `seen_by` sends its operations there."""
     leader = world.leader()
     if leader is not None and leader.replica is not None and leader.shard is not None:
-        leader.shard.dispatch(leader.replica.engine.transfer, heir)
+        leader.shard.dispatch(leader.replica.engine.leader_role.transfer, heir)
 
     def is_seen() -> bool:
         known = None if seen_by.client is None else seen_by.client.links.leader

@@ -185,7 +185,7 @@ class Run:
         """
         machines = self.world.machines.values()
         return self.world.changes > 0 or not all(
-            machine.disk.is_sound and machine.replica is not None and machine.replica.engine.is_trusted
+            machine.disk.is_sound and machine.replica is not None and machine.replica.engine.trust.is_trusted
             for machine in machines
         )
 
@@ -247,11 +247,11 @@ class Run:
     def _is_caught_up(self) -> bool:
         machines = self.world.machines.values()
         replicas = [machine.replica for machine in machines]
-        if not all(replica is not None and replica.engine.initialized for replica in replicas):
+        if not all(replica is not None and replica.engine.trust.initialized for replica in replicas):
             return False
         engines = [replica.engine for replica in replicas if replica is not None]
-        last_index = max(engine.last_index for engine in engines)
-        return all(engine.applied_index >= last_index - 2 for engine in engines)
+        last_index = max(engine.journal.last_index for engine in engines)
+        return all(engine.log.applied_index >= last_index - 2 for engine in engines)
 
     def _check_states(self) -> None:
         """Run the checks that are too slow for every step: complete states, and the invariants of the rules."""
@@ -265,8 +265,8 @@ class Run:
         """The founders are not part of the state, so its digest does not cover them."""
         first_at: dict[int, Any] = {}
         for machine in self.world.machines.values():
-            if machine.replica is not None and (engine := machine.replica.engine).is_trusted:
-                other = first_at.setdefault(engine.applied_index, engine)
+            if machine.replica is not None and (engine := machine.replica.engine).trust.is_trusted:
+                other = first_at.setdefault(engine.log.applied_index, engine)
                 if (own := engine.memberships.known[0]) != (theirs := other.memberships.known[0]):
                     self.oracle.violate("members are the same", f"{engine.name} has {own}, {other.name} has {theirs}")
 
@@ -276,14 +276,14 @@ class Run:
             replica = machine.replica
             if replica is None:
                 continue
-            store: Any = replica._store
-            index, digest = replica.engine.applied_index, digest_of(store)
+            store: Any = replica.parts.store
+            index, digest = replica.engine.log.applied_index, digest_of(store)
             name, known = digests.setdefault(index, (machine.name, digest))
             if known != digest:
                 self.oracle.violate("states are the same", f"{name} and {machine.name} differ at entry {index}")
         for machine in self.world.machines.values():
-            if machine.replica is not None and machine.replica.engine.applied_index == self.oracle.applied_index:
-                store = machine.replica._store
+            if machine.replica is not None and machine.replica.engine.log.applied_index == self.oracle.applied_index:
+                store = machine.replica.parts.store
                 check_shape(store, self.oracle.model)
                 for name in self.oracle.model.queues:
                     found = find_queue(store, name)
@@ -302,10 +302,10 @@ class Run:
                 continue
             engine = replica.engine
             result.append(
-                f"{machine.name}: term {engine.current_term}, "
-                f"{'leads' if engine.is_leader else f'follows {engine.leader}'}, "
-                f"applied {engine.applied_index} of {engine.commit_index} of {engine.last_index}"
-                + ("" if engine.initialized else ", unborn")
+                f"{machine.name}: term {engine.core.current_term}, "
+                f"{'leads' if engine.core.is_leader else f'follows {engine.core.leader}'}, "
+                f"applied {engine.log.applied_index} of {engine.log.commit_index} of {engine.journal.last_index}"
+                + ("" if engine.trust.initialized else ", unborn")
             )
         return "; ".join(result)
 

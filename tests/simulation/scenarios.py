@@ -149,14 +149,17 @@ def reelected_leader(world: World, leader: Machine, follower: Machine, others: l
         return
     with_others, back = between([leader.name], others), (follower.name, leader.name)
     without = between([follower.name], others)
-    term = leader.replica.engine.current_term
+    term = leader.replica.engine.core.current_term
     world.network.block([*with_others, *without, back])
     press(world, leader, 30, 0.01)
 
     def has_successor() -> bool:
         now = world.leader()
         return (
-            now is not None and now is not leader and now.replica is not None and now.replica.engine.current_term > term
+            now is not None
+            and now is not leader
+            and now.replica is not None
+            and now.replica.engine.core.current_term > term
         )
 
     def leads_again() -> bool:
@@ -164,7 +167,7 @@ def reelected_leader(world: World, leader: Machine, follower: Machine, others: l
         if now is None or now.replica is None or now.shard is None:
             return False
         if now is not leader:
-            now.shard.dispatch(now.replica.engine.transfer, leader.name)
+            now.shard.dispatch(now.replica.engine.leader_role.transfer, leader.name)
         return now is leader
 
     def end() -> None:
@@ -203,10 +206,17 @@ def snapshot_behind_log(world: World, leader: Machine, follower: Machine, others
 
     def is_ahead() -> bool:
         ahead, behind = follower.replica, leader.replica
-        return ahead is not None and behind is not None and ahead.engine.durable_index > behind.engine.commit_index + 40
+        return (
+            ahead is not None
+            and behind is not None
+            and ahead.engine.journal.durable_index > behind.engine.log.commit_index + 40
+        )
 
     def has_compacted() -> bool:
-        return leader.replica is not None and leader.replica.engine.first_index > follower.disk.checkpoint_index + 1
+        return (
+            leader.replica is not None
+            and leader.replica.engine.journal.first_index > follower.disk.checkpoint_index + 1
+        )
 
     def leave() -> None:
         world.crash(follower)
@@ -255,7 +265,7 @@ def read_after_failover(world: World, leader: Machine, follower: Machine, others
     def knows_less() -> bool:
         if follower.replica is None:
             return False
-        known = range(follower.replica.engine.commit_index + 1, oracle.seen_index + 1)
+        known = range(follower.replica.engine.log.commit_index + 1, oracle.seen_index + 1)
         return any(index in known for history in oracle.counts.values() for index, _ in history[-3:])
 
     def end() -> None:
@@ -292,7 +302,7 @@ def damaged_quorum_member(world: World, leader: Machine, follower: Machine, othe
         if follower.replica is None or follower.lifecycle is None or not world.remember():
             return
         follower.lifecycle._repairs._next_resync_s = inf
-        follower.replica.scrub.damage = "its state is wrong again"
+        follower.replica.parts.scrub.damage = "its state is wrong again"
         after(world, 3.0, lambda: world.spawn(ask()))
 
     async def ask() -> None:
@@ -324,7 +334,7 @@ def all_logs_damaged(world: World, leader: Machine, follower: Machine, others: l
         for number, machine in enumerate(machines):
             machine.disk.spoil(shared[number :: len(machines)])
             if machine.shard is not None and machine.replica is not None:
-                machine.shard.dispatch(machine.replica.scrub.verify_log)
+                machine.shard.dispatch(machine.replica.parts.scrub.verify_log)
 
     after(world, 2.0, spoil)
 

@@ -53,7 +53,7 @@ def test_replica_that_is_elected_while_its_node_drains_hands_over_again(cluster:
     successor = cluster.world.leader()
     cluster.run_for(1.0)
     assert [name for name, each in successor.client.reports_by_node().items() if each.is_stopping] == [draining.name]
-    successor.shard.dispatch(successor.replica.engine.transfer, draining.name)
+    successor.shard.dispatch(successor.replica.engine.leader_role.transfer, draining.name)
     cluster.run_for(0.2)
     assert cluster.world.leader() is draining
     cluster.run_for(1.5)

@@ -41,7 +41,7 @@ class Counting(ObservedReplica):
 
     def tick(self) -> None:
         super().tick()
-        self.ticks[self.engine.is_leader] += 1
+        self.ticks[self.engine.core.is_leader] += 1
 
 
 def test_idle_followers_tick_per_report_and_leader_per_heartbeat() -> None:

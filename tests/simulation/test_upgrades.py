@@ -71,13 +71,13 @@ def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
         leader = world.leader()
         victim = next(machine for machine in world.machines.values() if (machine is leader) == (role == "leader"))
         others = [name for name in ALL if name != victim.name]
-        raise_index = leader.replica.engine.last_index + 1
+        raise_index = leader.replica.engine.journal.last_index + 1
 
         def has_come():
             if holds == "the raise in its checkpoint":
                 return victim.disk.checkpoint_index >= raise_index
             holder = victim if holds == "the raise in its log" else leader
-            return holder.replica.engine.last_index >= raise_index
+            return holder.replica.engine.journal.last_index >= raise_index
 
         world.spawn(try_to_finish(world, others[0]))
         while not has_come():

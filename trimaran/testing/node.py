@@ -101,7 +101,7 @@ class _Shard(ShardClient):
 
     def date_ms(self) -> int:
         """Return the calendar time."""
-        return read_calendar(self._store).date_by_age(self._replica.clock.now_ms())
+        return read_calendar(self._store).date_by_age(self._replica.parts.clock.now_ms())
 
     def is_idle(self, queues: Sequence[str]) -> bool:
         """Whether no message in these queues is ready or leased, and no blocked step is about to be enqueued."""
@@ -129,11 +129,15 @@ class _Shard(ShardClient):
             for _, _, chunk, segment in self._segments(queues)
             if state_of(segment) == "delayed" and not (chunk.extras and is_control_group(chunk.extras.group))
         ]
-        return max(1, min(times) - self._replica.clock.now_ms()) / 1000 if times else None
+        return max(1, min(times) - self._replica.parts.clock.now_ms()) / 1000 if times else None
 
     def _expiring(self, queues: Sequence[str], duration_ms: int) -> list[tuple[str, Claim]]:
         """Return the leases that would have expired, or nearly so, after `duration_ms`."""
-        end_ms = self._replica.clock.now_ms() + min(duration_ms, HOLD_MS_MAX - RENEWED_LEASE_MS) + RENEWED_LEASE_MS // 2
+        end_ms = (
+            self._replica.parts.clock.now_ms()
+            + min(duration_ms, HOLD_MS_MAX - RENEWED_LEASE_MS)
+            + RENEWED_LEASE_MS // 2
+        )
         return [
             (name, Claim(segment.token, chunk_id + segment.first, segment.count))
             for name, chunk_id, _, segment in self._segments(queues)
@@ -154,9 +158,9 @@ class _Shard(ShardClient):
         """Handle a frame from the gateway, as the shard process would."""
         payload = memoryview(b"".join(parts))
         if kind == wire.OPERATIONS:
-            self._replica.request(self, payload)
+            self._replica.requests.submit(self, payload)
         elif kind == wire.CANCEL:
-            self._replica.cancel(*wire.CANCEL_PAYLOAD.unpack(payload))
+            self._replica.requests.cancel(*wire.CANCEL_PAYLOAD.unpack(payload))
         elif kind == wire.CONTROL_REQUEST and (response := self._answer(payload)) is not None:
             self._on_response(response)
         self._wake_in(0)
@@ -164,7 +168,7 @@ class _Shard(ShardClient):
     def _answer(self, payload: memoryview) -> wire.ControlResponse | None:
         match question := wire.control_request_decoder.decode(payload):
             case wire.LocalReadRequest():
-                return self._replica.read_local(question)
+                return self._replica.requests.read_local(question)
             case wire.MetricsRequest():
                 shard = self._replica.measure(ProcessMetrics(), ())
                 return wire.MetricsResponse(question.number, shard, {question.name: question.own})
@@ -177,9 +181,9 @@ class _Shard(ShardClient):
                 self._audit.append(msgspec.structs.replace(record, node=NAME) for record in question.records)
                 return wire.AuditResponse(question.number, self._audit.latest(question.limit))
             case wire.ScrubRequest():
-                return self._replica.begin_scrub(question.number)
+                return self._replica.requests.begin_scrub(question.number)
             case wire.MemberChangeRequest(verb="remove"):
-                self._replica.change_members(self, question)
+                self._replica.requests.change_members(self, question)
             case wire.MemberChangeRequest():
                 return wire.MemberChangeResponse(
                     question.number, "no_raft_port", "the in-memory cluster has no network"

@@ -147,7 +147,7 @@ class Assignment:
 
     def record_layout(self, replica: Replica) -> None:
         """In shard 0, write the layout file if the map or the membership has changed."""
-        shard_map = replica.shard_map
+        shard_map = replica.parts.shard_map
         memberships = replica.engine.memberships
         if not shard_map.version or shard_of(self.name):
             return

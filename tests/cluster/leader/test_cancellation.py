@@ -9,8 +9,6 @@ from tests.costs import calls
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.matching import Matching
 from trimaran.cluster.leader.reads import Reads
-from trimaran.cluster.leader.send_buffer import SendBuffer
-from trimaran.cluster.raft.engine import Engine
 from trimaran.storage.filters.budget import Resumable
 
 
@@ -37,7 +35,7 @@ def _nothing() -> Resumable[None]:
 
 def _cost(others: int) -> int:
     matching = Matching(time.monotonic)
-    reads = Reads(cast(Engine, None), cast(SendBuffer, None), time.monotonic, lambda _: True)
+    reads = Reads(None, None, None, time.monotonic, lambda _: True)
     reads.add_all(cast(GatewayRequest, Asked(seq)) for seq in range(others + 1))
     for seq in range(others):
         matching.add("a topic", _nothing(), (2, seq))

@@ -121,7 +121,7 @@ def test_full_leader_hands_over_to_a_replica_with_space() -> None:
     engine, held_s = cluster.replicas[leader].engine, 0.0
     while not any(replica.report().serving for name, replica in cluster.replicas.items() if name != leader):
         cluster.run(STEP_S)
-        held_s += 0.0 if engine.is_leader and engine.may_propose else STEP_S
+        held_s += 0.0 if engine.core.is_leader and engine.leader_role.may_propose else STEP_S
         assert not isinstance(cluster.answer(requested), Refused), (
             "what is asked meanwhile is asked again of the next leader"
         )
@@ -132,8 +132,10 @@ def test_full_leader_hands_over_to_a_replica_with_space() -> None:
     assert cluster.leader != leader
     assert isinstance(send(cluster), Sent)
     cluster.run(2 * cluster.tuning.heartbeat_s)
-    assert cluster.replicas[leader].engine.applied_index == cluster.replicas[cluster.leader].engine.applied_index
-    assert engine.handovers == {"no_room": 1}
+    assert (
+        cluster.replicas[leader].engine.log.applied_index == cluster.replicas[cluster.leader].engine.log.applied_index
+    )
+    assert engine.leader_role.handovers == {"no_room": 1}
 
 
 @pytest.mark.parametrize("was_full_in_an_earlier_term", [False, True])
@@ -143,7 +145,7 @@ def test_new_leader_waits_for_every_report_before_it_refuses(was_full_in_an_earl
     if was_full_in_an_earlier_term:
         cluster.fill(slow)
         cluster.run(0.3)
-        cluster.replicas[target].engine.transfer(full)
+        cluster.replicas[target].engine.leader_role.transfer(full)
         cluster.run(0.3)
         cluster.free_space(slow)
     else:
@@ -151,7 +153,7 @@ def test_new_leader_waits_for_every_report_before_it_refuses(was_full_in_an_earl
     cluster.fill(full)
     cluster.run(0.2)
     cluster.block(slow)
-    cluster.replicas[full].engine.transfer(target)
+    cluster.replicas[full].engine.leader_role.transfer(target)
     cluster.run(0.1)
     assert cluster.leader == target
     assert isinstance(send(cluster), Sent), "only the full follower has reported so far"
@@ -188,7 +190,7 @@ def test_space_returning_everywhere_causes_no_handover() -> None:
 def test_full_majority_causes_no_handover_and_refuses_only_new_data(crowd: int) -> None:
     cluster = serving()
     assert isinstance(send(cluster), Sent)
-    leader, term = cluster.leader, cluster.replicas["a"].engine.current_term
+    leader, term = cluster.leader, cluster.replicas["a"].engine.core.current_term
     cluster.fill(*[leader, *followers(cluster)][:crowd])
     cluster.run(0.3)
     refused = send(cluster)
@@ -198,7 +200,7 @@ def test_full_majority_causes_no_handover_and_refuses_only_new_data(crowd: int) 
     assert isinstance(received, Received)
     assert isinstance(cluster.do(Ack("q", [Claim(1, 1, 1)])), Settled)
     cluster.run(2 * HANDOVER_BACKOFF_S)
-    assert (cluster.leader, cluster.replicas[leader].engine.current_term) == (leader, term)
+    assert (cluster.leader, cluster.replicas[leader].engine.core.current_term) == (leader, term)
 
 
 def test_full_follower_does_not_block_sends_and_keeps_up() -> None:
@@ -210,7 +212,7 @@ def test_full_follower_does_not_block_sends_and_keeps_up() -> None:
         assert isinstance(send(cluster), Sent)
     cluster.run(0.2)
     assert cluster.leader == leader
-    assert cluster.replicas[full_peers].engine.applied_index == cluster.replicas[leader].engine.applied_index
+    assert cluster.replicas[full_peers].engine.log.applied_index == cluster.replicas[leader].engine.log.applied_index
 
 
 def test_leadership_does_not_flap_between_disks_that_fill_in_turn() -> None:
@@ -235,13 +237,13 @@ def test_failed_handover_is_retried_only_after_a_backoff() -> None:
     leader, (deaf, other) = cluster.leader, followers(cluster)
     engine = cluster.replicas[leader].engine
     for name in (deaf, other):
-        cluster.replicas[name].engine.mark_removed()  # it never campaigns
+        cluster.replicas[name].engine.enrollment.mark_removed()  # it never campaigns
     cluster.fill(leader)
     cluster.run(HANDOVER_BACKOFF_S - 0.5)
-    assert engine.handovers == {"no_room": 1}
+    assert engine.leader_role.handovers == {"no_room": 1}
     assert isinstance(send(cluster), Refused), "it leads on"
     cluster.run(1.0)
-    assert engine.handovers == {"no_room": 2}
+    assert engine.leader_role.handovers == {"no_room": 2}
 
 
 def test_leader_elected_with_a_full_disk_hands_over_immediately() -> None:
@@ -289,7 +291,7 @@ def test_graceful_stop_hands_over_to_a_replica_with_space() -> None:
     full_peers = followers(cluster)[2:]
     cluster.fill(*full_peers)
     cluster.run(1.0)
-    cluster.replicas[leader].engine.transfer()
+    cluster.replicas[leader].engine.leader_role.transfer()
     cluster.run(0.2)
     assert cluster.leader in set(cluster.names) - set(full_peers) - {leader}
 
@@ -342,12 +344,12 @@ def test_full_store_gives_a_retry_its_first_outcome_without_an_entry(operation: 
         cluster.fill(name)
     cluster.run(2 * SETTLE_S)
     engine = cluster.replicas[cluster.leader].engine
-    last_index, full = engine.last_index, send(cluster)
+    last_index, full = engine.journal.last_index, send(cluster)
     assert isinstance(full, Refused)
     assert cluster.do(Keyed(key, fingerprint, operation), block) == first
     assert cluster.do(Keyed(other, fingerprint, operation), block) == full
     assert cluster.do(Keyed(key, other, operation), block) == full
-    assert engine.last_index == last_index
+    assert engine.journal.last_index == last_index
 
 
 def test_damaged_retry_gets_the_outcome_of_a_first_attempt_that_is_not_applied_yet() -> None:

@@ -35,7 +35,7 @@ def send(cluster: MemoryCluster, size: int = 1) -> int:
 
 def under_way(cluster: MemoryCluster) -> int:
     engine = cluster.replicas[cluster.leader].engine
-    return engine.last_index - engine.commit_index
+    return engine.journal.last_index - engine.log.commit_index
 
 
 def sync_followers(cluster: MemoryCluster) -> None:
@@ -106,8 +106,8 @@ def test_slow_links_keep_several_entries_in_flight(cluster: MemoryCluster) -> No
     leader = cluster.replicas[cluster.leader]
     send(cluster)
     send(cluster)
-    assert cluster.now_s < leader.next_wakeup() <= leader.requests_due_s == cluster.now_s + cluster.tuning.linger_s
-    cluster.now_s = leader.requests_due_s
+    assert cluster.now_s < leader.next_wakeup() <= leader.requests.due_s == cluster.now_s + cluster.tuning.linger_s
+    cluster.now_s = leader.requests.due_s
     leader.tick()
     assert under_way(cluster) == 2
 
@@ -121,7 +121,7 @@ def test_large_request_does_not_linger(cluster: MemoryCluster) -> None:
 def test_query_does_not_linger(cluster: MemoryCluster) -> None:
     send(cluster)
     cluster.ask(GetQueue("jobs"))
-    assert cluster.replicas[cluster.leader].requests_due_s == -inf
+    assert cluster.replicas[cluster.leader].requests.due_s == -inf
 
 
 def test_outcome_does_not_wait_for_the_fsync_of_the_next_entry(

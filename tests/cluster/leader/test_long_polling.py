@@ -38,9 +38,9 @@ def ready(settings: QueueSettings, messages: int) -> MemoryCluster:
 def written(cluster: MemoryCluster, seconds: float) -> int:
     """Return the number of entries by which the log grows."""
     engine = cluster.replicas[cluster.leader].engine
-    before = engine.last_index
+    before = engine.journal.last_index
     cluster.run(seconds)
-    return engine.last_index - before
+    return engine.journal.last_index - before
 
 
 def test_refused_receive_releases_its_claim() -> None:
@@ -180,7 +180,7 @@ def test_waiting_keyed_retry_is_answered_together_with_the_original() -> None:
 def test_receive_cancelled_before_it_is_proposed_takes_nothing() -> None:
     cluster = ready(QueueSettings(), 0)
     seq = cluster.ask(Receive("q", 1, 0, 5, WAIT_MS))
-    cluster.replicas[cluster.leader].cancel(7, seq)
+    cluster.replicas[cluster.leader].requests.cancel(7, seq)
     cluster.run(0.2)
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
     cluster.run(0.2)
@@ -209,9 +209,9 @@ def test_long_poll_is_served_in_the_same_entry_as_the_send(runs: list[Run]) -> N
     cluster = ready(QueueSettings(), 0)
     requested = waiting_for(cluster, 1, 2, 3)
     engine = cluster.replicas[cluster.leader].engine
-    before = engine.last_index
+    before = engine.journal.last_index
     cluster.do(Keyed(bytes(16), bytes(16), Send("q", 2, runs)), encode_block([(b"x", b"")] * 2))
-    assert engine.last_index == before + 1
+    assert engine.journal.last_index == before + 1
     assert bodies(cluster, requested) == [1, 1, -1]
 
 
@@ -225,7 +225,7 @@ def test_long_poll_is_not_proposed_with_a_send_that_cannot_serve_it(settings: Qu
     cluster.run(1.0)
     cluster.do(Receive("q", 1, 0, 9))
     requested = waiting_for(cluster, 1)
-    metrics = cluster.replicas[cluster.leader].metrics
+    metrics = cluster.replicas[cluster.leader].parts.host.metrics
     before = metrics.operations
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
     assert metrics.operations == before + 1
@@ -236,7 +236,7 @@ def test_long_poll_is_not_proposed_with_a_send_that_cannot_serve_it(settings: Qu
 def test_long_poll_is_not_proposed_for_a_message_that_is_due_later(later: Options) -> None:
     cluster = ready(QueueSettings(), 0)
     requested = waiting_for(cluster, 1, 2)
-    metrics = cluster.replicas[cluster.leader].metrics
+    metrics = cluster.replicas[cluster.leader].parts.host.metrics
     before = metrics.operations
     cluster.do(Send("q", 2, [Run(1, later), Run(1, Options())]), encode_block([(b"x", b"")] * 2))
     assert metrics.operations == before + 2
@@ -360,7 +360,7 @@ def test_receive_does_not_start_to_wait_after_its_gateway_has_disconnected(is_pr
     cluster.ask(Receive("q", 1, 0, 1, WAIT_MS))
     if is_proposed:
         leader.tick()
-    leader.forget_gateway("gateway")
+    leader.requests.forget_gateway("gateway")
     cluster.run(0.2)
     cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
     cluster.run(0.2)

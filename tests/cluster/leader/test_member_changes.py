@@ -27,11 +27,11 @@ class Leader:
 
     def advance(self, *, acked: bool = False) -> list[tuple[object, MemberChangeResponse]]:
         harness = self.harness
-        arrivals = [(n, harness.ack(harness.engine.last_index)) for n in "bc"] if acked else []
+        arrivals = [(n, harness.ack(harness.engine.journal.last_index)) for n in "bc"] if acked else []
         harness.tick(*arrivals)
         harness.store.begin()
         response = self.changes.advance()
-        harness.engine.replicate()
+        harness.engine.leader_role.replicate()
         harness.store.commit()
         harness.engine.synced()
         return response
@@ -41,7 +41,7 @@ def test_change_is_answered_when_committed() -> None:
     leader = Leader()
     number = leader.ask("add", "d", "D")
     assert leader.advance() == []
-    assert leader.harness.engine.membership.learners == {"d": "D"}
+    assert leader.harness.engine.memberships.latest.learners == {"d": "D"}
     assert leader.advance() == []
     assert leader.advance(acked=True) == [("g", MemberChangeResponse(number))]
 
@@ -53,10 +53,10 @@ def test_resent_change_is_answered_only_when_committed() -> None:
     again = leader.ask("add", "d", "D", asker="h")
     assert leader.advance() == []
     assert [asker for asker, _ in leader.advance(acked=True)] == ["g", "h"]
-    last_index = leader.harness.engine.last_index
+    last_index = leader.harness.engine.journal.last_index
     again = leader.ask("add", "d", "D")
     assert leader.advance() == [("g", MemberChangeResponse(again))]
-    assert leader.harness.engine.last_index == last_index
+    assert leader.harness.engine.journal.last_index == last_index
 
 
 def test_changes_run_one_at_a_time() -> None:
@@ -65,9 +65,9 @@ def test_changes_run_one_at_a_time() -> None:
     leader.ask("move", "b", "B2")
     leader.advance()
     leader.advance()
-    assert leader.harness.engine.membership.voters["b"] == "B"
+    assert leader.harness.engine.memberships.latest.voters["b"] == "B"
     leader.advance(acked=True)
-    assert leader.harness.engine.membership.voters["b"] == "B2"
+    assert leader.harness.engine.memberships.latest.voters["b"] == "B2"
 
 
 def test_refused_change_reports_its_code() -> None:
@@ -82,9 +82,9 @@ def test_leader_hands_over_before_its_own_removal() -> None:
     leader = Leader()
     leader.ask("remove", "a")
     assert leader.advance() == []
-    leader.harness.tick(*((n, leader.harness.ack(leader.harness.engine.last_index)) for n in "bc"))
+    leader.harness.tick(*((n, leader.harness.ack(leader.harness.engine.journal.last_index)) for n in "bc"))
     assert leader.harness.got(TimeoutNow)
-    assert "a" in leader.harness.engine.membership.voters
+    assert "a" in leader.harness.engine.memberships.latest.voters
 
 
 def test_leader_removal_is_refused_without_a_handover_target() -> None:
@@ -97,7 +97,7 @@ def test_leader_removal_is_refused_without_a_handover_target() -> None:
         leader.harness.tick(*((n, leader.harness.ack(2)) for n in "bc"))
     ((_, response),) = leader.advance()
     assert response.code == "no_heir"
-    assert leader.harness.engine.is_leader
+    assert leader.harness.engine.core.is_leader
 
 
 def test_disconnected_gateway_gets_no_response() -> None:
@@ -105,7 +105,7 @@ def test_disconnected_gateway_gets_no_response() -> None:
     leader.ask("add", "d", "D", asker="gone")
     leader.changes.forget_gateway("gone")
     assert leader.advance() == []
-    assert leader.harness.engine.membership.learners == {}
+    assert leader.harness.engine.memberships.latest.learners == {}
 
 
 def test_new_leader_waits_for_the_other_voters_before_it_refuses_a_removal() -> None:

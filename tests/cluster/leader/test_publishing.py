@@ -38,7 +38,7 @@ def bodies(cluster: MemoryCluster, queue: str) -> list[bytes]:
     found = []
     cluster.run(0.2)  # until followers have applied it as well
     for replica in cluster.replicas.values():
-        page, block = answer(replica._store, Browse(queue, 0, 1000))
+        page, block = answer(replica.parts.store, Browse(queue, 0, 1000))
         assert isinstance(page, MessageList)
         found.append([bytes(part.body) for part in messages_in(block, len(page.messages))])
     assert found[0] == found[-1]
@@ -47,7 +47,9 @@ def bodies(cluster: MemoryCluster, queue: str) -> list[bytes]:
 
 def again(cluster: MemoryCluster, seq: int, operation: Publish, block: bytes) -> Outcome:
     """Resend a request with its original seq, as a gateway does when it got no response."""
-    assert cluster.replicas[cluster.leader].request("gateway", memoryview(encode_item(7, seq, operation, block)))
+    assert cluster.replicas[cluster.leader].requests.submit(
+        "gateway", memoryview(encode_item(7, seq, operation, block))
+    )
     cluster.run(0.2)
     outcome = cluster.answer(seq)
     assert outcome is not None

@@ -44,11 +44,13 @@ def put(cluster: MemoryCluster, name: str = "s", **plan: Any) -> None:
 
 def sent(cluster: MemoryCluster, queue: str = "q") -> list[int]:
     """Return the occurrence times of the queue's messages in order, which must be the same on every replica."""
-    while len({replica.engine.applied_index for replica in cluster.replicas.values()}) > 1:  # until the next heartbeat
+    while (
+        len({replica.engine.log.applied_index for replica in cluster.replicas.values()}) > 1
+    ):  # until the next heartbeat
         cluster.run(STEP_S)
     pages = []
     for replica in cluster.replicas.values():
-        page, _ = answer(replica._store, Browse(queue, 0, 1000))
+        page, _ = answer(replica.parts.store, Browse(queue, 0, 1000))
         assert isinstance(page, MessageList)
         pages.append([each.about.occurrence_ms for each in page.messages if each.about is not None])
     assert pages[0] == pages[-1]
@@ -106,9 +108,9 @@ def test_idle_schedules_write_nothing_to_the_log() -> None:
     put(cluster, "paused", paused=True)
     cluster.run(0.5)
     engine = cluster.replicas[cluster.leader].engine
-    before = engine.last_index
+    before = engine.journal.last_index
     cluster.run(5.0)
-    assert engine.last_index == before
+    assert engine.journal.last_index == before
 
 
 @pytest.mark.parametrize(("catch_up", "count"), [("none", 0), ("one", 1), ("all", 60)])
@@ -242,10 +244,10 @@ def test_many_due_schedules_are_spread_over_several_entries() -> None:
     engine = cluster.replicas[cluster.leader].engine
     due_ms = parse_every(20 * SECOND_MS).next_after(START_MS + round(1000 * (cluster.now_s - 1000)))
     cluster.run((due_ms - START_MS) / 1000 - (cluster.now_s - 1000) - 0.5)
-    before = engine.last_index
+    before = engine.journal.last_index
     cluster.run(1.0)
     assert sent(cluster) == [due_ms] * 150
-    assert engine.last_index - before == 3
+    assert engine.journal.last_index - before == 3
 
 
 def test_last_occurrence_is_found_by_bisection() -> None:
@@ -268,7 +270,10 @@ def test_leader_wakes_up_for_a_schedule(monkeypatch: pytest.MonkeyPatch) -> None
     cluster.run(0.1)
     due_ms, replica = standing(cluster).next_ms, cluster.replicas[cluster.leader]
     monkeypatch.setattr(replica.engine, "next_wakeup", lambda: inf)  # heartbeats would wake it, too
-    assert round(replica.next_wakeup() * 1000) == round((cluster.now_s - replica.clock.now_ms() / 1000) * 1000) + due_ms
+    assert (
+        round(replica.next_wakeup() * 1000)
+        == round((cluster.now_s - replica.parts.clock.now_ms() / 1000) * 1000) + due_ms
+    )
 
 
 def test_scheduled_publish_reaches_every_subscriber_once() -> None:

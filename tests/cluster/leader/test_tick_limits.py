@@ -146,7 +146,7 @@ def test_cheap_send_does_not_overtake_a_costly_send_to_the_same_queue(cluster: M
 def test_cancelled_costly_request_is_never_proposed(cluster: MemoryCluster) -> None:
     requested = [cluster.ask(Ack("q", scattered_claims(SPANS_MAX))) for _ in range(3)]
     cluster.replicas["a"].tick()
-    cluster.replicas["a"].cancel(7, requested[-1])
+    cluster.replicas["a"].requests.cancel(7, requested[-1])
     cluster.run(0.2)
     assert [cluster.answer(seq) is not None for seq in requested] == [True, True, False]
 
@@ -157,8 +157,8 @@ def test_large_notes_are_returned_over_several_ticks(cluster: MemoryCluster, mon
     cluster.do(Receive("q", 1, 60_000, 1))
     requested = [cluster.ask(AwaitCompletion("q", 1, "", WAIT_MS)) for _ in range(100)]
     cluster.run(STEP_S)
-    send_buffer = cluster.replicas["a"]._send_buffer
-    with patch.object(send_buffer, "_answer", wraps=send_buffer._answer) as frames:
+    outcomes = cluster.replicas["a"].parts.outcomes
+    with patch.object(outcomes, "_answer", wraps=outcomes._answer) as frames:
         cluster.do(Ack("q", [Claim(1, 1, 1)], notes={1: "n" * NOTE_BYTES_MAX}))
         cluster.run(1.0)
     assert None not in [cluster.answer(seq) for seq in requested]
@@ -215,8 +215,8 @@ def test_message_corrupted_in_transit_is_refused_without_affecting_others(cluste
 def test_cancelled_request_is_never_proposed(cluster: MemoryCluster) -> None:
     cluster.do(Send("q", 1), batch(1))
     leader = cluster.replicas["a"]
-    leader.request("gateway", memoryview(encode_item(8, 1, Receive("q", 1, 0, 1))))
-    leader.cancel(8, 1)
+    leader.requests.submit("gateway", memoryview(encode_item(8, 1, Receive("q", 1, 0, 1))))
+    leader.requests.cancel(8, 1)
     cluster.run(1.0)
     info = cluster.do(GetQueue("q"))
     assert isinstance(info, QueueInfo)

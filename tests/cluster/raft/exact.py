@@ -45,7 +45,7 @@ class ExactHarness(EngineHarness):
 
     def acks(self, nodes, **fields):
         """Return an acknowledgement of the whole log from each of `nodes`, with some fields replaced."""
-        return [(node, msgspec.structs.replace(self.ack(self.engine.last_index), **fields)) for node in nodes]
+        return [(node, msgspec.structs.replace(self.ack(self.engine.journal.last_index), **fields)) for node in nodes]
 
     def recipients(self, kind):
         return "".join(node for node, message in self.sent if isinstance(message, kind))
@@ -60,7 +60,7 @@ class ExactHarness(EngineHarness):
 
     def change(self, membership):
         self.store.begin()
-        self.engine.change_membership(membership)
+        self.engine.leader_role.change_membership(membership)
         self.store.commit()
         self.engine.synced()
 

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from tests.simulation.null_host import NullHost
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Message, PreVote, PreVoteResponse, Vote
 from trimaran.cluster.raft.tuning import Tuning
@@ -37,6 +38,7 @@ class EngineHarness(NullHost):
     ) -> None:
         self.store = store or MemoryStore()
         self.now_s = 1000.0
+        self.status = HostStatus()
         self.sent: list[tuple[str, Message]] = []
         self.applied: list[tuple[int, int, str]] = []
         self.heard: list[tuple[str, int, int, bool]] = []
@@ -87,10 +89,10 @@ class EngineHarness(NullHost):
         self.store.begin()
         for node, message in arrivals:
             self.engine.receive(node, message)
-        self.engine.tick()
+        self.engine.tick(self.status)
         for text in propose:
-            self.engine.propose(payload(text))
-        self.engine.replicate()
+            self.engine.leader_role.propose(payload(text))
+        self.engine.leader_role.replicate()
         self.store.commit()
         if sync:
             self.engine.synced()
@@ -105,25 +107,25 @@ class EngineHarness(NullHost):
     def lead(self) -> None:
         """Win an election, and commit the first entry of the term."""
         self.elect()
-        peers = sorted(self.engine.membership.members.keys() - {"a"})
-        self.tick(*((n, self.ack(self.engine.last_index)) for n in peers))
-        assert self.engine.commit_index == self.engine.last_index
+        peers = sorted(self.engine.memberships.latest.members.keys() - {"a"})
+        self.tick(*((n, self.ack(self.engine.journal.last_index)) for n in peers))
+        assert self.engine.log.commit_index == self.engine.journal.last_index
 
     def elect(self) -> None:
         """Win an election, with pre-votes and votes from all peers."""
-        peers = sorted(self.engine.membership.members.keys() - {"a"})
+        peers = sorted(self.engine.memberships.latest.members.keys() - {"a"})
         self.connect(*peers)
         self.wait(2.0)
         self.tick()
         request = self.got(PreVote)[0]
         self.tick(*((n, PreVoteResponse(request.term - 1, request.round, True)) for n in peers))
-        self.tick(*((n, Vote(self.engine.current_term)) for n in peers))
-        assert self.engine.is_leader
+        self.tick(*((n, Vote(self.engine.core.current_term)) for n in peers))
+        assert self.engine.core.is_leader
 
     def ack(
         self, index: int, *, term: int | None = None, trusted: bool = True, echo: float | None = None
     ) -> AppendResponse:
-        term = self.engine.current_term if term is None else term
+        term = self.engine.core.current_term if term is None else term
         return AppendResponse(term, True, index, index, 0, self.now_s if echo is None else echo, 0, True, trusted)
 
     def append(self, prev: tuple[int, int], *entries: tuple[int, str], term: int, commit: int = 1) -> AppendEntries:

@@ -181,8 +181,8 @@ def test_wrong_clock_is_not_counted_again_for_a_copy_on_the_same_machine():
     cluster = started()
     name, leader = cluster.leader, cluster.replicas[cluster.leader]
     step(cluster, -DAY_MS, name)
-    response = AppendResponse(1, True, 0, 0, 0, 0.0, leader.wall_ms(), True, True, leader.clock.now_ms())
-    leader.on_follower_status(f"{name}.1.7", response)
+    response = AppendResponse(1, True, 0, 0, 0, 0.0, leader.parts.wall_ms(), True, True, leader.parts.clock.now_ms())
+    leader.parts.on_follower_status(f"{name}.1.7", response)
     cluster.run(1.0)
     assert not read_calendar(cluster.stores[name]).steps
 
@@ -210,7 +210,7 @@ def test_replica_whose_machine_was_not_paused_does_not_carry_that_time_into_its_
     step(cluster, HOUR_MS)
     cluster.suspended_s[awake] += 3600
     start_periods(cluster)
-    cluster.replicas[cluster.leader].engine.transfer(awake)
+    cluster.replicas[cluster.leader].engine.leader_role.transfer(awake)
     cluster.run(1.0)
     assert (cluster.leader, counts(cluster)) == (awake, RUNNING)
 
@@ -273,11 +273,11 @@ def test_restart_undoes_a_wrong_clock_while_a_restored_cluster_is_paused():
 def test_idle_days_are_not_taken_for_downtime():
     cluster = started("a")
     start_periods(cluster, 4 * DAY_MS + 2 * HOUR_MS)
-    before = cluster.replicas["a"].engine.last_index
+    before = cluster.replicas["a"].engine.journal.last_index
     for _ in range(4 * DAY_MS // IDLE_ENTRY_MS):
         cluster.now_s += IDLE_ENTRY_MS / 1000
         cluster.run(0.2)
-    assert cluster.replicas["a"].engine.last_index - before <= 4 * DAY_MS // IDLE_ENTRY_MS + 4
+    assert cluster.replicas["a"].engine.journal.last_index - before <= 4 * DAY_MS // IDLE_ENTRY_MS + 4
     restart(cluster, down_ms=3 * HOUR_MS)
     assert counts(cluster) == ENDED
 
@@ -343,7 +343,7 @@ def test_scrub_after_a_step_back_begins_later_than_the_one_before_and_ends_at_th
     for step_ms in (0, -HOUR_MS):
         step(cluster, step_ms)
         cluster.run(2.0)
-        cluster.replicas[cluster.leader].scrub.request_pass()
+        cluster.replicas[cluster.leader].parts.scrub.request_pass()
         cluster.run(2.0)
         reports.append(cluster.replicas["a"].report().scrub)
     assert 0 < reports[0].began_ms < reports[1].began_ms
@@ -394,7 +394,7 @@ def test_election_does_not_restart_the_wait_before_a_step_forward():
     step(cluster, DAY_MS)
     cluster.run(WAIT_S - 1)
     successor = min(set("abc") - {cluster.leader})
-    cluster.replicas[cluster.leader].engine.transfer(successor)
+    cluster.replicas[cluster.leader].engine.leader_role.transfer(successor)
     cluster.run(1.5)
     assert cluster.leader == successor
     assert abs(calendar_error_ms(cluster)) < 100

@@ -119,7 +119,7 @@ def test_drift_is_slewed_away_without_a_step(drift_ms: int) -> None:
         for _ in range(seconds):
             trio.now_s += 1
             replica.tick()
-        assert replica.wall_ms() - replica.clock.now_ms() == pytest.approx(error_ms, abs=3)
+        assert replica.parts.wall_ms() - replica.parts.clock.now_ms() == pytest.approx(error_ms, abs=3)
     assert not read_calendar(trio.stores["a"]).steps
 
 
@@ -135,7 +135,7 @@ def test_delayed_timestamps_cause_few_writes_of_the_clock_reference() -> None:
     follower, stored = trio.replicas[name], []
     for delay_ms in (500, 0, 500, 0, 300, 0):
         trio.now_s += 0.1
-        follower.on_leader_time(trio.replicas[trio.leader].clock.now_ms() - delay_ms)
+        follower.parts.on_leader_time(trio.replicas[trio.leader].parts.clock.now_ms() - delay_ms, None)
         follower.tick()
         stored.append(trio.stores[name].meta(REFERENCE_META))
     assert len(set(stored)) == 1
@@ -149,15 +149,17 @@ def test_full_restart_from_old_checkpoint_leaves_no_future_lease(monkeypatch: py
     busy(trio)
     for _ in range(100):
         trio.do(Send("q", 1), encode_block([(b"x", b"")]))
-    last_ms = trio.replicas[trio.leader].clock.now_ms()
+    last_ms = trio.replicas[trio.leader].parts.clock.now_ms()
     for name in trio.names:
         trio.crash(name)
         trio.wrong_ms[name] = -HOUR_MS
     trio.tuning = Tuning(apply_entries=1, heartbeat_s=0.02, election_min_s=0.1, election_max_s=0.2)
     trio.start()
-    assert all(replica.engine.applied_index <= 3 for replica in trio.replicas.values())
-    while not any(replica.clock.anchored for replica in trio.replicas.values()):
+    assert all(replica.engine.log.applied_index <= 3 for replica in trio.replicas.values())
+    while not any(replica.parts.clock.anchored for replica in trio.replicas.values()):
         trio.run(0.02)
-    assert all(replica.engine.applied_index < 100 for replica in trio.replicas.values()), "it was too slow to show it"
+    assert all(replica.engine.log.applied_index < 100 for replica in trio.replicas.values()), (
+        "it was too slow to show it"
+    )
     trio.run(1.0)
-    assert trio.replicas[trio.leader].clock.now_ms() >= last_ms
+    assert trio.replicas[trio.leader].parts.clock.now_ms() >= last_ms

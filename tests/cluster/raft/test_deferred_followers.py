@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.cluster.raft.harness import EngineHarness, payload
+from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.messages import AppendEntries
 from trimaran.cluster.raft.tuning import Tuning
 
@@ -12,7 +13,7 @@ from trimaran.cluster.raft.tuning import Tuning
 def acknowledge(harness: EngineHarness, order: str) -> None:
     for name in order:
         harness.wait(0.0001)
-        assert harness.engine.receive_now(name, harness.ack(harness.engine.last_index))
+        assert harness.engine.receive_now(name, harness.ack(harness.engine.journal.last_index))
 
 
 def leading(order: str, tuning: Tuning | None = None) -> EngineHarness:
@@ -29,8 +30,8 @@ def receivers(harness: EngineHarness, text: str = "x") -> str:
     """Propose an entry as a short tick does, and return the followers that are sent entries."""
     harness.sent.clear()
     harness.store.begin()
-    harness.engine.propose(payload(text))
-    harness.engine.replicate_to_majority()
+    harness.engine.leader_role.propose(payload(text))
+    harness.engine.leader_role.replicate_to_majority()
     harness.store.commit()
     harness.engine.synced()
     return "".join(sorted({name for name, message in harness.sent if message.entries or message.part}))
@@ -42,7 +43,7 @@ def test_fastest_majority_gets_the_entry_and_commits_it(order: str, needed: str,
     harness = leading(order)
     assert receivers(harness, "x" * size) == needed
     acknowledge(harness, needed)
-    assert harness.engine.can_commit()
+    assert harness.engine.core.can_commit()
 
 
 def test_deferred_entries_are_sent_in_one_message() -> None:
@@ -60,15 +61,20 @@ def test_other_follower_takes_over_from_a_stalled_one() -> None:
     assert receivers(harness) == "b"
     harness.tick()
     acknowledge(harness, "c")
-    assert harness.engine.can_commit()
+    assert harness.engine.core.can_commit()
     assert receivers(harness) == "c"
+
+
+def tick_with(harness: EngineHarness, status: HostStatus) -> None:
+    harness.status = status
+    harness.tick()
 
 
 UNSUITABLE = {
     "disconnected": lambda harness: harness.disconnect("b"),
-    "wiped": lambda harness: harness.tick(("b", harness.ack(harness.engine.last_index, trusted=False))),
-    "damaged": lambda harness: setattr(harness.engine, "ineligible", frozenset("b")),
-    "nearly full": lambda harness: setattr(harness.engine, "last_choice", frozenset("b")),
+    "wiped": lambda harness: harness.tick(("b", harness.ack(harness.engine.journal.last_index, trusted=False))),
+    "damaged": lambda harness: tick_with(harness, HostStatus(damaged_replicas=frozenset("b"))),
+    "nearly full": lambda harness: tick_with(harness, HostStatus(full_replicas=frozenset("b"))),
 }
 
 
@@ -87,7 +93,7 @@ def test_infrequent_entries_go_to_all_followers() -> None:
 
 def test_confirmation_of_a_read_is_not_deferred() -> None:
     harness = leading("bc")
-    harness.engine.confirm_leadership()
+    harness.engine.leader_role.request_heartbeats()
     assert receivers(harness) == "bc"
 
 
@@ -95,7 +101,7 @@ def test_confirmation_of_a_read_is_not_deferred() -> None:
 def test_response_to_a_batch_needs_a_tick_only_if_it_opens_the_window(window: int, needs_tick: bool) -> None:
     harness = leading("bc", Tuning(window_messages=window))
     harness.tick(propose=("x",))
-    late = harness.ack(harness.engine.last_index)
+    late = harness.ack(harness.engine.journal.last_index)
     acknowledge(harness, "b")
     assert receivers(harness) == "b"
     assert harness.engine.receive_now("c", late) is not needs_tick

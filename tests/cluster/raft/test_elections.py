@@ -20,7 +20,7 @@ def settled(members: str = "abc") -> EngineHarness:
     first.connect("b", "c")
     first.tick(("b", first.append(START, (1, "x"), term=1)))
     first.store.begin()
-    first.engine._trust.admitted()
+    first.engine.trust.admitted()
     first.store.commit()
     harness = EngineHarness(members, store=first.store.crashed())
     harness.connect(*members[1:], initialized=True)
@@ -73,7 +73,7 @@ def test_pre_vote_is_refused_for_current_term() -> None:
 def test_pre_vote_is_not_binding() -> None:
     harness = settled()
     assert grants_pre_vote(harness, node="b")
-    assert harness.engine.current_term == 1
+    assert harness.engine.core.current_term == 1
     assert grants_pre_vote(harness, node="c")
 
 
@@ -93,7 +93,7 @@ def test_vote_is_refused_while_leader_is_live_unless_forced() -> None:
     harness.tick(("c", harness.append((2, 1), term=1)))
     assert not grants_pre_vote(harness)
     assert not votes(harness)
-    assert harness.engine.current_term == 1, "nor is the term taken over"
+    assert harness.engine.core.current_term == 1, "nor is the term taken over"
     harness.wait(TUNING.election_min_s)
     assert grants_pre_vote(harness), "it has been silent for too long"
     harness.tick(("c", harness.append((2, 1), term=1)))
@@ -111,10 +111,10 @@ def test_unreachable_leader_ends_the_election_timeout_until_its_next_message() -
     harness = settled()
     heartbeat = ("c", harness.append((2, 1), term=1))
     harness.tick(heartbeat)
-    harness.engine.expire_leader()
+    harness.engine.elections.expire_leader()
     assert harness.engine.next_wakeup() <= harness.now_s + TUNING.jitter_s
     assert grants_pre_vote(harness)
-    assert (harness.engine.leader, harness.engine.current_term) == ("c", 1)
+    assert (harness.engine.core.leader, harness.engine.core.current_term) == ("c", 1)
     harness.tick(heartbeat)
     assert not grants_pre_vote(harness)
     assert harness.engine.next_wakeup() >= harness.now_s + TUNING.election_min_s
@@ -125,7 +125,7 @@ def test_leader_grants_no_vote() -> None:
     harness.lead()
     assert not grants_pre_vote(harness, last=(9, 9))
     assert not votes(harness, last=(9, 9))
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
 
 
 def test_vote_is_refused_just_after_restart() -> None:
@@ -177,9 +177,9 @@ def test_pre_votes_of_earlier_round_are_ignored() -> None:
     harness.tick()
     assert harness.got(PreVote)[0].round == request.round + 1
     harness.tick(("b", PreVoteResponse(1, request.round, True)))
-    assert harness.engine.current_term == 1
+    assert harness.engine.core.current_term == 1
     harness.tick(("b", PreVoteResponse(1, request.round + 1, True)))
-    assert harness.engine.current_term == 2
+    assert harness.engine.core.current_term == 2
 
 
 def test_duplicate_vote_is_ignored() -> None:
@@ -187,17 +187,17 @@ def test_duplicate_vote_is_ignored() -> None:
     harness.tick(*((node, PreVoteResponse(1, request.round, True)) for node in "bc"))
     assert len(harness.got(RequestVote)) == 4
     harness.tick(("b", Vote(2)), ("b", Vote(2)), ("b", Vote(2)))
-    assert not harness.engine.is_leader
+    assert not harness.engine.core.is_leader
     harness.tick(("c", Vote(1)))
-    assert not harness.engine.is_leader
+    assert not harness.engine.core.is_leader
     harness.tick(("c", Vote(2)))
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
 
 
 def test_pre_vote_refusal_carries_term() -> None:
     harness, request = asking()
     harness.tick(("b", PreVoteResponse(7, request.round, False)))
-    assert harness.engine.current_term == 7
+    assert harness.engine.core.current_term == 7
 
 
 def test_timeout_now_skips_pre_vote_and_must_come_from_leader() -> None:
@@ -220,7 +220,7 @@ def test_uninitialized_replica_votes_only_to_found_cluster() -> None:
     early.connect("c")
     assert grants_pre_vote(early, last=(1, 0))
     assert votes(early, last=(1, 0))
-    assert not early.engine.initialized
+    assert not early.engine.trust.initialized
     early.engine.disconnected("c")
     assert votes(early, last=(1, 0), term=3), "it has promised, and remembers: it needs nobody's leave any more"
 
@@ -247,9 +247,9 @@ def test_founder_is_initialized_by_first_entry() -> None:
     harness = EngineHarness()
     harness.connect("b", "c")
     assert votes(harness, term=1, last=(1, 0))
-    assert not harness.engine.initialized
+    assert not harness.engine.trust.initialized
     harness.tick(("b", harness.append(START, (1, ""), term=1)))
-    assert harness.engine.initialized
+    assert harness.engine.trust.initialized
 
 
 def test_founder_is_initialized_by_snapshot() -> None:
@@ -261,7 +261,7 @@ def test_founder_is_initialized_by_snapshot() -> None:
     copy = source.store.start_snapshot()
     install(harness.store, snapshot_chunks(copy), copy.applied)
     again = EngineHarness(store=harness.store.crashed())
-    assert again.engine.initialized
+    assert again.engine.trust.initialized
 
 
 def test_admitted_replica_waits_before_voting() -> None:
@@ -269,9 +269,9 @@ def test_admitted_replica_waits_before_voting() -> None:
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", harness.append(START, (1, "x"), term=1)))
     harness.tick(("c", Admit(1)))
-    assert not harness.engine.initialized, "only the leader can tell"
+    assert not harness.engine.trust.initialized, "only the leader can tell"
     harness.tick(("b", Admit(1)))
-    assert harness.engine.initialized
+    assert harness.engine.trust.initialized
     harness.engine.disconnected("b")
     harness.wait(TUNING.election_max_s - 0.1)
     assert not votes(harness)
@@ -293,7 +293,7 @@ def test_admitted_replica_waits_before_voting() -> None:
 def test_replica_that_lost_acknowledged_entry_stops_voting(reminder: AckReminder, is_lost: bool) -> None:
     harness = settled()
     harness.tick(("b", reminder))
-    assert EngineHarness(store=harness.store.crashed()).engine.is_lost is is_lost
+    assert EngineHarness(store=harness.store.crashed()).engine.trust.is_lost is is_lost
     assert votes(harness, term=3, forced=True) is not is_lost
 
 
@@ -312,9 +312,9 @@ def test_follower_forgets_a_leader_that_stays_connected_but_has_stepped_down() -
     harness.wait(TUNING.election_max_s + 0.1)
     harness.tick()
     assert harness.got(PreVote)
-    assert harness.engine.leader == "b", "a late heartbeat must not make the node look unready"
+    assert harness.engine.core.leader == "b", "a late heartbeat must not make the node look unready"
     harness.wait(FORGET_LEADER_TIMEOUTS * TUNING.election_max_s)
     harness.tick()
-    assert harness.engine.leader is None
+    assert harness.engine.core.leader is None
     harness.tick(heartbeat)
-    assert harness.engine.leader == "b"
+    assert harness.engine.core.leader == "b"

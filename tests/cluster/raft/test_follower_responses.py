@@ -11,6 +11,7 @@ from trimaran.cluster.raft import messages
 from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.enrollment import stored_data_id
 from trimaran.cluster.raft.entry_parts import EntryAssembler
+from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AckReminder, Admit, AppendEntries, AppendResponse, EntryPart, SnapshotNeeded
 from trimaran.cluster.raft.trust import Trust, is_trusted, mark_lost
@@ -57,10 +58,10 @@ def test_heartbeat_needs_a_tick_before_a_sync_and_after_silence():
 
 def test_removal_is_stored_by_a_full_tick():
     node = follower()
-    node.engine.mark_removed()
+    node.engine.enrollment.mark_removed()
     for is_stored in (False, True):
         assert node.engine.receive_now("b", HEARTBEAT) is node.engine.continues_log("b", HEARTBEAT) is is_stored
-        assert ExactHarness(store=node.store.crashed()).engine.is_removed is is_stored
+        assert ExactHarness(store=node.store.crashed()).engine.enrollment.is_removed is is_stored
         node.tick()
 
 
@@ -82,7 +83,7 @@ def test_response_reports_the_clocks_and_the_disk(clock_ms, estimate_ms, slow_s)
 def test_conflict_in_the_contents_of_an_entry_excludes_the_leader_until_it_reconnects(fields):
     node = follower(contradicted=(report := Mock()))
     assert node.deliver(("b", replace(HEARTBEAT, **fields)), ("b", HEARTBEAT)) == []
-    assert (report.call_count, node.engine.leader, node.engine.initialized_peers) == (1, None, ["c"])
+    assert (report.call_count, node.engine.core.leader, node.engine.trust.initialized_peers) == (1, None, {"c"})
     node.connect("b")
     assert response(node, prev_fingerprint=node.store.fingerprint(2)) == (True, 2, 0)
     assert response(node, term=2, prev_term=2, prev_fingerprint=b"other") == (False, 0, 0)
@@ -99,11 +100,11 @@ def test_fence_ends_the_log_unless_it_is_truncated():
     assert response(node, entries=[(1, payload("fence")), (1, payload("y"))]) == (True, 3, 0)
     node = ExactHarness(store=node.store.crashed(), is_last_entry=is_fence)
     assert response(node, prev_index=3, part=EntryPart(1, 9, 0, b"ab")) == (True, 3, 0)
-    assert (response(node), node.engine.is_fenced) == ((True, 2, 0), False)
+    assert (response(node), node.engine.log.has_applied_fence) == ((True, 2, 0), False)
     assert response(node, term=2, entries=[(2, payload("z"))], commit_index=3) == (True, 3, 0)
-    assert not node.engine.is_fenced
+    assert not node.engine.log.has_applied_fence
     node.tick(("b", node.append((3, 2), (2, "fence"), (2, "y"), term=2, commit=5)))
-    assert (node.engine.is_fenced, node.log()) == (True, [(1, "x"), (2, "z"), (2, "fence")])
+    assert (node.engine.log.has_applied_fence, node.log()) == (True, [(1, "x"), (2, "z"), (2, "fence")])
     assert node.deliver(("b", replace(NEEDED, term=3))) == []
 
 
@@ -124,24 +125,24 @@ def test_snapshot_is_fetched_for_a_current_leader_until_the_logs_match():
     node = follower()
     assert node.deliver(("c", replace(NEEDED, term=0))) == []
     node.tick(("b", replace(NEEDED, term=2)))
-    assert (node.engine.current_term, node.sent[0]) == (2, ("b", messages.SnapshotProgress(2, 2, 10, 0)))
+    assert (node.engine.core.current_term, node.sent[0]) == (2, ("b", messages.SnapshotProgress(2, 2, 10, 0)))
     node.disconnect("c")
     response(node, term=2, prev_index=0, prev_term=0)
     assert node.recipients(messages.SnapshotRequest) == "b"
     response(node, term=2)
-    assert not node.engine.needs_snapshot
+    assert not node.engine.snapshot_receiver.is_active
 
 
 def test_snapshot_is_not_fetched_by_a_leader():
     node = follower()
     node.tick(("b", NEEDED), ("b", messages.TimeoutNow(1)))
     node.tick(("b", messages.Vote(2)))
-    assert (node.engine.is_leader, node.engine.needs_snapshot) == (True, False)
+    assert (node.engine.core.is_leader, node.engine.snapshot_receiver.is_active) == (True, False)
 
 
 def test_snapshot_request_is_refused_by_a_damaged_source_once_it_is_connected():
     node = follower()
-    node.engine.ineligible = frozenset("a")
+    node.status = HostStatus(damaged_replicas=frozenset("a"))
     node.disconnect("c")
     node.tick(("c", messages.SnapshotRequest(1, 7, True, 1, 0, 9)))
     node.connect("c")
@@ -171,7 +172,7 @@ def test_admission_and_reminder_are_ignored_where_they_do_not_apply():
     trusted.disconnect("b")
     assert trusted.deliver(("c", messages.RequestVote(2, 2, 1, False))) == [("c", messages.Vote(2))]
     blank.tick(("b", AckReminder(1, 3, 1)))
-    assert not blank.engine.is_lost
+    assert not blank.engine.trust.is_lost
 
 
 @pytest.mark.parametrize("event", ["lost", "appended", "disconnected", "reset"])
@@ -191,7 +192,7 @@ def test_founding_is_ruled_out(event):
 def test_peer_that_reconnects_empty_is_no_longer_initialized():
     node = follower()
     node.connect("b")
-    assert node.engine.initialized_peers == ["c"]
+    assert node.engine.trust.initialized_peers == {"c"}
 
 
 @pytest.mark.parametrize(
@@ -206,27 +207,31 @@ def test_cluster_id_is_adopted_once_and_kept(arrivals, cluster):
     node = ExactHarness(belong=lambda peer: peer or "new")
     node.connect("b", "c")
     node.time_out()
-    assert node.engine.is_blank
+    assert node.engine.enrollment.is_blank
     node.tick(*arrivals)
     for engine in (node.engine, ExactHarness(store=node.store.crashed()).engine):
-        assert (engine.membership.cluster, engine.is_blank, engine.is_trusted) == (cluster, False, cluster != "b")
+        assert (engine.memberships.latest.cluster, engine.enrollment.is_blank, engine.trust.is_trusted) == (
+            cluster,
+            False,
+            cluster != "b",
+        )
 
 
 def test_replica_with_trust_or_entries_is_not_blank():
     node = ExactHarness()
     node.tick(("b", node.append((1, 0), (1, "x"), term=1)))
-    assert node.engine.is_blank is ExactHarness(store=trusted_store()).engine.is_blank is False
+    assert node.engine.enrollment.is_blank is ExactHarness(store=trusted_store()).engine.enrollment.is_blank is False
 
 
 def test_data_id_is_drawn_once():
     store = trusted_store()
     assert stored_data_id(store) == ""
-    assert ExactHarness(store=store).engine.data_id == stored_data_id(store.crashed())
+    assert ExactHarness(store=store).engine.enrollment.data_id == stored_data_id(store.crashed())
     assert len(stored_data_id(store)) == 16
     store.begin()
     store.set_meta("data", b"\xab")
     store.commit()
-    assert ExactHarness(store=store).engine.data_id == "ab"
+    assert ExactHarness(store=store).engine.enrollment.data_id == "ab"
 
 
 def test_engine_must_be_a_member():

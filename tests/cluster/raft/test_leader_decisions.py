@@ -6,6 +6,7 @@ import pytest
 
 from tests.cluster.raft.exact import MOMENT_S, ExactHarness, follower, leader
 from trimaran.cluster.raft.handover import Handover
+from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.leader import NotLeaderError
 from trimaran.cluster.raft.membership import ChangeRefusedError, encode_membership
 from trimaran.cluster.raft.messages import Admit, AppendEntries, SnapshotNeeded, SnapshotProgress, TimeoutNow, Vote
@@ -14,7 +15,7 @@ from trimaran.cluster.raft.sync_times import HANDOVER_BACKOFF_S
 
 def with_learner(name="z", members="abc"):
     node = leader(members)
-    node.change(node.engine.membership.with_learner(name, "address"))
+    node.change(node.engine.memberships.latest.with_learner(name, "address"))
     node.connect(name)
     node.tick(*node.acks(members[1:]))
     return node
@@ -35,21 +36,29 @@ def test_commit_and_confirmation_need_exactly_a_majority(members, needed):
     node.tick(propose=("x",))
     node.wait(1)
     for name in needed:
-        assert (engine.can_commit(), engine.has_quorum, engine.confirmed_since()) == (False, False, node.now_s - 1)
+        assert (engine.core.can_commit(), engine.has_quorum, engine.leader_role.confirmed_since()) == (
+            False,
+            False,
+            node.now_s - 1,
+        )
         node.deliver(*node.acks(name))
     node.deliver(*node.acks(needed, match_index=0, echo=0.0))
-    assert (engine.can_commit(), engine.has_quorum, engine.confirmed_since()) == (True, True, node.now_s)
+    assert (engine.core.can_commit(), engine.has_quorum, engine.leader_role.confirmed_since()) == (
+        True,
+        True,
+        node.now_s,
+    )
     assert node.due_in_s == 0
     node.store.begin()
     engine.commit()
-    assert (node.applied, engine.can_commit(), node.due_in_s) == ([(3, 1, "x")], False, 0.25)
+    assert (node.applied, engine.core.can_commit(), node.due_in_s) == ([(3, 1, "x")], False, 0.25)
 
 
 def test_commit_needs_an_entry_of_the_current_term():
     node = successor()
     for index, commits in ((2, False), (3, True)):
         node.deliver(("b", node.ack(index)))
-        assert node.engine.can_commit() is commits
+        assert node.engine.core.can_commit() is commits
         node.tick()
         assert node.engine.has_applied_own_term is bool(node.applied) is commits
 
@@ -58,13 +67,17 @@ def test_leader_that_steps_down_keeps_nothing_of_its_role():
     node = leader()
     engine = node.engine
     node.tick(propose=("x",))
-    assert ([engine.match_index(name) for name in "abz"], engine.initialized) == ([3, 2, None], True)
-    engine.transfer()
+    assert ([engine.leader_role.match_index(name) for name in "abz"], engine.trust.initialized) == ([3, 2, None], True)
+    engine.leader_role.transfer()
     node.deliver(*node.acks("b"), *node.acks("c", term=2, match_index=9))
-    assert [engine.match_index("a"), engine.match_index("b"), engine.snapshot_percent("b")] == [None] * 3
-    assert (engine.can_commit(), engine.confirmed_since(), node.due_in_s) == (False, -inf, 2)
+    assert [
+        engine.leader_role.match_index("a"),
+        engine.leader_role.match_index("b"),
+        engine.leader_role.snapshot_percent("b"),
+    ] == [None] * 3
+    assert (engine.core.can_commit(), engine.leader_role.confirmed_since(), node.due_in_s) == (False, -inf, 2)
     with pytest.raises(NotLeaderError):
-        engine.propose(b"\0")
+        engine.leader_role.propose(b"\0")
 
 
 def test_untrusted_response_withdraws_the_earlier_ones():
@@ -73,7 +86,11 @@ def test_untrusted_response_withdraws_the_earlier_ones():
     node.deliver(*node.acks("b"))
     node.wait(1)
     node.deliver(*node.acks("b", trusted=False, wall_ms=7))
-    assert (node.engine.can_commit(), node.engine.has_quorum, node.engine.confirmed_since()) == (False, False, -inf)
+    assert (node.engine.core.can_commit(), node.engine.has_quorum, node.engine.leader_role.confirmed_since()) == (
+        False,
+        False,
+        -inf,
+    )
     assert node.heard[-1] == ("b", 7, 0, True)
 
 
@@ -101,7 +118,7 @@ def test_ack_needs_a_tick_unless_it_is_plain(fields):
 def test_ack_needs_a_tick_if_other_work_may_be_due():
     silent, leaving, blocked = leader(), leader(), leader(window_messages=1)
     silent.wait(1)
-    leaving.engine.transfer()
+    leaving.engine.leader_role.transfer()
     for text in "xy":
         blocked.tick(propose=(text,))
     new = successor()
@@ -124,7 +141,7 @@ def test_allowance_is_not_renewed_by_reports_of_the_same_commit():
     node = leader()
     for allowance_s in (1, 1, 0):
         node.tick(*node.acks("b", commit_us=500_000))
-        assert node.engine.allowance_s == allowance_s
+        assert node.engine.leader_role.allowance.seconds == allowance_s
         node.wait(6)
 
 
@@ -134,8 +151,8 @@ def test_removal_counts_the_voters_that_responded_within_the_timeout_and_allowan
     node.tick(*node.acks("b", commit_us=500_000))
     node.wait(age_s)
     try:
-        node.change(node.engine.membership.without("c"))
-        found = "".join(node.engine.membership.voters)
+        node.change(node.engine.memberships.latest.without("c"))
+        found = "".join(node.engine.memberships.latest.voters)
     except ChangeRefusedError as error:
         found = error.code
     assert found == outcome
@@ -146,8 +163,8 @@ def test_removed_voter_neither_confirms_nor_commits():
     node.wait(0.5)
     node.tick(propose=("x",))
     node.deliver(*node.acks("c"))
-    node.change(node.engine.membership.without("c"))
-    assert (node.engine.confirmed_since(), node.engine.can_commit()) == (node.now_s - 0.5, False)
+    node.change(node.engine.memberships.latest.without("c"))
+    assert (node.engine.leader_role.confirmed_since(), node.engine.core.can_commit()) == (node.now_s - 0.5, False)
 
 
 @pytest.mark.parametrize("obstacle", ["", "other shard", "eight voters", "disconnected", "untrusted", "handover"])
@@ -158,27 +175,27 @@ def test_promotion_happens_unless_there_is_an_obstacle(obstacle):
     if obstacle == "disconnected":
         node.disconnect(name)
     if obstacle == "handover":
-        node.engine.transfer()
+        node.engine.leader_role.transfer()
     node.tick()
-    assert (name in node.engine.membership.voters) is (not obstacle)
+    assert (name in node.engine.memberships.latest.voters) is (not obstacle)
 
 
 def test_snapshot_sources_are_ordered_and_only_current_progress_counts():
     node = leader("abcde")
-    node.engine.last_choice, node.engine.is_low_on_space = frozenset("b"), True
+    node.status = HostStatus(full_replicas=frozenset("b"), is_low_on_space=True)
     node.tick()
     node.connect("e")
     node.tick(*node.acks("e", ok=False, match_index=0, next_index=2))
     assert node.got(SnapshotNeeded) == [SnapshotNeeded(1, 2, 2, ["c", "d", "b", "a"])]
     node.tick(("e", SnapshotProgress(1, 2, 40, 0)), ("e", SnapshotProgress(0, 2, 50, 0)))
-    assert node.engine.snapshot_percent("e") == 40
+    assert node.engine.leader_role.snapshot_percent("e") == 40
 
 
 def test_compaction_retains_the_log_for_backups():
     node = leader()
-    node.engine.backup_floors, node.engine.is_low_on_space = [2], True
+    node.status = HostStatus(backup_floors=[2], is_low_on_space=True)
     node.tick()
-    assert node.engine.first_index == 2
+    assert node.engine.journal.first_index == 2
 
 
 def test_heartbeats_are_sent_only_when_due():
@@ -195,27 +212,27 @@ def test_balancing_between_slow_disks_needs_a_recent_response(to, age_s, starts)
     node.tick(*node.acks("b", is_slow=True))
     node.engine.syncs.slow_s = 0.5
     node.wait(age_s)
-    node.engine.transfer(to, cause="balance")
-    assert node.engine.may_propose is not starts
+    node.engine.leader_role.transfer(to, cause="balance")
+    assert node.engine.leader_role.may_propose is not starts
 
 
 def test_sole_voter_confirms_itself_and_never_hands_over():
     node = ExactHarness("a")
-    assert node.engine.durable_index == 1
+    assert node.engine.journal.durable_index == 1
     node.time_out()
     node.tick()
-    node.engine.transfer()
-    assert (node.engine.may_propose, node.engine.confirmed_since()) == (True, node.now_s)
+    node.engine.leader_role.transfer()
+    assert (node.engine.leader_role.may_propose, node.engine.leader_role.confirmed_since()) == (True, node.now_s)
 
 
 def test_handover_skips_an_untrusted_target_and_ends_after_the_timeout_and_allowance():
     node = leader()
     node.tick(*node.acks("c", trusted=False, commit_us=500_000))
-    node.engine.transfer("c")
+    node.engine.leader_role.transfer("c")
     for waited_s, has_ended in ((2, False), (MOMENT_S, True)):
         node.wait(waited_s)
         node.tick(*node.acks("b"))
-        assert (node.got(TimeoutNow), node.engine.may_propose) == ([], has_ended)
+        assert (node.got(TimeoutNow), node.engine.leader_role.may_propose) == ([], has_ended)
 
 
 def test_handover_chooses_the_named_target_once_it_holds_the_log():
@@ -225,22 +242,24 @@ def test_handover_chooses_the_named_target_once_it_holds_the_log():
     assert (handover.is_active, handover.is_new) == (True, False)
 
 
-@pytest.mark.parametrize("obstacle", ["", "last_choice", "ineligible", "silent", "behind", "too slow", "handover"])
+@pytest.mark.parametrize(
+    "obstacle", ["", "full_replicas", "damaged_replicas", "silent", "behind", "too slow", "handover"]
+)
 def test_slow_leader_hands_over_only_to_a_suitable_follower(obstacle):
     node = leader()
     node.connect("b")
     commit_us = 125_000 if obstacle == "too slow" else 1
     node.tick(*node.acks("b", commit_us=commit_us, match_index=1 if obstacle == "behind" else 2))
     node.engine.syncs.slow_s = 0.5
-    if obstacle in ("last_choice", "ineligible"):
-        setattr(node.engine, obstacle, frozenset("b"))
+    if obstacle in ("full_replicas", "damaged_replicas"):
+        node.status = HostStatus(**{obstacle: frozenset("b")})
     if obstacle == "handover":  # it only postpones the attempt
-        node.engine.transfer()
+        node.engine.leader_role.transfer()
         node.wait(2)
         node.tick(*node.acks("b", commit_us=1))
     node.wait(1 if obstacle == "silent" else 0)
     node.tick(*node.acks("c"))
-    assert node.engine.handovers["slow_disk"] == (obstacle in ("", "handover"))
+    assert node.engine.leader_role.handovers["slow_disk"] == (obstacle in ("", "handover"))
 
 
 def test_slow_leader_tries_again_after_the_backoff():
@@ -249,18 +268,18 @@ def test_slow_leader_tries_again_after_the_backoff():
     for waited_s, attempts in ((0, 1), (2, 1), (HANDOVER_BACKOFF_S - 3, 1), (1, 2)):
         node.wait(waited_s)
         node.tick(*node.acks("b", commit_us=1))
-        assert node.engine.handovers == {"slow_disk": attempts}
+        assert node.engine.leader_role.handovers == {"slow_disk": attempts}
 
 
 def test_reelected_leader_counts_no_response_of_its_earlier_term():
     node = leader("abcd")
     node.tick(propose=("x", "y"))
     node.tick(*node.acks("d"))
-    removal = encode_membership(node.engine.membership.without("d"))
+    removal = encode_membership(node.engine.memberships.latest.without("d"))
     node.tick(("b", AppendEntries(2, 2, 1, [(2, removal)], 3, 0, 0.0)), ("b", TimeoutNow(2)))
     node.tick(("b", Vote(3)))
-    assert (node.engine.match_index("a"), node.engine.can_commit()) == (4, False)
+    assert (node.engine.leader_role.match_index("a"), node.engine.core.can_commit()) == (4, False)
 
 
 def test_leader_reports_its_name_as_a_plain_string():
-    assert type(leader().engine.leader) is str
+    assert type(leader().engine.core.leader) is str

@@ -7,6 +7,7 @@ from math import inf
 import pytest
 
 from tests.cluster.raft.harness import EngineHarness
+from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.leader import NotLeaderError
 from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, SnapshotNeeded, SnapshotProgress
@@ -43,13 +44,13 @@ def test_conflicting_entry_is_truncated_with_its_successors() -> None:
 def test_follower_commits_only_verified_entries() -> None:
     harness = follower_with((1, "x"), (1, "mine"), (1, "mine too"))
     harness.tick(("c", harness.append((2, 1), term=2, commit=4)))
-    assert harness.engine.commit_index == 2
+    assert harness.engine.log.commit_index == 2
     assert harness.applied == [(2, 1, "x")]
 
 
 def test_committed_entry_is_never_replaced() -> None:
     harness = follower_with((1, "x"), (1, "y"), commit=3)
-    assert harness.engine.commit_index == 3
+    assert harness.engine.log.commit_index == 3
     with pytest.raises(ConflictError, match="entry 3 is committed"):
         harness.tick(("c", harness.append((2, 1), (2, "other"), term=2)))
     assert harness.log() == [(1, "x"), (1, "y")]
@@ -70,14 +71,14 @@ def test_stale_leader_learns_term_and_changes_nothing() -> None:
     (answer,) = harness.got(AppendResponse, "c")
     assert (answer.term, answer.ok) == (3, False)
     assert harness.log() == [(3, "x")]
-    assert harness.engine.leader == "b"
+    assert harness.engine.core.leader == "b"
 
 
 def test_applied_entries_are_not_reapplied_after_restart() -> None:
     harness = follower_with((1, "x"), (1, "y"), (1, "z"), commit=3)
     assert [text for _, _, text in harness.applied] == ["x", "y"]
     again = EngineHarness(store=harness.store.crashed())
-    assert (again.engine.applied_index, again.engine.commit_index, again.engine.last_index) == (3, 3, 4)
+    assert (again.engine.log.applied_index, again.engine.log.commit_index, again.engine.journal.last_index) == (3, 3, 4)
     again.connect("b", "c", initialized=True)
     again.tick(("b", again.append((4, 1), term=1, commit=4)))
     assert again.applied == [(4, 1, "z")]
@@ -101,7 +102,9 @@ def test_compaction_stops_at_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None
     harness.tick(("b", harness.append(START, term=1)))
     harness.tick(("b", harness.append(START, *((1, str(n)) for n in range(5)), term=1, commit=4)))
     harness.tick()
-    assert (harness.engine.applied_index, harness.store.first_index) == (4, 2), "a crash leaves a state that needs it"
+    assert (harness.engine.log.applied_index, harness.store.first_index) == (4, 2), (
+        "a crash leaves a state that needs it"
+    )
     harness.store.request_checkpoint()
     harness.tick()
     harness.tick()
@@ -115,7 +118,7 @@ def test_single_replica_retains_no_log() -> None:
     harness.tick(propose=tuple("abcdefgh"))
     harness.tick()
     harness.tick()
-    assert harness.store.first_index == harness.engine.last_index + 1 == 11
+    assert harness.store.first_index == harness.engine.journal.last_index + 1 == 11
 
 
 def test_compaction_retains_recent_entries_for_disconnected_members() -> None:
@@ -123,12 +126,12 @@ def test_compaction_retains_recent_entries_for_disconnected_members() -> None:
     harness.lead()
     for number in range(100):
         harness.wait(1.0)
-        harness.tick(("b", harness.ack(harness.engine.last_index)), propose=(f"{number:099}",))
+        harness.tick(("b", harness.ack(harness.engine.journal.last_index)), propose=(f"{number:099}",))
         if number == 50:
             harness.disconnect("c")
-    last_index = harness.engine.last_index
+    last_index = harness.engine.journal.last_index
     assert last_index - 13 <= harness.store.first_index <= last_index - 9
-    harness.engine.is_low_on_space = True
+    harness.status = HostStatus(is_low_on_space=True)
     harness.tick()
     assert harness.store.first_index == last_index, "only who is there still needs it"
 
@@ -137,28 +140,28 @@ def test_compaction_retains_cached_entries() -> None:
     harness = EngineHarness(tuning=Tuning(log_retention_s=1.0, cache_bytes=1000))
     harness.lead()
     for number in range(100):
-        harness.tick(("b", harness.ack(harness.engine.last_index)), propose=(f"{number:099}",))
+        harness.tick(("b", harness.ack(harness.engine.journal.last_index)), propose=(f"{number:099}",))
     harness.disconnect("c")
     for _ in range(10):
         harness.wait(1.0)
-        harness.tick(("b", harness.ack(harness.engine.last_index)))
-    assert harness.store.first_index == harness.engine.last_index - 9
+        harness.tick(("b", harness.ack(harness.engine.journal.last_index)))
+    assert harness.store.first_index == harness.engine.journal.last_index - 9
 
 
 def test_compaction_retains_entries_for_connected_followers() -> None:
     harness = EngineHarness(tuning=SHORT)
     harness.lead()
     for number in range(100):
-        last_index = harness.engine.last_index
+        last_index = harness.engine.journal.last_index
         harness.tick(
             ("b", harness.ack(last_index)), ("c", harness.ack(min(last_index, 20))), propose=(f"{number:099}",)
         )
-    harness.engine.is_low_on_space = True
+    harness.status = HostStatus(is_low_on_space=True)
     harness.tick()
     assert harness.store.first_index == 21
     harness.disconnect("c")
     harness.connect("c")
-    harness.tick(("b", harness.ack(harness.engine.last_index)))
+    harness.tick(("b", harness.ack(harness.engine.journal.last_index)))
     assert harness.store.first_index == 21, "where it stands now is not known yet"
 
 
@@ -167,9 +170,9 @@ def test_replication_resumes_after_snapshot() -> None:
     harness.lead()
     harness.disconnect("c")
     for _ in range(10):
-        harness.tick(("b", harness.ack(harness.engine.last_index)), propose=("x",))
+        harness.tick(("b", harness.ack(harness.engine.journal.last_index)), propose=("x",))
     harness.connect("c")
-    harness.tick(("b", harness.ack(harness.engine.last_index)))
+    harness.tick(("b", harness.ack(harness.engine.journal.last_index)))
     first_index = harness.store.first_index
     assert first_index > 5
     harness.tick(
@@ -178,14 +181,14 @@ def test_replication_resumes_after_snapshot() -> None:
     (reported,) = harness.got(SnapshotNeeded, "c")
     assert reported.sources == ["b", "a"], "the leader is the last choice"
     harness.tick(("c", SnapshotProgress(1, 3, 40, 0)))
-    assert harness.engine.snapshot_percent("c") == 40
+    assert harness.engine.leader_role.snapshot_percent("c") == 40
     harness.tick(("c", SnapshotProgress(1, 3, 90, first_index)), propose=tuple("abcdefgh"))
     for _ in range(3):
-        harness.tick(("b", harness.ack(harness.engine.last_index)))
+        harness.tick(("b", harness.ack(harness.engine.journal.last_index)))
     assert harness.store.first_index == first_index + 1, "it comes back for what follows its state"
     harness.tick(("c", SnapshotProgress(1, first_index + 1, 90, 0)))
     assert harness.got(AppendEntries, "c")[0].prev_index == first_index
-    assert harness.engine.snapshot_percent("c") is None
+    assert harness.engine.leader_role.snapshot_percent("c") is None
 
 
 def test_apply_error_is_fatal() -> None:
@@ -203,7 +206,7 @@ def test_message_from_unknown_peer_is_ignored() -> None:
     harness = EngineHarness()
     harness.tick(("mallory", harness.append(START, (9, "mine"), term=9)))
     assert harness.log() == []
-    assert harness.engine.current_term == 0
+    assert harness.engine.core.current_term == 0
 
 
 # --- leading ----------------------------------------------------------------------------------------------------------
@@ -214,7 +217,7 @@ def test_leader_counts_own_entry_only_when_durable() -> None:
     harness.lead()
     harness.tick(propose=("x",), sync=False)
     harness.tick(("b", harness.ack(3)), sync=False)
-    assert harness.engine.commit_index == 2, "b has it, but a's own disk may not"
+    assert harness.engine.log.commit_index == 2, "b has it, but a's own disk may not"
     harness.engine.synced()
     assert harness.engine.next_wakeup() <= harness.now_s, "now it can be committed at once"
     harness.tick()
@@ -225,14 +228,14 @@ def test_single_node_commits_once_durable() -> None:
     harness = EngineHarness("a")
     harness.wait(0.06)
     harness.tick(sync=False)
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
     harness.tick(propose=("x",), sync=False)
-    assert harness.engine.commit_index == 1
+    assert harness.engine.log.commit_index == 1
     harness.engine.synced()
     harness.tick()
     assert harness.applied == [(3, 1, "x")]
-    assert harness.engine.confirmed_since() == harness.now_s
-    assert harness.engine.initialized
+    assert harness.engine.leader_role.confirmed_since() == harness.now_s
+    assert harness.engine.trust.initialized
 
 
 def test_response_from_other_term_is_ignored() -> None:
@@ -240,16 +243,20 @@ def test_response_from_other_term_is_ignored() -> None:
     harness.lead()
     harness.tick(propose=("x",))
     harness.tick(("b", harness.ack(3, term=0)))
-    assert harness.engine.commit_index == 2
+    assert harness.engine.log.commit_index == 2
 
 
 def test_leader_steps_down_on_higher_term() -> None:
     harness = EngineHarness()
     harness.lead()
     harness.tick(("b", harness.ack(0, term=5)))
-    assert (harness.engine.is_leader, harness.engine.leader, harness.engine.current_term) == (False, None, 5)
+    assert (harness.engine.core.is_leader, harness.engine.core.leader, harness.engine.core.current_term) == (
+        False,
+        None,
+        5,
+    )
     with pytest.raises(NotLeaderError):
-        harness.engine.propose(b"\0")
+        harness.engine.leader_role.propose(b"\0")
 
 
 def test_conflicting_peer_is_ignored_without_crashing() -> None:
@@ -258,15 +265,15 @@ def test_conflicting_peer_is_ignored_without_crashing() -> None:
     harness.lead()
     harness.tick(("b", harness.ack(9)), ("b", harness.ack(2, term=7)), ("c", harness.append(START, term=1)))
     assert reported == [("b", "b acknowledges entry 9, but the log ends at 2"), ("c", "c and a both lead in term 1")]
-    assert harness.engine.is_leader, "what they say after it is not heard either"
+    assert harness.engine.core.is_leader, "what they say after it is not heard either"
 
     harness.connect("b", "c")
     harness.tick(("b", harness.append((2, 5), (5, "x"), term=5)))
     assert reported[2:] == [("b", "entry 2 is committed, but the leader has a different entry of term 5")]
-    assert harness.engine.is_leader, "nor does it follow whom it cannot follow"
+    assert harness.engine.core.is_leader, "nor does it follow whom it cannot follow"
     harness.tick(("c", harness.ack(2)), propose=("y",))
     harness.tick(("c", harness.ack(3)))
-    assert harness.engine.commit_index == 3, "it goes on with the others"
+    assert harness.engine.log.commit_index == 3, "it goes on with the others"
 
 
 def test_new_leader_overwrites_uncommitted_entries() -> None:
@@ -334,11 +341,11 @@ def test_leadership_is_confirmed_by_majority() -> None:
     asked_s = harness.now_s
     harness.wait(0.3)
     harness.tick(("b", harness.ack(2)))
-    assert harness.engine.confirmed_since() == asked_s, "a and b are two of five"
+    assert harness.engine.leader_role.confirmed_since() == asked_s, "a and b are two of five"
     harness.tick(("c", harness.ack(2)))
-    assert harness.engine.confirmed_since() == harness.now_s
+    assert harness.engine.leader_role.confirmed_since() == harness.now_s
     harness.tick(("b", harness.ack(0, term=7)))
-    assert harness.engine.confirmed_since() == -inf
+    assert harness.engine.leader_role.confirmed_since() == -inf
 
 
 def test_leadership_is_not_confirmed_before_first_entry_of_term_is_applied() -> None:
@@ -347,14 +354,14 @@ def test_leadership_is_not_confirmed_before_first_entry_of_term_is_applied() -> 
     harness.tick(("b", harness.append(START, (1, "x"), (1, "y"), term=1)))
     harness.engine.disconnected("b")
     harness.store.begin()
-    harness.engine._trust.admitted()
+    harness.engine.trust.admitted()
     harness.store.commit()
     harness.lead()
     harness.tick(("b", harness.ack(4)), ("c", harness.ack(4)))
-    while harness.engine.applied_index < 4:
-        assert harness.engine.confirmed_since() == -inf, "an earlier leader may have answered from x and y"
+    while harness.engine.log.applied_index < 4:
+        assert harness.engine.leader_role.confirmed_since() == -inf, "an earlier leader may have answered from x and y"
         harness.tick(("b", harness.ack(4)), ("c", harness.ack(4)))
-    assert harness.engine.confirmed_since() == harness.now_s
+    assert harness.engine.leader_role.confirmed_since() == harness.now_s
 
 
 def test_leadership_confirmation_sends_heartbeat_immediately() -> None:
@@ -362,7 +369,7 @@ def test_leadership_confirmation_sends_heartbeat_immediately() -> None:
     harness.lead()
     harness.tick()
     assert harness.got(AppendEntries) == []
-    harness.engine.confirm_leadership()
+    harness.engine.leader_role.request_heartbeats()
     harness.tick()
     assert {message.echo for message in harness.got(AppendEntries)} == {harness.now_s}
     assert len(harness.got(AppendEntries)) == 2

@@ -34,8 +34,8 @@ def leading(tuning: Tuning | None = None) -> EngineHarness:
 def change(harness: EngineHarness, membership: Membership) -> int:
     harness.sent.clear()
     harness.store.begin()
-    index = harness.engine.change_membership(membership)
-    harness.engine.replicate()
+    index = harness.engine.leader_role.change_membership(membership)
+    harness.engine.leader_role.replicate()
     harness.store.commit()
     harness.engine.synced()
     return index
@@ -45,7 +45,7 @@ def committed(harness: EngineHarness, membership: Membership) -> None:
     """Make a change, and have b and c acknowledge it."""
     index = change(harness, membership)
     harness.tick(("b", harness.ack(index)), ("c", harness.ack(index)))
-    assert harness.engine.commit_index == index
+    assert harness.engine.log.commit_index == index
 
 
 def following(*memberships: Membership, commit: int = 1) -> EngineHarness:
@@ -55,7 +55,7 @@ def following(*memberships: Membership, commit: int = 1) -> EngineHarness:
     entries = [(1, encode_membership(membership)) for membership in memberships]
     harness.tick(("b", AppendEntries(1, 1, 0, entries, commit, 0, 0.0)))
     harness.store.begin()
-    harness.engine._trust.admitted()
+    harness.engine.trust.admitted()
     harness.store.commit()
     return harness
 
@@ -68,11 +68,11 @@ def test_change_takes_effect_on_append_including_its_own_commit() -> None:
     committed(harness, WITH_D)
     harness.connect("d")
     index = change(harness, FOUR)
-    assert harness.engine.membership == FOUR
+    assert harness.engine.memberships.latest == FOUR
     harness.tick(("b", harness.ack(index)))
-    assert harness.engine.commit_index < index, "a and b are two of four"
+    assert harness.engine.log.commit_index < index, "a and b are two of four"
     harness.tick(("d", harness.ack(index)))
-    assert harness.engine.commit_index == index
+    assert harness.engine.log.commit_index == index
 
 
 def test_reads_need_majority_of_current_voters() -> None:
@@ -81,34 +81,34 @@ def test_reads_need_majority_of_current_voters() -> None:
     harness.connect("d")
     before_s = harness.now_s
     harness.wait(0.05)
-    harness.tick(("b", harness.ack(harness.engine.last_index)))
-    assert harness.engine.confirmed_since() == harness.now_s
+    harness.tick(("b", harness.ack(harness.engine.journal.last_index)))
+    assert harness.engine.leader_role.confirmed_since() == harness.now_s
     change(harness, FOUR)
-    assert harness.engine.confirmed_since() == before_s, "a and b are two of four"
+    assert harness.engine.leader_role.confirmed_since() == before_s, "a and b are two of four"
 
 
 def test_untrusted_follower_does_not_confirm_leadership() -> None:
     harness = leading()
     before_s = harness.now_s
     harness.wait(0.05)
-    harness.tick(("b", harness.ack(harness.engine.last_index)))
+    harness.tick(("b", harness.ack(harness.engine.journal.last_index)))
     harness.tick(("b", harness.ack(0, trusted=False)))
-    assert harness.engine.confirmed_since() == before_s
+    assert harness.engine.leader_role.confirmed_since() == before_s
 
 
 def test_follower_adopts_membership_on_append_and_reverts_on_truncation() -> None:
     harness = following(WITH_D, FOUR, commit=2)
-    assert harness.engine.membership == FOUR
+    assert harness.engine.memberships.latest == FOUR
     harness.tick(("c", AppendEntries(2, 2, 1, [(2, payload("other"))], 2, 0, 0.0)))
-    assert harness.engine.membership == WITH_D
-    assert harness.engine._core.voters == {"a", "b", "c"}
+    assert harness.engine.memberships.latest == WITH_D
+    assert harness.engine.core.voters == {"a", "b", "c"}
 
 
 @pytest.mark.parametrize("commit", [1, 2, 3], ids=["nothing applied", "one applied", "all applied"])
 def test_membership_survives_restart(commit: int) -> None:
     harness = following(WITH_D, FOUR, commit=commit)
     again = EngineHarness("abc", store=harness.store.crashed())
-    assert again.engine.membership == FOUR
+    assert again.engine.memberships.latest == FOUR
     assert again.engine.memberships.applied == (None, WITH_D, FOUR)[commit - 1]
 
 
@@ -119,14 +119,14 @@ def test_membership_survives_compaction() -> None:
     harness.tick(("b", AppendEntries(1, 1, 0, entries, 4, 0, 0.0)))
     harness.tick()
     assert harness.store.first_index > 2
-    assert EngineHarness("abc", store=harness.store.crashed()).engine.membership == WITH_D
+    assert EngineHarness("abc", store=harness.store.crashed()).engine.memberships.latest == WITH_D
 
 
 def test_membership_is_included_in_snapshot() -> None:
     source = following(WITH_D, FOUR, commit=3)
     copy, store = source.store.start_snapshot(), EngineHarness("abcd").store
     install(store, snapshot_chunks(copy), copy.applied)
-    assert EngineHarness("abcd", store=store.crashed()).engine.membership == FOUR
+    assert EngineHarness("abcd", store=store.crashed()).engine.memberships.latest == FOUR
 
 
 def test_initial_membership_is_the_configured_one() -> None:
@@ -134,7 +134,7 @@ def test_initial_membership_is_the_configured_one() -> None:
     old.connect("b", "c")
     old.tick(("b", old.append((1, 0), (1, "x"), term=1, commit=2)))
     again = EngineHarness("abc", store=old.store.crashed())
-    assert again.engine.membership == THREE
+    assert again.engine.memberships.latest == THREE
     assert again.engine.memberships.applied is None
 
 
@@ -149,7 +149,7 @@ def test_change_waits_for_committed_entry_of_term() -> None:
     request = harness.got(PreVote)[0]
     harness.tick(*((n, PreVoteResponse(0, request.round, True)) for n in "bc"))
     harness.tick(("b", Vote(1)))
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
     with pytest.raises(ChangeRefusedError, match="in progress"):
         change(harness, WITH_D)
 
@@ -162,7 +162,7 @@ def test_change_waits_for_previous_change() -> None:
     harness.store.commit()
     harness.tick(("b", harness.ack(3)))
     change(harness, WITH_D.without("c"))
-    assert harness.engine.membership.removed == ("c",)
+    assert harness.engine.memberships.latest.removed == ("c",)
 
 
 def test_change_requires_leader() -> None:
@@ -190,14 +190,14 @@ def test_learner_does_not_count_towards_quorum() -> None:
     harness.tick(propose=("x",))
     assert [m.entries for m in harness.got(AppendEntries, "d")], "it is sent everything"
     harness.tick(("d", harness.ack(3)))
-    assert harness.engine.commit_index == 3
+    assert harness.engine.log.commit_index == 3
     harness.wait(0.2)
     harness.tick(("d", harness.ack(3)))
-    assert harness.engine.confirmed_since() < harness.now_s
+    assert harness.engine.leader_role.confirmed_since() < harness.now_s
     harness.wait(1.0)
     harness.tick(("d", harness.ack(3)))
-    assert harness.engine.membership == WITH_D
-    assert not harness.engine.is_leader, "nor does it keep the leader in office"
+    assert harness.engine.memberships.latest == WITH_D
+    assert not harness.engine.core.is_leader, "nor does it keep the leader in office"
 
 
 def test_learner_is_promoted_when_caught_up_and_trusted() -> None:
@@ -206,11 +206,11 @@ def test_learner_is_promoted_when_caught_up_and_trusted() -> None:
     harness.connect("d")
     harness.tick(propose=("x",))
     harness.tick(*((n, harness.ack(4)) for n in "bc"), ("d", harness.ack(3)))
-    assert harness.engine.membership == WITH_D, "it lacks the last entry"
+    assert harness.engine.memberships.latest == WITH_D, "it lacks the last entry"
     harness.tick(("d", harness.ack(4, trusted=False)))
-    assert harness.engine.membership == WITH_D, "it has everything, but does not remember its promises"
+    assert harness.engine.memberships.latest == WITH_D, "it has everything, but does not remember its promises"
     harness.tick(("d", harness.ack(4)))
-    assert harness.engine.membership == FOUR
+    assert harness.engine.memberships.latest == FOUR
 
 
 def test_learner_with_small_constant_lag_is_caught_up() -> None:
@@ -220,16 +220,16 @@ def test_learner_with_small_constant_lag_is_caught_up() -> None:
     behind = 3
     for round_s in (TUNING.election_min_s + 0.1, TUNING.election_min_s - 0.1):
         harness.tick(propose=("x", "y"))
-        last = harness.engine.last_index
+        last = harness.engine.journal.last_index
         harness.tick(*((n, harness.ack(last)) for n in "bc"), ("d", harness.ack(behind)))
         harness.wait(0.3)
         harness.tick(*((n, harness.ack(last)) for n in "bc"))
-        assert harness.engine.membership == WITH_D
+        assert harness.engine.memberships.latest == WITH_D
         harness.wait(round_s - 0.3)
         harness.tick(*((n, harness.ack(last)) for n in "bc"), propose=("z",))
         harness.tick(*((n, harness.ack(last + 1)) for n in "bc"), ("d", harness.ack(last)))
         behind = last
-    assert harness.engine.membership == FOUR
+    assert harness.engine.memberships.latest == FOUR
 
 
 def test_learner_votes_but_does_not_campaign() -> None:
@@ -263,9 +263,9 @@ def test_only_votes_of_voters_count() -> None:
     harness.tick(("b", PreVoteResponse(1, request.round, True)))
     assert sorted(node for node, m in harness.sent if isinstance(m, RequestVote)) == ["b", "c"]
     harness.tick(("d", Vote(2)))
-    assert not harness.engine.is_leader
+    assert not harness.engine.core.is_leader
     harness.tick(("c", Vote(2)))
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
 
 
 def test_handover_skips_learners() -> None:
@@ -273,9 +273,9 @@ def test_handover_skips_learners() -> None:
     committed(harness, WITH_D)
     harness.connect("d")
     harness.tick(propose=("x",))
-    harness.engine.transfer("d")
+    harness.engine.leader_role.transfer("d")
     harness.tick(*((n, harness.ack(4)) for n in "bc"), ("d", harness.ack(4)))
-    assert harness.engine.membership == WITH_D
+    assert harness.engine.memberships.latest == WITH_D
     assert harness.got(TimeoutNow) == []
 
 
@@ -288,10 +288,10 @@ def test_removed_voter_gets_no_messages_and_does_not_count() -> None:
     assert {node for node, m in harness.sent if isinstance(m, AppendEntries) and m.entries} == {"b"}
     harness.wait(0.1)
     harness.tick(("c", harness.ack(index)))
-    assert harness.engine.commit_index < index, "a is one of two"
+    assert harness.engine.log.commit_index < index, "a is one of two"
     assert [node for node, _ in harness.sent if node == "c"] == []
     harness.tick(("b", harness.ack(index)))
-    assert harness.engine.commit_index == index
+    assert harness.engine.log.commit_index == index
 
 
 def test_removal_commits_entries_held_by_new_majority() -> None:
@@ -299,11 +299,11 @@ def test_removal_commits_entries_held_by_new_majority() -> None:
     committed(harness, WITH_D)
     harness.connect("d")
     harness.tick(("d", harness.ack(3)))
-    assert harness.engine.membership == FOUR
+    assert harness.engine.memberships.latest == FOUR
     harness.tick(("b", harness.ack(4)), ("c", harness.ack(4)))
     index = change(harness, FOUR.without("d"))
     harness.tick(("b", harness.ack(index)))
-    assert harness.engine.commit_index == index
+    assert harness.engine.log.commit_index == index
 
 
 @pytest.mark.parametrize("trouble", ["gone", "silent", "wiped"])
@@ -320,7 +320,7 @@ def test_removal_is_refused_without_remaining_majority(trouble: str) -> None:
         change(harness, THREE.without("c"))
     harness.store.commit()
     change(harness, THREE.without("b"))
-    assert harness.engine.membership.voters.keys() == {"a", "c"}
+    assert harness.engine.memberships.latest.voters.keys() == {"a", "c"}
 
 
 class ManualPromotion(LeaderRole):
@@ -360,32 +360,36 @@ def two_leaders_change_the_membership(engine_class: Callable[..., Engine]) -> Wo
     world = World("abcdef", 1, engine_class=engine)
     world.start()
     world.run_until(
-        lambda: all(node.engine and node.engine.initialized for node in world.nodes.values() if node.name in "abcd")
+        lambda: all(
+            node.engine and node.engine.trust.initialized for node in world.nodes.values() if node.name in "abcd"
+        )
     )
     assert world.leader is not None
     if world.leader.name != "a":
-        do(world.leader.name, lambda engine: engine.transfer("a"))
+        do(world.leader.name, lambda engine: engine.leader_role.transfer("a"))
     for learner in "ef":
         do(
             "a",
-            lambda engine, learner=learner: engine.change_membership(engine.membership.with_learner(learner, learner)),
+            lambda engine, learner=learner: engine.leader_role.change_membership(
+                engine.memberships.latest.with_learner(learner, learner)
+            ),
         )
-    world.run_until(lambda: all(node.engine and node.engine.initialized for node in world.nodes.values()))
+    world.run_until(lambda: all(node.engine and node.engine.trust.initialized for node in world.nodes.values()))
 
     world.lost = lambda source, target, message: (
         target == "d" and isinstance(message, AppendEntries) and bool(message.entries)
     )
     part("ae", "bcdf")
-    do("a", lambda engine: engine.change_membership(engine.membership.with_voter("e")))
+    do("a", lambda engine: engine.leader_role.change_membership(engine.memberships.latest.with_voter("e")))
     world.run_until(lambda: world.leader is not None and world.leader.name in "bc")
     second = world.leader.name
-    do(second, lambda engine: engine.change_membership(engine.membership.with_voter("f")))
+    do(second, lambda engine: engine.leader_role.change_membership(engine.memberships.latest.with_voter("f")))
     acknowledged = world.propose(second, 1)
     world.run(0.2)
     assert acknowledged in world.acknowledged
 
     part("ade", "bcf")
-    world.run_until(lambda: world.engine("a").is_leader, 20.0)
+    world.run_until(lambda: world.engine("a").core.is_leader, 20.0)
     world.propose("a", 2)
     world.run(1.0)
     return world
@@ -409,7 +413,7 @@ def test_replica_votes_for_and_follows_unknown_member() -> None:
     harness.tick(("x", RequestVote(5, 9, 4, False)))
     assert [vote.term for vote in harness.got(Vote, "x")] == [5]
     harness.tick(("x", AppendEntries(5, 2, 1, [(5, payload("new"))], 3, 0, 0.0)))
-    assert harness.engine.leader == "x"
+    assert harness.engine.core.leader == "x"
     assert harness.applied == [(3, 5, "new")]
 
 
@@ -422,7 +426,7 @@ def test_vote_after_candidacy_expired_is_ignored() -> None:
     assert harness.got(RequestVote)
     harness.wait(TUNING.candidacy_s)
     harness.tick(("b", Vote(2)))
-    assert not harness.engine.is_leader, "b may have been wiped and welcomed meanwhile, and vote again"
+    assert not harness.engine.core.is_leader, "b may have been wiped and welcomed meanwhile, and vote again"
 
 
 def test_admission_waits_for_earlier_candidacies() -> None:

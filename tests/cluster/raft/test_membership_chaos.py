@@ -56,7 +56,7 @@ class MembershipChaos:
         world.run_until(self._is_caught_up, RECOVERY_S)
         world.run_until(self._is_served, RECOVERY_S)
         assert world.leader is not None
-        term = world.engine(world.leader.name).current_term
+        term = world.engine(world.leader.name).core.current_term
         world.run(5.0)
         world.run_until(self._is_caught_up, RECOVERY_S)
         self._check(term)
@@ -74,7 +74,7 @@ class MembershipChaos:
     def _members(self) -> set[str]:
         """Return the members according to the replica with the highest commit index."""
         up = [node.engine for node in self.world.nodes.values() if node.engine is not None]
-        return set(max(up, key=lambda engine: engine.commit_index).membership.members)
+        return set(max(up, key=lambda engine: engine.log.commit_index).memberships.latest.members)
 
     def _is_caught_up(self) -> bool:
         members = self._members()
@@ -82,16 +82,19 @@ class MembershipChaos:
         engines = [self.world.nodes[name].engine for name in sorted(members)]
         if self.world.leader is None or None in engines:
             return False
-        last = max(engine.last_index for engine in engines if engine)
+        last = max(engine.journal.last_index for engine in engines if engine)
         return all(
-            engine and engine.initialized and engine.applied_index == last and not engine.membership.learners
+            engine
+            and engine.trust.initialized
+            and engine.log.applied_index == last
+            and not engine.memberships.latest.learners
             for engine in engines
         )
 
     def _check(self, term: int) -> None:
         for name in self._members():
             node = self.world.nodes[name]
-            if node.engine is None or node.engine.current_term != term:
+            if node.engine is None or node.engine.core.current_term != term:
                 raise Violation(f"{name} left term {term} in peace")
             for label, index in self.world.acknowledged.items():
                 found = node.store.get(label)
@@ -103,7 +106,7 @@ class MembershipChaos:
     def _client(self) -> None:
         if not self.peaceful:
             for node in self.world.nodes.values():
-                if node.engine is not None and node.engine.is_leader:
+                if node.engine is not None and node.engine.core.is_leader:
                     for _ in range(self.rng.choice((0, 1, 5))):
                         self.label += 1
                         self.world.propose(node.name, self.label)
@@ -113,16 +116,16 @@ class MembershipChaos:
         if self.peaceful:
             return
         world, rng = self.world, self.rng
-        leaders = [node for node in world.nodes.values() if node.engine is not None and node.engine.is_leader]
+        leaders = [node for node in world.nodes.values() if node.engine is not None and node.engine.core.is_leader]
         if leaders:
             leader = rng.choice(leaders)
             assert leader.engine is not None
-            members = sorted(leader.engine.membership.members)
+            members = sorted(leader.engine.memberships.latest.members)
             if self.unused and rng.random() < (0.8 if len(members) < 4 else 0.3):
                 name = self.unused[0]
                 leader.notices.append(lambda engine: self._attempt(engine, add=name))
                 world.at(rng.uniform(0.0, 1.0), lambda: name in world.nodes and world.start(name))
-            elif len(leader.engine.membership.voters) > 3:
+            elif len(leader.engine.memberships.latest.voters) > 3:
                 name = rng.choice(members)
                 leader.notices.append(lambda engine: self._attempt(engine, remove=name))
             world._wake(leader, 0.0)
@@ -132,14 +135,14 @@ class MembershipChaos:
         """Attempt a membership change as a leader would."""
         try:
             if remove == engine.name:
-                engine.transfer()
+                engine.leader_role.transfer()
             elif add:
-                engine.change_membership(engine.membership.with_learner(add, add))
+                engine.leader_role.change_membership(engine.memberships.latest.with_learner(add, add))
                 self.changes += 1
                 if add in self.unused:
                     self.unused.remove(add)
             else:
-                engine.change_membership(engine.membership.without(remove))
+                engine.leader_role.change_membership(engine.memberships.latest.without(remove))
                 self.changes += 1
                 # The operator stops it at a random time. Until then it keeps requesting votes.
                 self.world.at(self.rng.uniform(0.0, 10.0), lambda: self._switch_off(remove))
@@ -179,7 +182,7 @@ class MembershipChaos:
 
     def _transfer(self, a: str, b: str) -> None:
         if self.world.leader is not None:
-            self.world.leader.notices.append(lambda engine: engine.transfer())
+            self.world.leader.notices.append(lambda engine: engine.leader_role.transfer())
 
     def _wipe(self, a: str, b: str) -> None:
         """Wipe one disk, but only while every other member still has its data."""
@@ -188,7 +191,9 @@ class MembershipChaos:
             return node.store.crashed().meta("born") is not None
 
         engines = [node.engine for node in self.world.nodes.values() if node.engine is not None]
-        known = [membership for engine in engines for membership in engine.memberships.known if engine.initialized]
+        known = [
+            membership for engine in engines for membership in engine.memberships.known if engine.trust.initialized
+        ]
         members = {name for membership in known for name in membership.members}
         enough = all(len(membership.voters) >= 3 for membership in known)
         if enough and a in members and all(remembers(self.world.nodes[name]) for name in members):

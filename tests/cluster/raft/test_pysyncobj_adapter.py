@@ -115,8 +115,8 @@ def test_each_engine_uses_its_own_clock() -> None:
     late.wait(5.0)
     late.tick()
     early.tick()
-    assert late.engine.is_leader
-    assert not early.engine.is_leader
+    assert late.engine.core.is_leader
+    assert not early.engine.core.is_leader
 
 
 def test_engine_keeps_its_clock_while_another_thread_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -132,8 +132,8 @@ def test_engine_keeps_its_clock_while_another_thread_ticks(monkeypatch: pytest.M
 
     monkeypatch.setattr(RaftCore, "doTick", tick_after_the_other_thread)
     early.tick()
-    assert late.engine.is_leader
-    assert not early.engine.is_leader
+    assert late.engine.core.is_leader
+    assert not early.engine.core.is_leader
 
 
 def test_journal_reads_evicted_entries_from_store() -> None:

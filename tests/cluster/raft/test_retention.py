@@ -81,7 +81,9 @@ class Cluster(DiskCluster):
 
     def retained(self):
         """Return the largest number of entries that a running replica retains."""
-        return max(each.engine.last_index + 1 - each.engine.first_index for each in self.replicas.values())
+        return max(
+            each.engine.journal.last_index + 1 - each.engine.journal.first_index for each in self.replicas.values()
+        )
 
 
 @pytest.fixture
@@ -119,7 +121,7 @@ def test_retention_outlasts_a_restart_of_the_leader(cluster):
     cluster.interrupt_catching_up()
     cluster.send_and_wait()
     first_leader = cluster.leader
-    cluster.replicas[first_leader].engine.transfer(cluster.other)
+    cluster.replicas[first_leader].engine.leader_role.transfer(cluster.other)
     cluster.run_until(lambda: cluster.replicas[cluster.other].report().serving)
     cluster.stop(first_leader)
     cluster.start(first_leader)
@@ -147,7 +149,10 @@ def test_retention_for_a_disconnected_replica_ends_when_disks_are_nearly_full(cl
     cluster.send_and_wait()
     cluster.fill(cluster.other)
     cluster.run(0.2)
-    assert cluster.replicas[cluster.other].engine.first_index > cluster.replicas[cluster.leader].engine.first_index
+    assert (
+        cluster.replicas[cluster.other].engine.journal.first_index
+        > cluster.replicas[cluster.leader].engine.journal.first_index
+    )
     cluster.fill(cluster.leader)
     cluster.run(0.2)
     assert cluster.retained() == 0

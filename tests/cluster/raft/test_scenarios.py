@@ -26,7 +26,9 @@ def grown(names: str = "abc", seed: int = 1, tuning: Tuning | None = None) -> tu
     """Return a world whose replicas are all initialized and caught up, with its leader and followers."""
     world = World(names, seed, tuning)
     world.start()
-    world.run_until(lambda: all(node.engine is not None and node.engine.initialized for node in world.nodes.values()))
+    world.run_until(
+        lambda: all(node.engine is not None and node.engine.trust.initialized for node in world.nodes.values())
+    )
     assert world.leader is not None
     leader = world.leader.name
     commit(world, leader, 1)
@@ -69,7 +71,7 @@ def test_failover_after_kill_takes_under_200_ms() -> None:
 def test_silent_leader_is_replaced_after_election_timeout() -> None:
     world, leader, followers = grown()
     world.isolate(leader)
-    took_s = world.run_until(lambda: any(world.engine(name).is_leader for name in followers), 3.0)
+    took_s = world.run_until(lambda: any(world.engine(name).core.is_leader for name in followers), 3.0)
     assert took_s > 0.5, "silence alone must last"
 
 
@@ -79,38 +81,38 @@ def test_isolated_leader_steps_down_and_serves_no_reads() -> None:
     isolated_s, engine = world.now_s, world.engine(leader)
     lost = world.propose(leader, 7)
     world.run(0.3)
-    assert engine.is_leader
-    assert engine.confirmed_since() <= isolated_s + 0.01
-    took_s = world.run_until(lambda: not engine.is_leader, 1.0)
+    assert engine.core.is_leader
+    assert engine.leader_role.confirmed_since() <= isolated_s + 0.01
+    took_s = world.run_until(lambda: not engine.core.is_leader, 1.0)
     assert took_s < 0.5
-    assert engine.confirmed_since() == -inf
+    assert engine.leader_role.confirmed_since() == -inf
     world.run(2.0)
-    assert not engine.has_quorum or engine.leader is None
+    assert not engine.has_quorum or engine.core.leader is None
     assert lost not in world.acknowledged
 
 
 def test_partitioned_replica_rejoins_without_disruption() -> None:
     world, leader, (lonely, _other) = grown()
-    term = world.engine(leader).current_term
+    term = world.engine(leader).core.current_term
     world.isolate(lonely)
     world.run(5.0)
     assert sent(world, PreVote, lonely) > 5, "it has asked"
     world.heal()
     world.run(2.0)
-    assert world.engine(leader).is_leader
-    assert {world.engine(name).current_term for name in world.nodes} == {term}
+    assert world.engine(leader).core.is_leader
+    assert {world.engine(name).core.current_term for name in world.nodes} == {term}
     assert sent(world, RequestVote) == 0
 
 
 def test_one_broken_connection_causes_no_election() -> None:
     world, leader, (lonely, _other) = grown()
-    term = world.engine(leader).current_term
+    term = world.engine(leader).core.current_term
     world.block(leader, lonely)
     world.cut(leader, lonely)
     world.run(3.0)
     assert sent(world, PreVote, lonely) > 0
-    assert world.engine(leader).is_leader
-    assert world.engine(leader).current_term == term
+    assert world.engine(leader).core.is_leader
+    assert world.engine(leader).core.current_term == term
 
 
 def test_scheduling_delays_cause_no_election() -> None:
@@ -119,7 +121,7 @@ def test_scheduling_delays_cause_no_election() -> None:
         for name in world.nodes:
             world.pause(name, 0.4)
         world.run(0.5)
-    assert world.engine(leader).is_leader
+    assert world.engine(leader).core.is_leader
     assert sent(world, PreVote) == 0
 
 
@@ -131,18 +133,18 @@ def test_long_divergent_log_is_resolved_by_one_rejection() -> None:
     world.isolate(leader)
     for label in range(300):
         world.propose(leader, 1000 + label)
-    world.run_until(lambda: any(world.engine(name).is_leader for name in followers), 3.0)
-    successor = next(name for name in followers if world.engine(name).is_leader)
+    world.run_until(lambda: any(world.engine(name).core.is_leader for name in followers), 3.0)
+    successor = next(name for name in followers if world.engine(name).core.is_leader)
     for label in range(300):
         world.propose(successor, 2000 + label)
     world.run(1.0)
     world.sent_log.clear()
     world.heal()
-    world.run_until(lambda: world.engine(leader).last_index == world.engine(successor).last_index)
+    world.run_until(lambda: world.engine(leader).journal.last_index == world.engine(successor).journal.last_index)
     refusals = [
         m for _, source, _, m in world.sent_log if isinstance(m, AppendResponse) and source == leader and not m.ok
     ]
-    assert len([m for m in refusals if m.term == world.engine(successor).current_term]) <= 3
+    assert len([m for m in refusals if m.term == world.engine(successor).core.current_term]) <= 3
     world.run(1.0)
     world.check_all_caught_up()
 
@@ -153,8 +155,8 @@ def test_long_divergent_log_is_resolved_by_one_rejection() -> None:
 def test_handover_is_quick_and_loses_nothing() -> None:
     world, leader, (successor, _other) = grown()
     labels = [world.propose(leader, label) for label in range(100, 110)]
-    world.nodes[leader].notices.append(lambda engine: engine.transfer(successor))
-    assert world.run_until(lambda: world.engine(successor).is_leader, 1.0) < 0.1
+    world.nodes[leader].notices.append(lambda engine: engine.leader_role.transfer(successor))
+    assert world.run_until(lambda: world.engine(successor).core.is_leader, 1.0) < 0.1
     commit(world, successor, 200)
     world.run(0.2)
     world.check_all_caught_up()
@@ -165,8 +167,8 @@ def test_handover_picks_most_up_to_date_follower() -> None:
     world, leader, (lagging, successor) = grown()
     world.block(leader, lagging)
     commit(world, leader, 2)
-    world.nodes[leader].notices.append(lambda engine: engine.transfer())
-    world.run_until(lambda: world.engine(successor).is_leader, 1.0)
+    world.nodes[leader].notices.append(lambda engine: engine.leader_role.transfer())
+    world.run_until(lambda: world.engine(successor).core.is_leader, 1.0)
 
 
 def test_handover_times_out() -> None:
@@ -175,12 +177,12 @@ def test_handover_times_out() -> None:
     world.propose(leader, 2)
     world.run(0.1)
     engine = world.engine(leader)
-    world.nodes[leader].notices.append(lambda engine: engine.transfer(successor))
+    world.nodes[leader].notices.append(lambda engine: engine.leader_role.transfer(successor))
     world.run(0.2)
-    assert not engine.may_propose
+    assert not engine.leader_role.may_propose
     with pytest.raises(NotLeaderError):
-        engine.propose(b"\0")
-    world.run_until(lambda: engine.may_propose, 1.0)
+        engine.leader_role.propose(b"\0")
+    world.run_until(lambda: engine.leader_role.may_propose, 1.0)
     assert sent(world, TimeoutNow) == 0, "the heir never had everything"
     commit(world, leader, 3)
 
@@ -225,7 +227,7 @@ def test_founding_survives_crash_at_any_step() -> None:
         world.run(0.05)
         world.start("a")
         world.run_until(
-            lambda world=world: all(node.engine and node.engine.initialized for node in world.nodes.values())
+            lambda world=world: all(node.engine and node.engine.trust.initialized for node in world.nodes.values())
         )
 
 
@@ -238,9 +240,9 @@ def test_wiped_replica_does_not_count_until_caught_up() -> None:
     label = world.propose(leader, 3)
     world.run(3.0)
     assert label not in world.acknowledged, "there is no majority that remembers"
-    assert not world.engine(wiped).initialized
+    assert not world.engine(wiped).trust.initialized
     world.start(dead)
-    world.run_until(lambda: world.engine(wiped).initialized)
+    world.run_until(lambda: world.engine(wiped).trust.initialized)
     assert world.leader is not None
     world.crash(dead)
     commit(world, world.leader.name, 4)
@@ -257,7 +259,7 @@ def test_wiped_replica_cannot_elect_candidate_without_its_acknowledged_entries()
     world.run(5.0)
     assert world.leader is None
     world.start(leader)
-    world.run_until(lambda: all(world.engine(name).initialized for name in world.nodes))
+    world.run_until(lambda: all(world.engine(name).trust.initialized for name in world.nodes))
     world.run(0.5)
     world.check_all_caught_up()
 
@@ -314,7 +316,7 @@ def is_caught_up(world: World, name: str) -> bool:
         engine is not None
         and leader is not None
         and leader.engine is not None
-        and engine.applied_index == leader.engine.applied_index
+        and engine.log.applied_index == leader.engine.log.applied_index
     )
 
 
@@ -335,7 +337,7 @@ def test_snapshot_comes_from_follower_while_leader_serves() -> None:
     world, leader, behind, (other,) = left_behind()
     commit(world, leader, 200)
     finish(world, behind)
-    assert world.engine(leader).is_leader
+    assert world.engine(leader).core.is_leader
     assert sent(world, PreVote) == 0, "heartbeats went on"
     assert asked(world, behind).keys() == {other}
 
@@ -359,7 +361,7 @@ def test_snapshot_continues_from_other_source_after_crash() -> None:
     finish_without(world, behind)
     assert asked(world, behind).keys() == {min({*others} - {source})}
     assert min(m.after for _, _, _, m in world.sent_log if isinstance(m, SnapshotRequest)) >= upto
-    assert world.engine(leader).is_leader
+    assert world.engine(leader).core.is_leader
 
 
 def test_snapshot_source_is_replaced_after_timeout() -> None:
@@ -431,7 +433,7 @@ def test_damaged_snapshot_is_not_acknowledged_and_is_fetched_again(monkeypatch: 
         return data
 
     monkeypatch.setattr(MemorySnapshot, "read", damage_once)
-    applied = world.engine(behind).applied_index
+    applied = world.engine(behind).log.applied_index
     world.run_until(lambda: world.counts["installs"] == 1)
     assert {target for _, source, target, m in world.sent_log if isinstance(m, SnapshotRejected)} == {other, leader}
     assert asked(world, behind).keys() == {other, leader}, "it was had from somebody else"
@@ -449,7 +451,7 @@ def test_resend_of_compacted_entries_falls_back_to_snapshot() -> None:
         commit(world, leader, label)
     world.run(world.tuning.resend_timeout_s + 1.0)
     world.unblock(mute, leader)
-    world.run_until(lambda: world.engine(mute).applied_index == world.engine(leader).applied_index)
+    world.run_until(lambda: world.engine(mute).log.applied_index == world.engine(leader).log.applied_index)
     world.run(0.2)
     world.check_all_caught_up()
 
@@ -462,7 +464,7 @@ def test_snapshot_source_retains_log_only_during_transfer() -> None:
         world.propose(leader, label)
         world.run(0.03)
     (floor,) = senders.floors
-    assert world.nodes[source].store.first_index <= floor < world.engine(source).last_index - 20
+    assert world.nodes[source].store.first_index <= floor < world.engine(source).journal.last_index - 20
     finish(world, behind)
     world.run(2 * SHORT.snapshot_linger_s)
     assert senders.floors == []

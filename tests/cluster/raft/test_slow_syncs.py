@@ -39,12 +39,12 @@ def test_late_vote_starts_another_round_in_the_same_term():
     node = candidate()
     node.wait(3.0)
     node.tick(("b", Vote(1)))
-    assert not node.engine.is_leader
+    assert not node.engine.core.is_leader
     assert [(each.term, each.round) for each in node.got(RequestVote)] == [(1, 1), (1, 1)]
     node.tick(("c", Vote(1)))
-    assert not node.engine.is_leader, "that vote may be from a disk that has been replaced since"
+    assert not node.engine.core.is_leader, "that vote may be from a disk that has been replaced since"
     node.tick(("b", Vote(1, 1)))
-    assert (node.engine.is_leader, node.engine.current_term) == (True, 1)
+    assert (node.engine.core.is_leader, node.engine.core.current_term) == (True, 1)
 
 
 @pytest.mark.parametrize(("waited_s", "tries_again"), [(2.0, False), (5.0, True)])
@@ -62,9 +62,9 @@ def test_votes_of_different_rounds_are_no_majority():
     node.wait(1.0)
     node.tick(("c", Vote(1)))
     node.tick(("c", Vote(1, 1)))
-    assert not node.engine.is_leader
+    assert not node.engine.core.is_leader
     node.tick(("b", Vote(1, 1)))
-    assert node.engine.is_leader
+    assert node.engine.core.is_leader
 
 
 def test_voter_repeats_its_vote_only_for_the_same_candidate_and_without_a_write():
@@ -97,10 +97,10 @@ def test_follower_waits_longer_for_its_leader_only_after_a_very_slow_commit(comm
 def test_leader_waits_longer_for_followers_that_report_slow_commits(commit_us, keeps_leading):
     node = EngineHarness()
     node.lead()
-    node.tick(("b", replace(node.ack(node.engine.last_index), commit_us=commit_us)))
+    node.tick(("b", replace(node.ack(node.engine.journal.last_index), commit_us=commit_us)))
     node.wait(1.5)
     node.tick()
-    assert node.engine.is_leader == keeps_leading
+    assert node.engine.core.is_leader == keeps_leading
 
 
 def test_leader_does_not_count_its_own_commit_as_silence_of_its_followers():
@@ -108,16 +108,20 @@ def test_leader_does_not_count_its_own_commit_as_silence_of_its_followers():
     node.lead()
     commit_slowly(node, 30.0, propose=("x",))
     node.tick()
-    assert node.engine.is_leader
+    assert node.engine.core.is_leader
 
 
 def targets_of_slow_leader(node, seconds, **commits_us):
     targets = []
     for _ in range(round(seconds / 0.15)):
-        acks = [(name, replace(node.ack(node.engine.last_index), commit_us=us)) for name, us in commits_us.items()]
+        acks = [
+            (name, replace(node.ack(node.engine.journal.last_index), commit_us=us)) for name, us in commits_us.items()
+        ]
         commit_slowly(node, 0.0, *acks)
         targets += [name for name, message in node.sent if isinstance(message, TimeoutNow)]
-        commit_slowly(node, 0.15, propose=("x",) if node.engine.may_propose and not node.engine.syncs.slow_s else ())
+        commit_slowly(
+            node, 0.15, propose=("x",) if node.engine.leader_role.may_propose and not node.engine.syncs.slow_s else ()
+        )
     return targets
 
 
@@ -140,9 +144,9 @@ def test_slow_leader_hands_over_once_and_only_to_a_much_faster_follower(commits_
 def test_balancing_does_not_hand_over_to_a_slow_disk(is_slow):
     node = EngineHarness()
     node.lead()
-    node.tick(("b", replace(node.ack(node.engine.last_index), is_slow=is_slow)))
-    node.engine.transfer("b", cause="balance")
-    assert node.engine.may_propose == is_slow
+    node.tick(("b", replace(node.ack(node.engine.journal.last_index), is_slow=is_slow)))
+    node.engine.leader_role.transfer("b", cause="balance")
+    assert node.engine.leader_role.may_propose == is_slow
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,7 @@ def ward() -> Iterator[DiskCluster]:
             assert lifecycle.store is not None
             lifecycle.store.request_checkpoint()  # the store's checkpoint timer uses real time
         ward.run(3.0)
-        assert all(replica.engine.first_index > 20 for replica in ward.replicas.values())
+        assert all(replica.engine.journal.first_index > 20 for replica in ward.replicas.values())
         yield ward
         ward.close()
 
@@ -65,12 +65,12 @@ def wipe(ward: DiskCluster, name: str) -> None:
 
 def is_back(ward: DiskCluster, name: str) -> bool:
     engine = ward.replicas[name].engine
-    return engine.is_trusted and engine.applied_index == ward.replicas[ward.leader].engine.applied_index
+    return engine.trust.is_trusted and engine.log.applied_index == ward.replicas[ward.leader].engine.log.applied_index
 
 
 def check_it_serves(ward: DiskCluster, name: str, count: int) -> None:
     """Make `name` the leader, and receive all messages with their bodies."""
-    ward.replicas[ward.leader].engine.transfer(name)
+    ward.replicas[ward.leader].engine.leader_role.transfer(name)
     ward.run_until(lambda: ward.replicas[name].report().serving)
     received = ward.do(Receive("q", 100, 60_000, 5))
     assert isinstance(received, Received)
@@ -120,12 +120,12 @@ def test_snapshot_bodies_ahead_of_new_leader_do_not_block_quorum(ward: DiskClust
     save()
     ward.run(3.0)
     send(ward, 66)
-    assert ward.replicas[successor].engine.commit_index < ward.replicas[source].engine.commit_index
+    assert ward.replicas[successor].engine.log.commit_index < ward.replicas[source].engine.log.commit_index
     ward.stop(successor)
     save()
     ward.start(receiver)
-    ward.run_until(lambda: ward.replicas[receiver].engine._snapshot_receiver._has_all_bodies)
-    assert ward.replicas[receiver].engine.applied_index < ward.replicas[source].engine.applied_index
+    ward.run_until(lambda: ward.replicas[receiver].engine.snapshot_receiver._has_all_bodies)
+    assert ward.replicas[receiver].engine.log.applied_index < ward.replicas[source].engine.log.applied_index
     ward.stop(source)
     ward.start(successor)
     ward.run_until(lambda: ward.replicas[successor].report().serving)
@@ -136,7 +136,7 @@ def test_snapshot_transfer_completes_under_traffic(ward: DiskCluster) -> None:
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
     sent, token = 60, 1000
-    while not ward.replicas[wiped].engine.is_trusted:  # until it has all entries that existed when it connected
+    while not ward.replicas[wiped].engine.trust.is_trusted:  # until it has all entries that existed when it connected
         send(ward, sent)
         sent, token = sent + 3, token + 1
         received = ward.do(Receive("q", 2, 60_000, token))

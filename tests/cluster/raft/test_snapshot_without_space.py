@@ -55,7 +55,7 @@ class SmallDisk(DiskCluster):
         return self.replicas[self.small].report().not_ready_reason is None and self.has_queue("new")
 
     def reported_damage(self):
-        return self.replicas[self.leader]._health.damaged_nodes
+        return self.replicas[self.leader].parts.health.damaged_nodes
 
 
 @pytest.fixture
@@ -71,14 +71,14 @@ def ward(monkeypatch):
         ward.run(0.2)
         ward.small = next(name for name in ward.names if name != ward.leader)
         ward.capacity = ward.lifecycles[ward.small].store._log.used_bytes + MESSAGES * MIB // 2
-        last_index = ward.replicas[ward.small].engine.last_index
+        last_index = ward.replicas[ward.small].engine.journal.last_index
         ward.stop(ward.small)
         ward.do(DeleteQueue("old"))
         ward.fill_queue("new")
         ward.run(0.2)
         for lifecycle in ward.lifecycles.values():
             lifecycle.store.request_checkpoint()  # stores time theirs by the real clock, which `run` does not advance
-        ward.run_until(lambda: ward.replicas[ward.leader].engine.first_index > last_index + MESSAGES)
+        ward.run_until(lambda: ward.replicas[ward.leader].engine.journal.first_index > last_index + MESSAGES)
         yield ward
         ward.close()
 
@@ -106,7 +106,7 @@ def test_follower_without_space_keeps_store_and_approves_no_reset_until_majority
     assert "deletes its outdated messages" in ward.replicas[ward.small].report().not_ready_reason
 
     ward._mail.clear()
-    ward.replicas[ward.small]._health.on_reset_request(other, ResetRequest(0, 1, 0, "damaged"))
+    ward.replicas[ward.small].parts.health.on_reset_request(other, ResetRequest(0, 1, 0, "damaged"))
     assert not ward._mail
 
     ward.silent = set()

@@ -1,5 +1,6 @@
 """Scripted collaborators, for testing one part of a replica without the safeguards of the others."""
 
+from functools import partial
 from inspect import isfunction
 from types import SimpleNamespace
 from typing import Any
@@ -8,7 +9,15 @@ import msgspec
 import pytest
 
 from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.enrollment import Enrollment
+from trimaran.cluster.raft.follower import FollowerRole
+from trimaran.cluster.raft.journal import Journal
+from trimaran.cluster.raft.leader import LeaderRole
+from trimaran.cluster.raft.log import Log
 from trimaran.cluster.raft.membership import Membership, configured
+from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
+from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
+from trimaran.cluster.raft.trust import Trust
 from trimaran.storage.database.memory_store import MemoryStore
 
 ABC = configured("abc", "id")
@@ -59,24 +68,31 @@ class Mail(list):
         return taken
 
 
-def follower(*known: Membership, **changes: object) -> Fake:
-    """Return the engine of a, a healthy follower of b. `known` has its applied membership, and then pending ones."""
+def follower(*known: Membership, name: str = "a", **changes: object) -> Fake:
+    """Return the engine of a, a healthy follower of b. `known` has its applied membership, and then pending ones.
+
+    Each of `changes` replaces the value of that name, in the engine or in the part that has it. The parts record their
+    calls in the engine's list.
+    """
     known = known or (ABC,)
-    memberships = SimpleNamespace(known=list(known), applied=known[0], latest=known[-1], version=4, is_changed=True)
-    values = {"name": "a", "leader": "b", "membership": known[-1], "memberships": memberships, "data_id": "data-a"}
-    values |= {
-        "current_term": 3,
-        "first_index": 5,
-        "snapshot_error": None,
-        "snapshot_cause": "",
-        "initialized_peers": [],
-    }
-    values |= dict.fromkeys(("last_index", "durable_index", "commit_index", "applied_index"), 9)
-    values |= dict.fromkeys(("is_trusted", "initialized", "has_applied_own_term", "has_quorum"), True)
-    values |= dict.fromkeys(("is_leader", "is_lost", "is_removed", "is_blank", "is_fenced"), False)
-    values |= dict.fromkeys(("needs_snapshot", "needs_old_space", "is_low_on_space"), False)
-    values |= dict.fromkeys(("is_indexing", "has_backlog"), False)
-    return Fake(Engine, **values | changes)
+    engine = Fake(Engine, name=name, has_applied_own_term=True, has_quorum=True)
+    part = partial(Fake, calls=engine.calls)
+    engine.memberships = SimpleNamespace(
+        known=list(known), applied=known[0], latest=known[-1], version=4, is_changed=True
+    )
+    engine.core = part(RaftCore, is_leader=False, leader="b", current_term=3)
+    engine.journal = part(Journal, first_index=5, last_index=9, durable_index=9, appended_bytes=0)
+    engine.log = part(Log, commit_index=9, applied_index=9, is_indexing=False, has_applied_fence=False)
+    engine.trust = part(Trust, is_trusted=True, initialized=True, is_lost=False, initialized_peers=set())
+    engine.enrollment = part(Enrollment, data_id="data-a", is_removed=False, is_blank=False)
+    engine.snapshot_receiver = part(SnapshotReceiver, is_active=False, needs_old_space=False, error=None)
+    engine.leader_role = part(LeaderRole)
+    engine.follower_role = part(FollowerRole, snapshot_cause="")
+    holders = [engine, *(each for each in vars(engine).values() if type(each) in (Fake, SimpleNamespace))]
+    for key, value in changes.items():
+        holder = next(each for each in holders if key in vars(each) or hasattr(each.__class__, key))
+        setattr(holder, key, value)
+    return engine
 
 
 def open_state(records: dict[bytes, object]) -> MemoryStore:

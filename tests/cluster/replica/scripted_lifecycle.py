@@ -1,10 +1,14 @@
 """A real `Lifecycle` around a scripted store, replica and repairs."""
 
+from types import SimpleNamespace
+
 from tests.cluster.replica.fakes import ABC, Fake, Mail, follower
 from trimaran.cluster.replica import lifecycle, repairs
 from trimaran.cluster.replica.entry_repair import EntryRepairer
+from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.lifecycle import Lifecycle, TickResult
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.requests import Requests
 from trimaran.cluster.replica.resync import StateResync
 from trimaran.cluster.replica.scrub import Scrub
 from trimaran.cluster.replica.side_files import read_damage_record, write_damage_record
@@ -53,9 +57,11 @@ class Node:
     def _build(self, membership, store, counters, damage):
         if self.build_errors:
             raise self.build_errors.pop()
-        replica = Fake(Replica, engine=follower(membership, **self.engine), damage=damage, connected_peers={"b"})
-        vars(replica).update(space_reset_poll=None, is_reset_approved=False, may_resync=False, next_wakeup=200)
-        vars(replica).update(scrub=Fake(Scrub, damage=None), short_tick=150, response_tick=True)
+        replica = Fake(Replica, engine=follower(membership, **self.engine), connected_peers={"b"})
+        vars(replica).update(is_reset_approved=False, next_wakeup=200, short_tick=150, response_tick=True)
+        health = Fake(Health, calls=replica.calls, cause=damage, space_reset_poll=None, may_resync=False)
+        replica.parts = SimpleNamespace(health=health, scrub=Fake(Scrub, damage=None))
+        replica.requests = Fake(Requests)
         self.replicas.append(replica)
         return replica
 

@@ -63,14 +63,15 @@ def ask(source, request, is_damaged=False):
     ahead=(10, 1, None, None),
 )
 def test_backup_gets_only_applied_entries_that_continue_its_log(source, after, size, expected, terms):
-    source.engine.last_index = source.engine.commit_index = 12
+    source.engine.journal.last_index = source.engine.log.commit_index = 12
     response = BackupLogResponse(1, "a", terms and [(term, PAYLOAD) for term in terms], 9, True, 700, [2])
     assert ask(source, BackupLogRequest(1, after, size, None, expected)) == [response]
 
 
 @pytest.mark.parametrize("missing", ["is_leader", "has_applied_own_term", "anchored"])
 def test_backup_is_current_only_from_an_established_leader(source, missing):
-    setattr(source._clock if missing == "anchored" else source.engine, missing, False)
+    holders = {"is_leader": source.engine.core, "has_applied_own_term": source.engine, "anchored": source._clock}
+    setattr(holders[missing], missing, False)
     assert not ask(source, BackupLogRequest(1, 9, 1, None))[0].is_current
 
 
@@ -86,7 +87,7 @@ def test_backup_hold_is_confirmed_once_the_leader_is(source, term, refusal):
     assert (ask(source, BackupHoldRequest(1, False)), source.next_s) == ([BackupHoldResponse(1, "", 9)], inf)
     source.on_request("another", BackupLogRequest(1, 9, 1, None), lambda response: None)
     assert (ask(source, BackupHoldRequest(2, True)), source.next_s) == ([], 100 + CONFIRM_POLL_S)
-    source.engine.confirmed_since, source.engine.current_term = 101, term
+    source.engine.leader_role.confirmed_since, source.engine.core.current_term = 101, term
     source.step(is_damaged=False)
     assert source.responses == [BackupHoldResponse(2, refusal, 0, [2])]
 
@@ -98,7 +99,7 @@ def test_backup_hold_is_confirmed_once_the_leader_is(source, term, refusal):
 )
 def test_backup_hold_is_refused_during_a_change(source, monkeypatch, is_fenced, refusal):
     monkeypatch.setattr(backup_source, "find_ownership", lambda store: SimpleNamespace(is_fenced=is_fenced))
-    source.engine.confirmed_since = -inf
+    source.engine.leader_role.confirmed_since = -inf
     assert ask(source, BackupHoldRequest(1, False)) == [BackupHoldResponse(1, refusal)]
 
 
@@ -106,19 +107,22 @@ def test_backup_retains_the_log_from_its_earliest_state_until_it_disconnects(sou
     requests = (False, True, 1, []), (True, False, 1, []), (True, True, 6, [7]), (True, True, 8, [7])
     for of_state, keeps_log, after, floors in requests:
         ask(source, BackupSnapshotRequest(1, SnapshotRequest(0, 1, of_state, after, 0, 1), keeps_log))
-        assert source.floors() == floors
+        assert source.floors(is_low_on_space=False) == floors
         assert source.sender.calls[-3:-1] == [("on_request", "0", ANY, 100), ("step", 0, "", 100)]
     ask(source, BackupHoldRequest(1, False))
     source.forget("backup")
-    assert (source.floors(), source.holds.until_s, source.sender.calls[-1]) == ([], -inf, ("forget", "0"))
+    assert (source.floors(is_low_on_space=False), source.holds.until_s, source.sender.calls[-1]) == (
+        [],
+        -inf,
+        ("forget", "0"),
+    )
 
 
 def test_backup_retains_a_bounded_log_and_none_while_space_is_low(source):
     ask(source, BackupLogRequest(1, 9, 1, 4))
     source.sender.floors = [12]
     for floors in [[5, 12]] * 17 + [[11, 12], [12, 12], [13, 13]]:
-        assert source.floors() == floors
-        source.engine.last_index += 1
-        source.engine.appended_bytes += 1024
-    source.engine.is_low_on_space = True
-    assert source.floors() == []
+        assert source.floors(is_low_on_space=False) == floors
+        source.engine.journal.last_index += 1
+        source.engine.journal.appended_bytes += 1024
+    assert source.floors(is_low_on_space=True) == []

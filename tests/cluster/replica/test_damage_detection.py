@@ -26,7 +26,8 @@ from tests.cluster.replica.damage import (
 from tests.storage.harness import quick_directory
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.raft.membership import configured
-from trimaran.cluster.replica import entry_repair, replica, scrub
+from trimaran.cluster.replica import entry_repair, requests, scrub
+from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubSettings
@@ -62,7 +63,7 @@ def only_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable entry repair and state resync, so that only a reset can repair the damage."""
     monkeypatch.setattr(StoreRepair, "read_patch", lambda repair, hole: None)
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
-    monkeypatch.setattr(Replica, "may_resync", False)
+    monkeypatch.setattr(Health, "may_resync", False)
 
 
 @pytest.mark.parametrize("damage", ["a flipped bit", "a silent difference"])
@@ -98,7 +99,7 @@ def test_damaged_leader_continues_as_a_follower_until_repaired(cluster: DiskClus
     flip(cluster.path(leader))
     cluster.start(leader)
     cluster.run_until(lambda: is_healthy(cluster))
-    cluster.replicas[cluster.leader].engine.transfer(leader)
+    cluster.replicas[cluster.leader].engine.leader_role.transfer(leader)
     cluster.run_until(lambda: {name for name in cluster.names if cluster.replicas[name].report().serving} == {leader})
     cluster.ask(Receive("q", 100, 60_000, 77))
     cluster.run_until(lambda: cluster.lifecycles[leader].counters.damages == 1)
@@ -162,7 +163,7 @@ def test_damaged_single_replica_still_enforces_access_keys(tmp_path: Path) -> No
     cluster = alone(tmp_path)
     cluster.do(KEY)
     index = cluster.replicas["a"].report().access_index
-    cluster.replicas["a"].scrub.damage = "damaged"
+    cluster.replicas["a"].parts.scrub.damage = "damaged"
     cluster.run(0.1)
     report = cluster.replicas["a"].report()
     assert (report.serving, report.access_index) == (True, index)
@@ -189,7 +190,7 @@ def test_message_corrupted_before_it_was_stored_is_dead_lettered(
 
     The leader normally refuses such messages. This one was corrupted in its memory after the check.
     """
-    monkeypatch.setattr(replica, "is_intact", lambda operation, messages: True)
+    monkeypatch.setattr(requests, "is_intact", lambda operation, messages: True)
     leader = cluster.replicas[cluster.leader]
     block = encode_block([(body, b"") for body in (b"before", b"right", b"after")]).replace(b"right", b"wron\xff")
     cluster.do(PutQueue("dead", QueueSettings()))

@@ -126,7 +126,9 @@ def test_layout_writes_are_retried_and_never_go_back(tmp_path, monkeypatch, cloc
     monkeypatch.setattr("trimaran.cluster.replica.shards.assignment.write_layout", write)
     engine = follower(Membership("id", NODES, CHILD.voters))
     for clock.return_value, version in (0, 8), (0.4, 9), *((0.5, each) for each in versions):
-        place.record_layout(Fake(Replica, shard_map=ShardMap(version), engine=engine, key_record=NO_RECORD))
+        place.record_layout(
+            Fake(Replica, parts=SimpleNamespace(shard_map=ShardMap(version)), engine=engine, key_record=NO_RECORD)
+        )
     assert [call.args[1] for call in write.mock_calls[1:]] == [Layout("id", NODES, ShardMap(each)) for each in written]
 
 

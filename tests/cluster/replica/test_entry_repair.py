@@ -65,7 +65,7 @@ def restart(cluster: DiskCluster) -> None:
 def check_all_messages_on(cluster: DiskCluster, name: str) -> None:
     """Make `name` the leader, and receive every message from it."""
     if cluster.leader != name:
-        cluster.replicas[cluster.leader].engine.transfer(name)
+        cluster.replicas[cluster.leader].engine.leader_role.transfer(name)
         cluster.run_until(lambda: is_healthy(cluster) and cluster.replicas[name].report().serving)
     assert isinstance(cluster.do(Receive("q", 100, 100, ord(name))), Received)
     assert [bytes(message.body) for message in messages_in(cluster.last_block, len(BODIES))] == BODIES
@@ -141,7 +141,9 @@ def test_entry_repair_works_between_two_stubs_without_a_leader(cluster: DiskClus
     for mark in marks:
         cluster.ask(Send("q", 1), encode_block([(mark, b"")]))
         cluster.run(0.02)
-    entries = [engine._journal.entry(index) for index in range(engine.commit_index + 1, engine.last_index + 1)]
+    entries = [
+        engine.journal.entry(index) for index in range(engine.log.commit_index + 1, engine.journal.last_index + 1)
+    ]
     cluster.stop(leader)
     for name, mark in zip(wrong, marks, strict=True):
         store = cluster.open_store(name)
@@ -192,7 +194,7 @@ def test_state_resync_transfers_no_bodies_and_keeps_the_vote(cluster: DiskCluste
     cluster.scrub_now()
     while not cluster.lifecycles[wrong].counters.repairs:
         replica = cluster.lifecycles[wrong].replica
-        assert isinstance(replica, RepairStub) or replica.engine.is_trusted
+        assert isinstance(replica, RepairStub) or replica.engine.trust.is_trusted
         assert cluster.now_s < 1060.0
         cluster.run(0.02)
     wait_for_repairs(cluster, wrong)
@@ -202,7 +204,7 @@ def test_state_resync_transfers_no_bodies_and_keeps_the_vote(cluster: DiskCluste
 
 def test_state_resync_recovers_two_damaged_states_next_to_a_damaged_log(cluster: DiskCluster) -> None:
     flip(cluster.path("c"), MARKS[0])
-    cluster.replicas["c"].scrub.verify_log()
+    cluster.replicas["c"].parts.scrub.verify_log()
     for name in "ab":
         cluster.lifecycles[name].report_damage(DamageError("a record does not match its checksum"))
     wait_for_repairs(cluster, *cluster.names)
@@ -248,7 +250,7 @@ def test_missing_state_marks_the_replica_lost_but_keeps_its_bodies(
     cluster.start(wrong)
     assert isinstance(cluster.replicas[wrong], RepairStub)
     cluster.run_until(lambda: not isinstance(cluster.replicas[wrong], RepairStub))
-    assert cluster.replicas[wrong].engine.is_lost
+    assert cluster.replicas[wrong].engine.trust.is_lost
     wait_for_repairs(cluster, wrong)
     assert damages(cluster)[wrong] == (1, 1)
     assert cluster.given_bytes < BODY_BYTES
@@ -284,6 +286,6 @@ def test_torn_acknowledged_last_frame_is_detected_by_the_leader(cluster: DiskClu
     store = cluster.lifecycles[wrong].store
     assert store is not None
     assert (store.was_torn, store.has_lost_data) == (True, False)
-    cluster.run_until(lambda: cluster.replicas[wrong].engine.is_lost, 1.0)
+    cluster.run_until(lambda: cluster.replicas[wrong].engine.trust.is_lost, 1.0)
     wait_for_repairs(cluster, wrong)
     assert damages(cluster)[wrong] == (1, 1)

@@ -2,6 +2,7 @@
 
 import re
 from math import inf
+from types import SimpleNamespace
 from unittest.mock import ANY
 
 import msgspec
@@ -81,11 +82,11 @@ def test_reset_for_space_keeps_its_poll_and_is_no_damage():
 
 
 def test_damaged_peer_is_no_handover_target_until_it_disconnects():
-    health, _ = health_of(engine := follower(), "own")
+    health, _ = health_of(follower(), "own")
     for node in "bc":
         health.on_reset_request(node, ResetRequest(1, 1, 1, "bad"))
     health.disconnected("b")
-    assert (health.damaged_nodes, engine.ineligible) == ({"a": "own", "c": "bad"}, {"a", "c"})
+    assert health.damaged_nodes == {"a": "own", "c": "bad"}
 
 
 @table(
@@ -117,18 +118,24 @@ def test_stub_polls_all_members_and_counts_by_the_latest_membership():
     for node, members in zip("bbcd", (None, later, configured("abcx", "id"), configured("abcde")), strict=True):
         assert not stub.is_reset_approved
         stub.deliver(node, ResetApproved(3, 1, members))
-    assert (stub.is_reset_approved, stub.engine.memberships) == (True, (later, [later], 1, True))
+    assert (stub.is_reset_approved, stub.engine.memberships.known, stub.engine.memberships.version) == (
+        True,
+        [later],
+        1,
+    )
 
 
 def test_stub_accepts_no_work_but_reports_its_damage_and_its_peers():
     stub = RepairStub("a", "bad", ABC.with_learner("d", "d:1"), ScrubCounters(), post=Mail(), monotonic=lambda: 10)
-    assert not any([stub.receive_now("b", Admit(1)), stub.request("g", b""), stub.change_members("g", None)])
-    assert (stub.initialized, stub.engine.is_removed, stub.requests_due_s) == (True, False, inf)
+    assert not any(
+        [stub.receive_now("b", Admit(1)), stub.requests.submit("g", b""), stub.requests.change_members("g", None)]
+    )
+    assert (stub.engine.trust.initialized, stub.engine.enrollment.is_removed, stub.requests.due_s) == (True, False, inf)
     for node in "bc":
         stub.connected(node, True)
     stub.disconnected("b")
-    stub.mark_removed()
-    assert (stub.connected_peers, stub.engine.is_removed) == ({"c"}, True)
+    stub.engine.enrollment.mark_removed()
+    assert (stub.connected_peers, stub.engine.enrollment.is_removed) == ({"c"}, True)
     report = stub.report()
     assert msgspec.structs.astuple(report)[:9] == ("a", None, 0, 0, 0, False, True, ANY, "id")
     assert (report.scrub.ailing, report.store_state, report.level_max) == ({"a": "bad"}, "unusable", LEVEL_MAX)
@@ -145,15 +152,15 @@ LOST = UNTRUSTED | {"is_lost": True, "last_index": 1}
     ready=({}, "^None$", "intact"),
     removed=({"is_removed": True}, "was removed", "intact"),
     damaged=({"damage": "bad"}, "is damaged.*: bad", "damaged"),
-    failed_snapshot=({"snapshot_error": "full"}, "^full$", "intact"),
-    leaderless=({"leader": None, "snapshot_error": "full", "initialized_peers": ["b"]}, "^no leader", "intact"),
+    failed_snapshot=({"error": "full"}, "^full$", "intact"),
+    leaderless=({"leader": None, "error": "full", "initialized_peers": ["b"]}, "^no leader", "intact"),
     reset=(LOST, "reset after damage and is catching up", "empty"),
     new_data_replica=(LOST | {"name": "a.1.1", "leader": None}, "started empty and is waiting", "empty"),
     lost_entries=(LOST | {"last_index": 2}, "or has lost entries", "partial"),
     wiped=(UNTRUSTED | {"leader": None, "initialized_peers": ["b"]}, "keep the data of b", "partial"),
     founder=(UNTRUSTED | {"leader": None, "last_index": 1}, "^no leader", "new"),
     not_admitted=(UNTRUSTED | {"initialized_peers": ["b"]}, "cannot vote", "partial"),
-    snapshot=({"needs_snapshot": True}, "from a snapshot", "behind"),
+    snapshot=({"is_active": True}, "from a snapshot", "behind"),
     far_behind=({"applied_index": 8}, "catching up$", "behind"),
     behind_a_former_leader=({"applied_index": 8, "leader": None}, "^no leader", "intact"),
     never_caught_up=({"stale_s": 2.5}, "catching up$", "behind"),
@@ -164,7 +171,10 @@ def test_readiness_names_the_most_important_obstacle(changes, reason, state):
     staleness.committed(8, 10)
     staleness.applied(8, 10 + changes.get("stale_s", 2))
     staleness.committed(9 + BACKLOG_ENTRIES, 20)
-    arguments = follower(**changes), changes.get("damage"), staleness
+    engine_changes = {
+        name: value for name, value in changes.items() if name not in ("damage", "stale_s", "is_migrating")
+    }
+    arguments = follower(**engine_changes), changes.get("damage"), staleness
     assert re.search(reason, str(not_ready_reason(*arguments, is_migrating="is_migrating" in changes)))
     assert store_state(*arguments) == state
 
@@ -172,7 +182,9 @@ def test_readiness_names_the_most_important_obstacle(changes, reason, state):
 @table("name, role", leader=("a", "leader"), follower=("b", "follower"), learner=("d", "learner"), gone=("x", "none"))
 def test_metrics_show_the_role_and_the_progress_of_peers(name, role):
     engine = follower(ABC.with_learner("d", "d:1"), name=name, is_leader=name == "a", match_index=7, snapshot_percent=5)
-    metrics = shard_metrics(engine, MemoryStore(), ProcessMetrics(), ReplicaMetrics(), "c")
+    host = SimpleNamespace(metrics=ReplicaMetrics())
+    parts = SimpleNamespace(engine=engine, store=MemoryStore(), host=host, leadership=None)
+    metrics = shard_metrics(parts, ProcessMetrics(), "c")
     assert (metrics.role, metrics.first_index, metrics.last_index, metrics.taking_trouble) == (role, 5, 9, False)
     assert metrics.peers == {peer: PeerMetrics(peer == "c", 7, 5) for peer in "abcd" if peer != name}
     assert member_reports(engine)[2:] == [MemberReport("c", "", True, 7, 5), MemberReport("d", "d:1", False, 7, 5)]

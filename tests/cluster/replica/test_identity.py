@@ -25,13 +25,13 @@ def test_blank_replica_durably_adopts_the_id_of_its_first_leader() -> None:
     harness = EngineHarness(belong=requested)
     harness.connect("b", "c", initialized=True)
     harness.tick()
-    assert harness.engine.is_blank, "being connected binds it to nobody"
+    assert harness.engine.enrollment.is_blank, "being connected binds it to nobody"
     harness.tick(("b", harness.append(START, (1, "x"), term=1)))
     harness.tick(("c", harness.append((2, 1), (2, "y"), term=2)))
     again = EngineHarness(store=harness.store.crashed(), belong=requested)
     again.connect("b", "c", initialized=True)
     again.tick(("c", again.append((3, 2), term=2)))
-    assert again.engine.membership.cluster == "of b"
+    assert again.engine.memberships.latest.cluster == "of b"
     assert requested.nodes == ["b"]
 
 
@@ -50,7 +50,7 @@ def test_replica_with_data_keeps_its_original_cluster_id() -> None:
     old.lead()
     harness = EngineHarness(store=old.store.crashed(), belong=requested)
     harness.lead()
-    assert (harness.engine.membership.cluster, requested.nodes) == ("", [])
+    assert (harness.engine.memberships.latest.cluster, requested.nodes) == ("", [])
 
 
 def test_cluster_id_depends_only_on_the_founders_data_ids() -> None:

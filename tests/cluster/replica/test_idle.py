@@ -39,7 +39,11 @@ def following() -> EngineHarness:
     harness.connect("b", "c")
     harness.tick(("b", harness.append((1, 0), (1, "x"), term=1, commit=2)))
     harness.tick()
-    assert (harness.engine.leader, harness.engine.applied_index, harness.engine.durable_index) == ("b", 2, 2)
+    assert (harness.engine.core.leader, harness.engine.log.applied_index, harness.engine.journal.durable_index) == (
+        "b",
+        2,
+        2,
+    )
     harness.sent.clear()
     return harness
 
@@ -84,7 +88,7 @@ NOT_TO_A_FOLLOWER: dict[str, tuple[Callable[[EngineHarness], object], str, Calla
     "of a journal that ends before": (lambda harness: None, "b", lambda beat: but(beat, prev_index=1, prev_term=1)),
     "of another journal": (lambda harness: None, "b", lambda beat: but(beat, prev_term=0)),
     "after long silence": (lambda harness: harness.wait(SILENCE_S), "b", lambda beat: beat),
-    "beside what is to be saved": (lambda harness: harness.engine.mark_removed(), "b", lambda beat: beat),
+    "beside what is to be saved": (lambda harness: harness.engine.enrollment.mark_removed(), "b", lambda beat: beat),
     "of another kind": (lambda harness: None, "b", lambda beat: PreVote(2, 2, 1, 1)),
 }
 
@@ -136,34 +140,34 @@ def test_append_response_between_ticks_confirms_leadership() -> None:
     harness = leading()
     for _ in range(100):
         harness.wait(HEARTBEAT_S)
-        assert harness.engine.receive_now("b", harness.ack(harness.engine.last_index))
-        assert harness.engine.confirmed_since() == harness.now_s
+        assert harness.engine.receive_now("b", harness.ack(harness.engine.journal.last_index))
+        assert harness.engine.leader_role.confirmed_since() == harness.now_s
         assert harness.engine.has_quorum
     assert harness.heard[-1][0] == "b"
     assert harness.sent == []
     harness.tick()
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
 
 
 def test_append_response_that_completes_a_majority_schedules_a_commit() -> None:
     harness = leading("abcde")
     harness.tick(propose=("x",))
-    index = harness.engine.last_index
+    index = harness.engine.journal.last_index
     assert harness.engine.receive_now("b", harness.ack(index))
     assert harness.engine.next_wakeup() > harness.now_s, "two of five"
     assert harness.engine.receive_now("c", harness.ack(index))
     assert harness.engine.next_wakeup() <= harness.now_s
     harness.tick()
-    assert harness.engine.applied_index == index
+    assert harness.engine.log.applied_index == index
     assert harness.engine.receive_now("d", harness.ack(index))
     assert harness.engine.next_wakeup() > harness.now_s, "it is committed already"
-    assert harness.engine.match_index("d") == index
+    assert harness.engine.leader_role.match_index("d") == index
 
 
 def add_a_learner(harness: EngineHarness) -> None:
     harness.connect("d")
     harness.store.begin()
-    index = harness.engine.change_membership(harness.engine.membership.with_learner("d", "d:1"))
+    index = harness.engine.leader_role.change_membership(harness.engine.memberships.latest.with_learner("d", "d:1"))
     harness.store.commit()
     harness.engine.synced()
     harness.tick(("b", harness.ack(index)), ("c", harness.ack(index)))
@@ -185,7 +189,7 @@ NOT_TO_A_LEADER: dict[str, tuple[Callable[[EngineHarness], object], str, Callabl
     "of one whose word does not count": (lambda harness: None, "b", lambda answer: but(answer, trusted=False)),
     "about more than there is": (lambda harness: None, "b", lambda answer: but(answer, match_index=9)),
     "of one who lacks more": (send_more_than_fits, "b", lambda answer: answer),
-    "while handing over": (lambda harness: harness.engine.transfer("c"), "b", lambda answer: answer),
+    "while handing over": (lambda harness: harness.engine.leader_role.transfer("c"), "b", lambda answer: answer),
     "after long silence": (lambda harness: harness.wait(SILENCE_S), "b", lambda answer: answer),
 }
 
@@ -195,7 +199,7 @@ def test_leader_defers_all_other_messages_to_a_tick(
     prepare: Callable[[EngineHarness], object], node: str, change: Callable[[AppendResponse], Message]
 ) -> None:
     harness = leading(tuning=Tuning(window_messages=1))
-    answer = harness.ack(harness.engine.last_index)
+    answer = harness.ack(harness.engine.journal.last_index)
     prepare(harness)
     heard = len(harness.heard)
     assert not harness.engine.receive_now(node, change(answer))
@@ -205,7 +209,10 @@ def test_leader_defers_all_other_messages_to_a_tick(
 def test_responses_that_let_a_leader_start_serving_get_a_tick() -> None:
     """The leader starts serving on these responses, and the gateways must get a report of that."""
     harness = leading("ab")
-    forgetful, remembers = harness.ack(harness.engine.last_index, trusted=False), harness.ack(harness.engine.last_index)
+    forgetful, remembers = (
+        harness.ack(harness.engine.journal.last_index, trusted=False),
+        harness.ack(harness.engine.journal.last_index),
+    )
     harness.tick(("b", forgetful))
     assert not harness.engine.receive_now("b", remembers)
     harness.tick(("b", remembers))
@@ -307,7 +314,7 @@ def test_idle_replica_keeps_its_staleness_current() -> None:
     cluster.do(PutQueue("q", QueueSettings()))
     cluster.run(5.0)
     for name in cluster.names:
-        response = cluster.replicas[name].read_local(LocalReadRequest(9, GetQueue("q")))
+        response = cluster.replicas[name].requests.read_local(LocalReadRequest(9, GetQueue("q")))
         assert response.staleness_ms is not None
         assert response.staleness_ms <= 1000 * (HEARTBEAT_S + STEP_S)
 
@@ -317,11 +324,11 @@ def idle(cluster: MemoryCluster) -> tuple[str, str, AppendEntries]:
     leader = cluster.leader
     engine = cluster.replicas[leader].engine
     follower = min(set(cluster.names) - {leader})
-    last_index = engine.last_index
+    last_index = engine.journal.last_index
     return (
         leader,
         follower,
-        AppendEntries(engine.current_term, last_index, engine.current_term, [], last_index, 0, cluster.now_s),
+        AppendEntries(engine.core.current_term, last_index, engine.core.current_term, [], last_index, 0, cluster.now_s),
     )
 
 
@@ -346,9 +353,9 @@ def test_ticks_continue_until_the_clock_is_anchored() -> None:
     cluster = LazyCluster()
     leader, name, beat = idle(cluster)
     follower = cluster.replicas[name]
-    follower.clock.anchored = False
+    follower.parts.clock.anchored = False
     assert not follower.receive_now(leader, beat)
-    follower.clock.anchored = True
+    follower.parts.clock.anchored = True
     assert follower.receive_now(leader, beat)
 
 
@@ -356,7 +363,7 @@ def test_ticks_continue_during_a_background_scrub_read() -> None:
     cluster = LazyCluster()
     leader, name, beat = idle(cluster)
     follower = cluster.replicas[name]
-    follower.scrub.verify_log()
+    follower.parts.scrub.verify_log()
     assert not follower.receive_now(leader, beat)
     follower.tick()
     assert follower.receive_now(leader, beat)

@@ -45,7 +45,7 @@ def restart(cluster, name):
 
 def check_keys_deduplicate(cluster, name, count):
     cluster.run_until(lambda: is_back(cluster, name) and cluster.replicas[name].report().not_ready_reason is None)
-    cluster.replicas[cluster.leader].engine.transfer(name)
+    cluster.replicas[cluster.leader].engine.leader_role.transfer(name)
     cluster.run_until(lambda: cluster.replicas[name].report().serving)
     for number in range(count):
         cluster.ask(send(number), BLOCK)
@@ -60,7 +60,7 @@ def test_indexing_replica_completes_a_quorum_and_applies_afterwards(cluster):
     cluster.stop(other)
     for number in (0, KEYS - 1, KEYS):
         cluster.do(send(number), BLOCK)
-    assert cluster.replicas[indexing].engine.is_indexing
+    assert cluster.replicas[indexing].engine.log.is_indexing
     check_keys_deduplicate(cluster, indexing, KEYS + 1)
 
 
@@ -70,11 +70,14 @@ def test_indexing_after_a_snapshot_does_not_stop_replication(cluster):
     cluster.run(2 * SHORT.log_retention_s)
     wiped = followers(cluster)[0]
     wipe(cluster, wiped)
-    cluster.run_until(lambda: cluster.replicas[wiped].engine.is_indexing)
+    cluster.run_until(lambda: cluster.replicas[wiped].engine.log.is_indexing)
     cluster.do(send(KEYS), BLOCK)
     cluster.run(0.3)
     engine = cluster.replicas[wiped].engine
-    assert (engine.is_indexing, engine.last_index) == (True, cluster.replicas[cluster.leader].engine.last_index)
+    assert (engine.log.is_indexing, engine.journal.last_index) == (
+        True,
+        cluster.replicas[cluster.leader].engine.journal.last_index,
+    )
     check_keys_deduplicate(cluster, wiped, KEYS + 1)
 
 
@@ -85,7 +88,7 @@ def test_indexing_replica_leaves_the_leadership_to_one_that_can_serve(cluster, e
     indexing, other = followers(cluster)[position], followers(cluster)[1 - position]
     restart(cluster, indexing)
     if event == "stop":
-        cluster.replicas[leader].engine.transfer()
+        cluster.replicas[leader].engine.leader_role.transfer()
     else:
         cluster.crash(leader)
     cluster.run(0.5)
@@ -96,16 +99,16 @@ def test_indexing_replica_is_no_target_for_balancing(cluster):
     indexing = followers(cluster)[0]
     restart(cluster, indexing)
     engine = cluster.replicas[cluster.leader].engine
-    engine.transfer(indexing, cause="balance")
-    assert engine.may_propose
+    engine.leader_role.transfer(indexing, cause="balance")
+    assert engine.leader_role.may_propose
 
 
 def test_indexing_of_all_replicas_elects_one_leader_that_then_serves(cluster):
     cluster.stop(*cluster.names)
     cluster.start()
-    cluster.run_until(lambda: any(replica.engine.is_leader for replica in cluster.replicas.values()))
-    terms = {replica.engine.current_term for replica in cluster.replicas.values()}
-    assert all(replica.engine.is_indexing for replica in cluster.replicas.values())
+    cluster.run_until(lambda: any(replica.engine.core.is_leader for replica in cluster.replicas.values()))
+    terms = {replica.engine.core.current_term for replica in cluster.replicas.values()}
+    assert all(replica.engine.log.is_indexing for replica in cluster.replicas.values())
     cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
-    assert cluster.replicas[cluster.leader].engine.current_term == max(terms)
+    assert cluster.replicas[cluster.leader].engine.core.current_term == max(terms)
     check_keys_deduplicate(cluster, followers(cluster)[0], KEYS)

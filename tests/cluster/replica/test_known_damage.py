@@ -63,7 +63,9 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[DiskCluster]:
 def settle(cluster: DiskCluster) -> None:
     """Wait until every replica is healthy, and has finished verifying its log."""
     replicas = cluster.replicas
-    cluster.run_until(lambda: is_healthy(cluster) and not any(each.scrub.is_reading for each in replicas.values()))
+    cluster.run_until(
+        lambda: is_healthy(cluster) and not any(each.parts.scrub.is_reading for each in replicas.values())
+    )
 
 
 def restart(cluster: DiskCluster) -> None:
@@ -77,7 +79,7 @@ def scrub(cluster: DiskCluster) -> None:
     """Run a scrub pass, and wait for any repairs that it causes."""
     before = {name: (each.counters.passes, each.counters.damages) for name, each in cluster.lifecycles.items()}
     cluster.run(0.02)  # passes are identified by their start time
-    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
     cluster.run_until(
         lambda: all(
             (each.counters.passes, each.counters.damages) != before[name] for name, each in cluster.lifecycles.items()
@@ -151,7 +153,7 @@ def by_compaction(cluster: DiskCluster) -> None:
 
 
 def by_scrub(cluster: DiskCluster) -> None:
-    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
 
 
 @ANY_SIZE
@@ -244,11 +246,11 @@ def test_only_voter_waits_a_while_for_the_intact_copy_of_a_learner(cluster, retu
     voter, learner = cluster.leader, follower(cluster)
     engine = cluster.replicas[voter].engine
     cluster.lifecycles[voter].store.begin()
-    engine.change_membership(Membership(engine.membership.cluster, {voter: ""}, {learner: ""}))
+    engine.leader_role.change_membership(Membership(engine.memberships.latest.cluster, {voter: ""}, {learner: ""}))
     cluster.lifecycles[voter].store.commit()
     cluster.stop(learner)  # otherwise it is promoted again
     cluster.run(0.5)
-    assert list(engine.membership.voters) == [voter]
+    assert list(engine.memberships.latest.voters) == [voter]
     flip(cluster.path(voter), MARKS[1])
     cluster.scrub_now()
     cluster.run(returns_after_s)
@@ -266,7 +268,7 @@ def test_message_is_not_given_up_for_a_peer_that_cannot_confirm_its_damage(
     monkeypatch.setattr(store.repair, "read_damaged_copy", lambda hole: None)
     flip_everywhere(cluster)
     leader = cluster.leader
-    cluster.replicas[leader].scrub.verify_log()
+    cluster.replicas[leader].parts.scrub.verify_log()
     cluster.run(4.0)
     assert damages(cluster)[leader] == (1, 0)
 
@@ -278,7 +280,7 @@ def test_wiped_replica_gets_its_snapshot_in_spite_of_a_message_damaged_on_all_ot
     set_aside(cluster.path(wiped))
     cluster.start(wiped)
     cluster.run_until(lambda: is_healthy(cluster), 60.0)
-    cluster.replicas[cluster.leader].engine.transfer(wiped)
+    cluster.replicas[cluster.leader].engine.leader_role.transfer(wiped)
     cluster.run_until(lambda: is_healthy(cluster) and cluster.replicas[wiped].report().serving)
     assert receive(cluster) == WITHOUT_SECOND
 

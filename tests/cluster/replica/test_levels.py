@@ -101,7 +101,7 @@ def test_raise_level_names_the_members_that_are_old_or_disconnected():
 def test_raise_level_waits_for_learners_too():
     cluster = started_on_old_release()
     install(cluster, 8, *cluster.names)
-    cluster.replicas[cluster.leader].change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
+    cluster.replicas[cluster.leader].requests.change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
     cluster.run(0.5)
     assert cluster.do(RaiseLevel(8)) == Refused(MEMBERS_NOT_READY, 8, detail="d")
 
@@ -118,12 +118,14 @@ def test_level_gate_refuses_operations_and_queries_until_the_raise():
     cluster = started_on_old_release()
     install(cluster, 8, *cluster.names)
     leader, refusal = cluster.replicas[cluster.leader], Refused(UPGRADE_NOT_FINISHED, 8)
-    last_index = leader.engine.last_index
+    last_index = leader.engine.journal.last_index
     assert cluster.do(AdoptMigration(1)) == cluster.do(LEVEL_8_QUERY) == refusal
-    assert leader.read_local(LocalReadRequest(1, LEVEL_8_QUERY)).outcome == refusal
+    assert leader.requests.read_local(LocalReadRequest(1, LEVEL_8_QUERY)).outcome == refusal
     assert cluster.do(BrowseByState("q")) == refusal
-    assert leader.read_local(LocalReadRequest(2, BrowseByState("q"))).outcome == Browsed([], 0, None), "for the console"
-    assert leader.engine.last_index == last_index
+    assert leader.requests.read_local(LocalReadRequest(2, BrowseByState("q"))).outcome == Browsed([], 0, None), (
+        "for the console"
+    )
+    assert leader.engine.journal.last_index == last_index
     cluster.do(RaiseLevel(8))
     assert cluster.do(LEVEL_8_QUERY) == IdempotencyKeyFound(None)
 

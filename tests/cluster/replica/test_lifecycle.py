@@ -63,7 +63,7 @@ def test_start_durably_marks_a_store_that_may_have_forgotten_promises(node, reco
     with capture_logs() as logs:
         life = node.start(record, **store)
     assert (node.is_marked_lost, node.state, life.counters.damages) == (is_lost, (Replica, kept), len(logged))
-    assert ([(log["event"], log["cause"]) for log in logs], life.replica.scrub.calls) == (logged, [])
+    assert ([(log["event"], log["cause"]) for log in logs], life.replica.parts.scrub.calls) == (logged, [])
 
 
 @table("entries, kind", applied=([5], Replica), unapplied=([5, 6], RepairStub), state=([], RepairStub))
@@ -98,21 +98,21 @@ def test_known_log_finding_is_checked_again_at_the_start(node, errors):
     write_known_damage(node.directory, KnownDamageRecord(log_finding="odd"))
     node.build_errors = [DamageError("bad")] * errors
     node.start()
-    assert [replica.scrub.calls for replica in node.replicas] == [[("verify_log",)]] * (1 - errors)
+    assert [replica.parts.scrub.calls for replica in node.replicas] == [[("verify_log",)]] * (1 - errors)
     assert [tolerance.finding for (tolerance,) in calls(node.store, "tolerate")][:1] == ["odd"]
 
 
 def test_start_corrects_remembered_members_that_the_log_never_had(node):
     side_files.write_members(node.directory, ABC.without("c"))
-    node.engine = {"memberships": Mock(is_changed=False)}
-    assert node.start().replica.engine.membership == ABC
+    node.engine = {"is_changed": False}
+    assert node.start().replica.engine.memberships.latest == ABC
 
 
 def test_tick_publishes_known_damage_and_remembers_the_members(node):
     life = node.start(compaction_failure="stuck")
     later = life.replica.engine = follower(ABC.without("c"))
     assert (node.tick(), life.counters.known_finding) == (KEPT, "stuck")
-    assert side_files.read_members(node.directory) == later.membership
+    assert side_files.read_members(node.directory) == later.memberships.latest
 
 
 def test_recurring_damage_falls_back_one_step_at_a_time(node):
@@ -144,7 +144,7 @@ def test_only_voter_survives_only_damage_that_it_can_salvage(node, entries, is_s
 def test_damage_between_ticks_stops_short_ticks_and_is_handled_by_a_full_one(node, method, arguments, fallback):
     life = node.start()
     assert (life.short_tick(), life.response_tick(), life.next_wakeup(), life.damaged_entries) == (150, True, 200, 0)
-    setattr(life.replica, method, DamageError("bad"))
+    setattr(life.replica.requests if method == "read_local" else life.replica, method, DamageError("bad"))
     assert (getattr(life, method)(*arguments), life.short_tick()) == (fallback, -inf)
     assert (node.tick(), node.state) == (RESTARTED, (Replica, BAD_STATE))
 
@@ -176,7 +176,7 @@ def test_unconfirmed_bad_checksum_reopens_the_store_at_most_once_a_minute(node, 
     life = node.start(repair=Fake(EntryRepair, damaged_entry=DamagedEntry(4, b"", ranges), read_patch=patch))
     for node.now_s in 100, 160:
         node.tick(bad_checksum(index))
-        assert (node.state, life.replica.scrub.calls) == ((Replica, None), [("verify_log",)])
+        assert (node.state, life.replica.parts.scrub.calls) == ((Replica, None), [("verify_log",)])
     node.now_s = 219
     with pytest.raises(BadChecksumError):
         node.tick(bad_checksum(index))
@@ -196,9 +196,9 @@ def test_loss_and_readmission_are_each_counted_once(node, name, lost, counts):
     life = node.start(name=name)
     with capture_logs() as logs:
         for flag in lost:
-            life.replica.engine.is_lost = flag == "1"
+            life.replica.engine.trust.is_lost = flag == "1"
             node.tick()
-            assert not (life.replica.engine.is_lost and life.counters.repairs)
+            assert not (life.replica.engine.trust.is_lost and life.counters.repairs)
     assert (life.counters.damages, life.counters.repairs, len(logs)) == (*counts, sum(counts))
 
 
@@ -210,13 +210,14 @@ def test_loss_and_readmission_are_each_counted_once(node, name, lost, counts):
 )
 def test_store_is_deleted_for_space_only_if_needed_and_approved(node, is_needed, is_approved, result, moves):
     node.engine = {"needs_old_space": is_needed}
-    node.start().replica.space_reset_poll = Fake(ResetPoll, is_reset_approved=is_approved, cause="full")
+    node.start().replica.parts.health.space_reset_poll = Fake(ResetPoll, is_reset_approved=is_approved, cause="full")
     assert (node.tick(), node.moves, node.is_marked_lost) == (result, moves, bool(moves))
 
 
 @table("poll, result", plain=(None, INSTALLED), after_a_poll=(Fake(ResetPoll), RESTARTED))
 def test_snapshot_makes_a_replica_reconnect_only_if_it_had_asked_for_a_reset(node, poll, result):
-    vars(node.start().replica).update(tick=SnapshotInstalledError(), space_reset_poll=poll)
+    replica = node.start().replica
+    replica.tick, replica.parts.health.space_reset_poll = SnapshotInstalledError(), poll
     assert node.tick() is result
 
 
@@ -246,15 +247,15 @@ def test_reset_of_an_unopenable_store_tries_to_keep_the_log(node, errors, moves)
         with capture_logs() as logs:
             node.tick()
         assert logs[0]["log_level"] == "critical"
-    assert (node.moves, life.replica.engine.membership) == (moves, later)
+    assert (node.moves, life.replica.engine.memberships.latest) == (moves, later)
 
 
 @table("is_lost", trusted=False, lost=True)
 def test_scrub_finding_is_repaired_and_followed_by_a_check_of_the_log(node, is_lost):
     node.engine = {"is_lost": is_lost}
     life = node.start(members=Membership("id", {"b": ""}, {"a": "", "c": ""}))
-    for life.replica.scrub.damaged_entries in frozenset({3, 4}), frozenset({6}):
-        life.replica.scrub.damage = "bad"
+    for life.replica.parts.scrub.damaged_entries in frozenset({3, 4}), frozenset({6}):
+        life.replica.parts.scrub.damage = "bad"
         node.tick()
     _, repair = node.repairs
     assert (repair.arguments[2], life.damaged_entries, life.next_wakeup()) == ({3, 4, 6}, 2, 50)
@@ -262,7 +263,7 @@ def test_scrub_finding_is_repaired_and_followed_by_a_check_of_the_log(node, is_l
     repair.step = True
     assert (node.tick(), node.state, life.counters.repairs) == (RESTARTED, (Replica, None), not is_lost)
     assert repair.calls[1:] == [("on_message", "b", response, 100), ("step", {"b"}, {"b"}, {"c"}, 100)]
-    assert (life.replica.scrub.calls, life.next_wakeup()) == ([("verify_log",)], 200)
+    assert (life.replica.parts.scrub.calls, life.next_wakeup()) == ([("verify_log",)], 200)
 
 
 def test_stub_gives_way_to_a_replica_once_the_unapplied_entries_are_repaired(node):
@@ -275,7 +276,7 @@ def test_stub_gives_way_to_a_replica_once_the_unapplied_entries_are_repaired(nod
 
 
 def start_resync(node):
-    node.life.replica.may_resync = True
+    node.life.replica.parts.health.may_resync = True
     assert (node.tick(), node.state[0], node.tick()) == (RESTARTED, RepairStub, KEPT)
     return node.repairs[-1]
 
@@ -283,7 +284,7 @@ def start_resync(node):
 @table("missing", complete=frozenset(), lacks_bodies=frozenset({4}))
 def test_resync_waits_for_its_turn_and_then_fetches_missing_bodies(node, missing):
     life = node.start()
-    life.replica.damage = "differs"
+    life.replica.parts.health.cause = "differs"
     assert (node.tick(), node.state) == (KEPT, (Replica, DamageRecord("differs", is_diverged=True)))
     vars(resync := start_resync(node)).update(step=True, missing_entries=missing)
     for message in Admit(1), SnapshotChunk(0, 1):
@@ -299,7 +300,7 @@ def test_failed_resync_is_repeated(node, is_requested):
     life = node.start(BAD_STATE)
     start_resync(node).has_failed = True
     assert (node.tick(), node.state) == (RESTARTED, (Replica, BAD_STATE))
-    life.replica.may_resync, node.now_s = True, 159
+    life.replica.parts.health.may_resync, node.now_s = True, 159
     assert node.tick() is KEPT
     if is_requested:
         life.resync("b")
@@ -348,4 +349,8 @@ def test_split_converts_only_a_healthy_store_without_reopening_it(node, obstacle
         life.report_damage(DamageError("bad"))
     life.change_shard(child := configured(["a.1.1", "b.1.1"]), lambda store: obstacle != "copy")
     node.tick()
-    assert (life.replica.engine.membership, len(calls(node.store, "close")), node.mail) == (child, bool(obstacle), [])
+    assert (life.replica.engine.memberships.latest, len(calls(node.store, "close")), node.mail) == (
+        child,
+        bool(obstacle),
+        [],
+    )

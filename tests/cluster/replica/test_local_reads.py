@@ -9,6 +9,7 @@ import pytest
 
 from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.network.wire import LocalReadRequest, LocalReadResponse
+from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.staleness import Staleness
@@ -24,7 +25,7 @@ FRESH_MS = 1000 * (Tuning().heartbeat_s + STEP_S)
 
 
 def look(cluster: MemoryCluster, name: str) -> LocalReadResponse:
-    return cluster.replicas[name].read_local(LocalReadRequest(9, GetQueue("q")))
+    return cluster.replicas[name].requests.read_local(LocalReadRequest(9, GetQueue("q")))
 
 
 def ready(response: LocalReadResponse) -> int:
@@ -53,7 +54,7 @@ def test_local_read_is_at_most_one_heartbeat_stale_on_every_replica() -> None:
         assert (response.number, ready(response)) == (9, 1)
         assert response.staleness_ms is not None
         assert response.staleness_ms <= FRESH_MS
-        assert response.applied_index == cluster.replicas[leader].engine.applied_index
+        assert response.applied_index == cluster.replicas[leader].engine.log.applied_index
 
 
 def test_local_read_on_an_isolated_replica_reports_growing_staleness() -> None:
@@ -80,7 +81,7 @@ def test_local_read_after_a_lone_restart_shows_all_known_commits(monkeypatch: py
     for name in cluster.names:
         cluster.crash(name)
     cluster.start(lonely)
-    assert cluster.replicas[lonely].engine.applied_index < 5
+    assert cluster.replicas[lonely].engine.log.applied_index < 5
     cluster.run(0.1)
     response = look(cluster, lonely)
     assert (ready(response), response.staleness_ms) == (5, None)
@@ -100,12 +101,12 @@ def test_isolated_leader_reports_itself_stale() -> None:
     cluster.run(0.2)
     cluster.block(leader)
     cluster.run(0.3)
-    assert cluster.replicas[leader].engine.is_leader
+    assert cluster.replicas[leader].engine.core.is_leader
     before = look(cluster, leader)
     assert before.staleness_ms is not None
     assert 250 <= before.staleness_ms <= 400
     cluster.run(3.0)
-    assert not cluster.replicas[leader].engine.is_leader
+    assert not cluster.replicas[leader].engine.core.is_leader
     after = look(cluster, leader)
     assert after.staleness_ms is not None
     assert 3250 <= after.staleness_ms <= 3400
@@ -128,16 +129,19 @@ def test_staleness_ignores_a_new_leader_until_it_commits_in_its_term() -> None:
     cluster = DeafCluster()
     _, leader, (follower, other) = started(cluster)
     cluster.run(0.2)
-    known = {name: cluster.replicas[name].engine.commit_index for name in (follower, other)}
+    known = {name: cluster.replicas[name].engine.log.commit_index for name in (follower, other)}
     send(cluster)
     sent_s = cluster.now_s
     for name in (follower, other):
-        assert cluster.replicas[name].engine.commit_index == known[name], "they have it, and do not know that it counts"
+        assert cluster.replicas[name].engine.log.commit_index == known[name], (
+            "they have it, and do not know that it counts"
+        )
+    cluster.replicas[other].parts.host_status = lambda: HostStatus(election_delay_s=10.0)
+    cluster.replicas[other].tick()
     cluster.crash(leader)
     cluster.deaf = follower
-    cluster.replicas[other].engine.election_delay_s = 10.0
     cluster.run(0.5)
-    assert cluster.replicas[other].engine.leader == follower
+    assert cluster.replicas[other].engine.core.leader == follower
     response = look(cluster, other)
     assert ready(response) == 0, "the new leader's own entry is not committed, nor what is before it"
     assert response.staleness_ms is not None
@@ -169,7 +173,7 @@ def test_staleness_is_unknown_after_a_restart_without_a_leader() -> None:
 
 def test_local_read_of_a_queue_not_yet_replicated_is_refused() -> None:
     cluster, _leader, (follower, _other) = started()
-    response = cluster.replicas[follower].read_local(LocalReadRequest(1, GetQueue("missing")))
+    response = cluster.replicas[follower].requests.read_local(LocalReadRequest(1, GetQueue("missing")))
     assert isinstance(response.outcome, Refused)
 
 

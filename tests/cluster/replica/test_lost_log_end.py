@@ -67,7 +67,7 @@ def test_replica_with_a_shortened_log_waits_for_the_intact_one(directory: Path, 
         cluster.close()
         cluster.start(damaged, behind)
         cluster.run(5.0)
-        assert not any(replica.engine.is_leader for replica in cluster.replicas.values())
+        assert not any(replica.engine.core.is_leader for replica in cluster.replicas.values())
     cluster.start(leader)
     cluster.run_until(lambda: is_healthy(cluster))
     assert cluster.do(GetQueue("q")).ready == 12

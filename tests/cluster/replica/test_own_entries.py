@@ -39,10 +39,12 @@ def proposed(engine):
 def test_level_raise_of_encrypted_founders_requires_encryption(name, last_index, level, is_encrypted, requires):
     engine = follower(configured([name]), name=name, propose=10)
     store = Fake(MemoryStore, last_index=last_index, applied=(1, 0), is_encrypted=is_encrypted)
-    upgrades = Upgrades(store, engine, set(), Levels(store, engine, set(), level_max=level, auto_finish=True))
+    upgrades = Upgrades(
+        store, engine, set(), Levels(name, store, engine.memberships, set(), level_max=level, auto_finish=True)
+    )
     assert upgrades.holds_requests is (last_index == 1)
     progress = (False, 9, 0), (True, 9, 1), (True, 9, 1), (True, 10, 2)
-    for engine.has_applied_own_term, engine.applied_index, times in progress:
+    for engine.has_applied_own_term, engine.log.applied_index, times in progress:
         upgrades.propose(1, 1)
         assert proposed(engine) == ([[RaiseLevel(level)]] + [[RequireEncryption(True)]] * requires) * times
 
@@ -50,7 +52,7 @@ def test_level_raise_of_encrypted_founders_requires_encryption(name, last_index,
 @table("supported, connected, due", ready=(8, {"b"}, RaiseLevel(8)), old=(7, {"b"}, None), absent=(8, set(), None))
 def test_auto_finish_needs_every_member_connected_and_upgraded(supported, connected, due):
     store = Fake(MemoryStore, last_index=9)
-    levels = Levels(store, follower(configured("ab")), connected, level_max=10, auto_finish=True)
+    levels = Levels("a", store, follower(configured("ab")).memberships, connected, level_max=10, auto_finish=True)
     levels.announced("b", supported)
     assert levels.due() == due
 
@@ -86,7 +88,7 @@ class Machine(Timekeeper):
         self.uptime_s, self.wall_ms = 10, 5500
         self.clock = ClusterClock(lambda: self.uptime_s, boot_id="boot")
         self.store = open_state({keys.LEVEL_KEY: level, keys.CALENDAR_KEY: Calendar(((0, 500),))})
-        self.engine = follower(is_leader=True, last_clock_ms=2000, propose=10)
+        self.engine = follower(is_leader=True, clock_ms=2000, propose=10)
         super().__init__("a", self.clock, self.engine, self.store, lambda: self.wall_ms)
 
 
@@ -113,7 +115,7 @@ def test_implausible_downtime_is_not_counted_and_is_logged_once(monkeypatch):
     monkeypatch.setattr(timekeeping, "clock_ms", lambda store: 2000)
     machine = Machine()
     assert machine.estimate_ms() == 5000
-    machine.wall_ms, machine.engine.last_clock_ms = 2 * DOWNTIME_MS_MAX, 0
+    machine.wall_ms, machine.engine.journal.clock_ms = 2 * DOWNTIME_MS_MAX, 0
     with capture_logs() as logs:
         assert (machine.estimate_ms(), machine.estimate_ms(), len(logs)) == (2000, 2000, 1)
 
@@ -136,7 +138,7 @@ def test_clock_reference_is_rewritten_at_once_only_if_it_could_mislead(passed_s,
     machine.clock.boot_offset_ms += lost_ms
     machine.poll()
     assert (machine.store.meta("clock") != before) == is_stored
-    assert machine.boot_offset_ms_max == 5100 + lost_ms * is_stored
+    assert machine._boot_offset_ms_max == 5100 + lost_ms * is_stored
 
 
 @table(
@@ -156,7 +158,7 @@ def test_calendar_step_or_idle_entry_is_proposed_once(monkeypatch, obstacle, idl
     assert machine.wall_clocks.calls == [("record", "b", 9, 8)]
     for step in machine.propose, machine.poll, machine.propose, machine.propose:
         step()
-    machine.engine.last_clock_ms = 2000 + idle_ms
+    machine.engine.journal.clock_ms = 2000 + idle_ms
     machine.poll()
     machine.propose()
     assert (proposed(machine.engine), machine.store.meta("clock") is None) == (entries, obstacle == "pause")

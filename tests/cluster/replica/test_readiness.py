@@ -32,7 +32,7 @@ def test_readiness_fails_until_a_wiped_replica_counts_towards_the_quorum() -> No
     replica, seen = cluster.replicas[wiped], set()
     for _ in range(300):
         cluster.run(STEP_S)
-        seen.add((replica.report().not_ready_reason is None, replica.engine.is_trusted))
+        seen.add((replica.report().not_ready_reason is None, replica.engine.trust.is_trusted))
     assert (True, True) in seen, "it becomes fit"
     assert (False, False) in seen, "it was not at first"
     assert (True, False) not in seen, "it said it was fit while its word did not count"
@@ -43,10 +43,10 @@ def test_readiness_reports_why_a_snapshot_transfer_fails(monkeypatch: pytest.Mon
     replica = cluster.replicas[wiped]
     monkeypatch.setattr(SnapshotReceiver, "error", "there is no room")
     for _ in range(300):
-        if replica.engine.leader is not None:
+        if replica.engine.core.leader is not None:
             break
         cluster.run(STEP_S)
-    assert not replica.engine.is_trusted
+    assert not replica.engine.trust.is_trusted
     assert replica.report().not_ready_reason == "there is no room"
 
 
@@ -63,7 +63,7 @@ def test_readiness_fails_until_a_restarted_replica_has_caught_up(tuning: Tuning)
     cluster.crash(behind)
     for _ in range(150):
         cluster.do(Send("q", 1), encode_block([(b"x", b"")]))
-    needed_index, reasons = cluster.replicas[cluster.leader].engine.commit_index, set()
+    needed_index, reasons = cluster.replicas[cluster.leader].engine.log.commit_index, set()
     cluster.start(behind)
     for _ in range(300):
         cluster.now_s += STEP_S

@@ -32,7 +32,7 @@ def survivor(
     harness.tick(("b", AppendEntries(4, 1, 0, entries or [(4, payload(text)) for text in TEXTS], commit, 0, 0.0)))
     if initialized:
         harness.store.begin()
-        harness.engine._trust.admitted()
+        harness.engine.trust.admitted()
         harness.store.commit()
     return harness.store.crashed()
 
@@ -51,7 +51,7 @@ def test_survivor_without_a_majority_is_never_elected() -> None:
     harness = start(survivor())
     harness.wait(100.0)
     harness.tick()
-    assert not harness.engine.is_leader
+    assert not harness.engine.core.is_leader
 
 
 @pytest.mark.parametrize("initialized", [True, False], ids=["whole", "once wiped, and never welcomed"])
@@ -59,15 +59,15 @@ def test_recovery_makes_the_survivor_sole_leader_with_all_its_data(initialized: 
     store = survivor(initialized=initialized)
     assert recover(store, FOUNDERS, "a", "A", "new") == ALONE
     harness = start(store)
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
     assert [text for _, _, text in harness.applied] == TEXTS[1:], "also what was not known to be committed"
-    assert harness.engine.membership == harness.engine.memberships.applied == ALONE
-    assert harness.engine.current_term > 4
+    assert harness.engine.memberships.latest == harness.engine.memberships.applied == ALONE
+    assert harness.engine.core.current_term > 4
     entries = map(harness.store.get_entry, range(1, harness.store.last_index + 1))
     terms = [entry.term for entry in entries if entry is not None]
     assert terms == sorted(terms), "as in every journal"
     again = start(harness.store)
-    assert again.engine.membership == ALONE
+    assert again.engine.memberships.latest == ALONE
 
 
 def test_recovery_overrides_a_membership_change_in_flight() -> None:
@@ -76,7 +76,7 @@ def test_recovery_overrides_a_membership_change_in_flight() -> None:
     assert summarize(store, FOUNDERS).membership == in_flight
     recover(store, FOUNDERS, "a", "A", "new")
     harness = start(store)
-    assert harness.engine.is_leader
+    assert harness.engine.core.is_leader
     assert harness.engine.memberships.applied == Membership("new", {"a": "A"}, {}, ("b", "c", "d"))
 
 
@@ -84,7 +84,14 @@ def test_recovery_rejects_the_lost_nodes_and_retires_their_names() -> None:
     store = survivor()
     recover(store, FOUNDERS, "a", "A", "new")
     engine = start(store).engine
-    here = LocalView("a", 0, engine.is_blank, engine.membership, engine.membership.removed, ("a", "b", "c"))
+    here = LocalView(
+        "a",
+        0,
+        engine.enrollment.is_blank,
+        engine.memberships.latest,
+        engine.memberships.latest.removed,
+        ("a", "b", "c"),
+    )
     came_back = refuse(Hello(VERSION, "old", 0, "replica", "b", True, False, "B", "1"), here)
     emptied = refuse(Hello(VERSION, "old", 0, "replica", "c", False, True, "C", "2"), here)
     assert came_back is not None
@@ -98,25 +105,25 @@ def test_recovery_ignores_raft_messages_from_the_lost_nodes() -> None:
     store = survivor()
     recover(store, FOUNDERS, "a", "A", "new")
     harness = start(store)
-    last_index = harness.engine.last_index
+    last_index = harness.engine.journal.last_index
     harness.tick(
         ("b", AppendEntries(99, 4, 4, [(99, payload("theirs"))], 5, 0, 0.0)), ("c", RequestVote(99, 99, 99, True))
     )
-    assert (harness.engine.last_index, harness.engine.is_leader) == (last_index, True)
+    assert (harness.engine.journal.last_index, harness.engine.core.is_leader) == (last_index, True)
 
 
 def test_recovery_works_on_a_removed_node() -> None:
     harness = EngineHarness("abc")
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", harness.append((1, 0), (1, "x"), term=1, commit=2)))
-    harness.engine.mark_removed()
+    harness.engine.enrollment.mark_removed()
     harness.tick()
     store = harness.store.crashed()
     assert summarize(store, FOUNDERS).is_removed
     recover(store, FOUNDERS, "a", "A", "new")
     again = start(store)
-    assert again.engine.is_leader
-    assert not again.engine.is_removed
+    assert again.engine.core.is_leader
+    assert not again.engine.enrollment.is_removed
 
 
 def test_summary_describes_the_store_without_changing_it() -> None:
@@ -142,7 +149,7 @@ def test_recovery_of_a_reset_store_reports_it_incomplete_and_restores_its_vote()
     store.commit()
     assert not summarize(store, FOUNDERS).is_complete
     recover(store, FOUNDERS, "a", "A", "new")
-    assert start(store).engine.is_leader
+    assert start(store).engine.core.is_leader
 
 
 def test_summary_reports_the_id_of_the_joined_cluster() -> None:

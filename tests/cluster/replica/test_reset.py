@@ -26,6 +26,7 @@ from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.messages import AppendEntries, Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica import entry_repair, scrub
+from trimaran.cluster.replica.health import Health
 from trimaran.cluster.replica.lifecycle import TickResult
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.reset import ROUND_S, ResetPoll
@@ -61,7 +62,7 @@ def only_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable entry repair and state resync, so that only a reset can repair the damage."""
     monkeypatch.setattr(StoreRepair, "read_patch", lambda repair, hole: None)
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
-    monkeypatch.setattr(Replica, "may_resync", False)
+    monkeypatch.setattr(Health, "may_resync", False)
 
 
 DAMAGE_AT_REST = {
@@ -93,13 +94,13 @@ def test_unopenable_store_is_repaired_after_a_member_was_removed(tmp_path: Path)
     cluster.run_until(lambda: len(cluster.digests()) == 1)
     cluster.stop(wrong)
     state_of(cluster.path(wrong)).write_bytes(b"nonsense" * 10_000)
-    assert cluster.replicas[cluster.leader].change_members("gateway", MemberChangeRequest(1, "remove", gone))
+    assert cluster.replicas[cluster.leader].requests.change_members("gateway", MemberChangeRequest(1, "remove", gone))
     cluster.run_until(lambda: gone not in cluster.replicas[cluster.leader].engine.memberships.known[0].voters)
     cluster.stop(gone)
     cluster.start(wrong)
-    assert gone in cluster.replicas[wrong].engine.membership.voters
+    assert gone in cluster.replicas[wrong].engine.memberships.latest.voters
     cluster.run_until(lambda: cluster.lifecycles[wrong].counters.repairs == 1)
-    assert gone not in cluster.replicas[wrong].engine.membership.voters
+    assert gone not in cluster.replicas[wrong].engine.memberships.latest.voters
     cluster.close()
 
 
@@ -117,7 +118,7 @@ def test_reset_replica_remembers_the_members(tmp_path: Path, is_readable: bool) 
     if not is_readable:
         cluster.stop(wrong)
         state_of(cluster.path(wrong)).write_bytes(b"nonsense" * 10_000)
-    assert cluster.replicas[cluster.leader].change_members("gateway", MemberChangeRequest(1, "remove", gone))
+    assert cluster.replicas[cluster.leader].requests.change_members("gateway", MemberChangeRequest(1, "remove", gone))
     cluster.run_until(lambda: gone not in cluster.replicas[cluster.leader].engine.memberships.known[0].voters)
     cluster.run(1.0)
     cluster.stop(gone)
@@ -129,9 +130,9 @@ def test_reset_replica_remembers_the_members(tmp_path: Path, is_readable: bool) 
     cluster.run_until(aside.exists)
     for _ in range(2):
         engine = cluster.replicas[wrong].engine
-        assert engine.is_lost
-        assert engine.membership.members == cluster.replicas[cluster.leader].engine.membership.members
-        assert engine.membership.cluster == "c"
+        assert engine.trust.is_lost
+        assert engine.memberships.latest.members == cluster.replicas[cluster.leader].engine.memberships.latest.members
+        assert engine.memberships.latest.cluster == "c"
         cluster.stop(wrong)
         cluster.start(wrong)
     cluster.run_until(lambda: cluster.lifecycles[wrong].counters.repairs == 1)
@@ -172,7 +173,7 @@ def test_reset_starts_with_the_latest_known_members(
     lifecycle.close()
     assert lifecycle.tick() is TickResult.RESTARTED
     assert isinstance(lifecycle.replica, Replica)
-    assert lifecycle.replica.engine.membership.members == expected.members
+    assert lifecycle.replica.engine.memberships.latest.members == expected.members
 
 
 def test_stub_adopts_only_newer_members_of_its_own_cluster() -> None:
@@ -186,9 +187,9 @@ def test_stub_adopts_only_newer_members_of_its_own_cluster() -> None:
     )
     for response in (None, three, four, msgspec.structs.replace(later, cluster="another")):
         repair_stub.deliver("b", ResetApproved(1, 1, response))
-        assert repair_stub.engine.membership == known
+        assert repair_stub.engine.memberships.latest == known
     repair_stub.deliver("b", ResetApproved(1, 1, later))
-    assert repair_stub.engine.membership == later
+    assert repair_stub.engine.memberships.latest == later
     assert repair_stub.engine.memberships.version == 1, "the shard connects to the members that it lists"
 
 
@@ -226,12 +227,12 @@ def test_replica_with_lost_entries_rejoins_the_quorum_after_catching_up(
     with monkeypatch.context() as patch:
         patch.setattr(cluster, "open_store", open_lossy)
         cluster.start(wrong)
-    assert cluster.replicas[wrong].engine.is_lost
+    assert cluster.replicas[wrong].engine.trust.is_lost
     cluster.run_until(lambda: is_healthy(cluster))
     assert damages(cluster)[wrong] == (1, 1)
     cluster.stop(wrong)
     cluster.start(wrong)
-    assert not cluster.replicas[wrong].engine.is_lost
+    assert not cluster.replicas[wrong].engine.trust.is_lost
 
 
 def test_reset_is_not_approved_while_two_replicas_are_damaged(cluster: DiskCluster) -> None:
@@ -257,7 +258,7 @@ def test_reset_is_never_approved_by_a_damaged_replica(cluster: DiskCluster) -> N
     """Both followers find damage at the same time, and go on following: the cluster serves, and loses nothing."""
     wrong = [name for name in cluster.names if name != cluster.leader]
     for name in wrong:
-        cluster.replicas[name].scrub.damage = "found in the same tick"
+        cluster.replicas[name].parts.scrub.damage = "found in the same tick"
     cluster.run(10.0)
     assert {name for name in cluster.names if damages(cluster)[name] == (1, 0)} == set(wrong)
     assert not any((cluster.path(name) / DAMAGED_FOLDER).exists() for name in wrong)
@@ -268,13 +269,13 @@ def test_reset_is_never_approved_by_a_damaged_replica(cluster: DiskCluster) -> N
 @pytest.mark.usefixtures("only_reset")
 def test_reset_repairs_two_replicas_damaged_one_after_the_other(cluster: DiskCluster) -> None:
     wrong = [name for name in cluster.names if name != cluster.leader]
-    cluster.replicas[wrong[0]].scrub.damage = "found first"
-    cluster.run_until(lambda: cluster.replicas[wrong[0]].engine.is_lost)
-    cluster.replicas[wrong[1]].scrub.damage = "found while the other had not come back"
+    cluster.replicas[wrong[0]].parts.scrub.damage = "found first"
+    cluster.run_until(lambda: cluster.replicas[wrong[0]].engine.trust.is_lost)
+    cluster.replicas[wrong[1]].parts.scrub.damage = "found while the other had not come back"
     away = set()
     while not is_healthy(cluster):
         cluster.run(0.02)
-        away.add(frozenset(name for name in cluster.names if not cluster.replicas[name].engine.is_trusted))
+        away.add(frozenset(name for name in cluster.names if not cluster.replicas[name].engine.trust.is_trusted))
     assert max(map(len, away)) == 1
     assert {name for name in cluster.names if damages(cluster)[name] == (1, 1)} == set(wrong)
     check_nothing_is_lost(cluster)
@@ -303,7 +304,7 @@ def test_damage_record_survives_a_restart_and_blocks_local_reads(cluster: DiskCl
     cluster.run(0.5)
     cluster.stop(wrong)
     cluster.start(wrong)
-    assert cluster.replicas[wrong].damage is not None
+    assert cluster.replicas[wrong].parts.health.cause is not None
     look = cluster.lifecycles[wrong].read_local(LocalReadRequest(1, GetQueue("q")))
     assert isinstance(look.outcome, Refused), "nor answers what it has applied"
     cluster.start(away)
@@ -318,14 +319,14 @@ def test_damaged_leader_catches_up_a_follower_and_hands_over_without_serving(clu
     cluster.stop(behind)
     cluster.do(Send("q", 1), encode_block([(b"the tenth", b"")]))
     cluster.run(0.1)
-    cluster.replicas[wrong].scrub.damage = "found just now"
+    cluster.replicas[wrong].parts.scrub.damage = "found just now"
     cluster.run(0.1)
     cluster.stop(leader)
     cluster.start(behind)
     has_led = False
     while cluster.replicas[behind].report().serving is False:
         cluster.run(0.02)
-        has_led |= cluster.replicas[wrong].engine.is_leader
+        has_led |= cluster.replicas[wrong].engine.core.is_leader
         assert not cluster.replicas[wrong].report().serving
         assert cluster.now_s < 1060.0
     assert has_led
@@ -358,12 +359,12 @@ def test_crash_during_a_reset_leaves_the_replica_lost_or_damaged(cluster: DiskCl
     cluster.start(wrong)
     replica = cluster.replicas[wrong]
     if moment == "before anything":
-        assert replica.damage is not None
+        assert replica.parts.health.cause is not None
     elif moment != "it knows that it is lost":
-        assert replica.engine.is_lost
-    if replica.damage is None:
+        assert replica.engine.trust.is_lost
+    if replica.parts.health.cause is None:
         cluster.run(3.0)
-        assert not replica.engine.is_trusted, "nobody can vouch for it yet"
+        assert not replica.engine.trust.is_trusted, "nobody can vouch for it yet"
     cluster.start(away)
     cluster.run_until(lambda: is_healthy(cluster))
     check_nothing_is_lost(cluster)
@@ -377,7 +378,9 @@ def test_cluster_does_not_restart_empty_after_all_replicas_were_reset(cluster: D
         (path / "ailing.json").write_bytes(NOTE)
     cluster.start()
     cluster.run(20.0)
-    assert all(replica.engine.is_lost and replica.engine.leader is None for replica in cluster.replicas.values())
+    assert all(
+        replica.engine.trust.is_lost and replica.engine.core.leader is None for replica in cluster.replicas.values()
+    )
 
 
 def test_empty_replica_founds_no_cluster_next_to_a_lost_one(cluster: DiskCluster) -> None:
@@ -387,8 +390,8 @@ def test_empty_replica_founds_no_cluster_next_to_a_lost_one(cluster: DiskCluster
     (cluster.path("a") / "ailing.json").write_bytes(NOTE)
     cluster.start()
     cluster.run(20.0)
-    assert all(replica.engine.leader is None for replica in cluster.replicas.values())
-    assert not any(replica.engine._trust.may_vote() for replica in cluster.replicas.values())
+    assert all(replica.engine.core.leader is None for replica in cluster.replicas.values())
+    assert not any(replica.engine.trust.may_vote() for replica in cluster.replicas.values())
 
 
 def test_reset_approval_needs_a_healthy_peer_with_all_committed_entries() -> None:
@@ -397,7 +400,7 @@ def test_reset_approval_needs_a_healthy_peer_with_all_committed_entries() -> Non
     cluster.run(1.0)
     response: list[tuple[str, Message]] = []
     replica = cluster.replicas[next(name for name in cluster.names if name != cluster.leader)]
-    replica._health._post = lambda node, message: response.append((node, message))
+    replica.parts.health._post = lambda node, message: response.append((node, message))
 
     def is_reset_approved(index: int) -> bool:
         response.clear()
@@ -405,11 +408,11 @@ def test_reset_approval_needs_a_healthy_peer_with_all_committed_entries() -> Non
         replica.tick()
         return any(isinstance(message, ResetApproved) and message.round == 5 for _, message in response)
 
-    assert is_reset_approved(replica.engine.durable_index)
-    assert not is_reset_approved(replica.engine.durable_index + 1)
-    replica.engine._trust._value = None
+    assert is_reset_approved(replica.engine.journal.durable_index)
+    assert not is_reset_approved(replica.engine.journal.durable_index + 1)
+    replica.engine.trust._value = None
     assert not is_reset_approved(0), "the word of an unborn replica does not count"
-    replica.engine._trust._value = b"1"
+    replica.engine.trust._value = b"1"
     assert is_reset_approved(0)
     cluster.block(cluster.leader)
     cluster.run(0.1)
@@ -430,21 +433,26 @@ def test_reset_approval_does_not_count_uncommitted_entries_of_an_old_leader() ->
         cluster.do(PutQueue(f"q{number}", QueueSettings()))
     cluster.block(old)
     for number in range(3):
-        cluster.replicas[old].request("gateway", memoryview(encode_item(8, number + 1, PutQueue("r", QueueSettings()))))
+        cluster.replicas[old].requests.submit(
+            "gateway", memoryview(encode_item(8, number + 1, PutQueue("r", QueueSettings())))
+        )
         cluster.run(0.02)
     cluster.run(3.0)
     (ailing,) = {name for name in cluster.names if name not in (old, cluster.leader)}
     new, behind = cluster.replicas[cluster.leader].engine, cluster.replicas[old]
-    index = cluster.replicas[ailing].engine.commit_index
-    assert behind.engine.last_index >= index, "of other entries"
+    index = cluster.replicas[ailing].engine.log.commit_index
+    assert behind.engine.journal.last_index >= index, "of other entries"
     response: list[Message] = []
-    behind._health._post = lambda node, message: response.append(message)
+    behind.parts.health._post = lambda node, message: response.append(message)
     behind.deliver(
-        cluster.leader, AppendEntries(new.current_term, new.last_index, new.current_term, [], new.commit_index, 0, 0.0)
+        cluster.leader,
+        AppendEntries(
+            new.core.current_term, new.journal.last_index, new.core.current_term, [], new.log.commit_index, 0, 0.0
+        ),
     )
-    behind.deliver(ailing, ResetRequest(new.current_term, 1, index, "damaged"))
+    behind.deliver(ailing, ResetRequest(new.core.current_term, 1, index, "damaged"))
     behind.tick()
-    assert behind.engine.leader == cluster.leader
+    assert behind.engine.core.leader == cluster.leader
     assert not any(isinstance(message, ResetApproved) for message in response)
 
 
@@ -455,12 +463,12 @@ def test_election_prefers_a_healthy_replica(wrong: int) -> None:
     cluster.run(1.0)
     leader = cluster.leader
     others = [name for name in cluster.names if name != leader]
-    cluster.replicas[others[wrong]].scrub.damage = "damaged"
+    cluster.replicas[others[wrong]].parts.scrub.damage = "damaged"
     cluster.run(0.1)
     cluster.crash(leader)
     for _ in range(100):
         cluster.run(0.02)
-        assert not cluster.replicas[others[wrong]].engine.is_leader
+        assert not cluster.replicas[others[wrong]].engine.core.is_leader
     assert cluster.leader == others[1 - wrong]
 
 
@@ -471,14 +479,14 @@ def test_damaged_leader_serves_no_requests(monkeypatch: pytest.MonkeyPatch) -> N
     leader = cluster.replicas[cluster.leader]
     cluster.do(PutQueue("q", QueueSettings()))
     cluster.do(Send("q", 1, [Run(1, Options(delay_ms=50))]), encode_block([(b"later", b"")]))
-    monkeypatch.setattr(leader.engine, "transfer", lambda cause: None)
-    leader.scrub.damage = "damaged"
+    monkeypatch.setattr(leader.engine.leader_role, "transfer", lambda cause: None)
+    leader.parts.scrub.damage = "damaged"
     cluster.run(0.1)
-    assert leader.engine.is_leader
+    assert leader.engine.core.is_leader
     assert not leader.report().serving
     assert leader.next_wakeup() > cluster.now_s, "it does not wait for what it may not propose"
     item = encode_item(7, 1, GetQueue("q"))
-    assert not leader.request("gateway", memoryview(item))
+    assert not leader.requests.submit("gateway", memoryview(item))
 
 
 def test_reset_poll_counts_only_the_current_round() -> None:
@@ -503,7 +511,7 @@ def test_reset_poll_counts_only_the_current_round() -> None:
 def test_members_file_names_the_peers_of_an_unopenable_store(cluster: DiskCluster, finds_it: str) -> None:
     """The configuration may be older than the record."""
     wrong = follower(cluster)
-    cluster.replicas[cluster.leader].change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
+    cluster.replicas[cluster.leader].requests.change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
     record = configured({"a": "", "b": "", "c": ""}, "c").with_learner("d", "d:1")
     cluster.run_until(lambda: cluster.replicas[wrong].engine.memberships.applied == record)
     cluster.stop(wrong)
@@ -517,5 +525,5 @@ def test_members_file_names_the_peers_of_an_unopenable_store(cluster: DiskCluste
     cluster.start(wrong)
     repair_stub = cluster.replicas[wrong]
     assert isinstance(repair_stub, RepairStub)
-    assert repair_stub.engine.membership == record
+    assert repair_stub.engine.memberships.latest == record
     cluster.run_until(lambda: is_healthy(cluster))

@@ -46,9 +46,11 @@ def reset(cluster, name):
 
 def check_membership(cluster, name, expected):
     cluster.do(PutQueue("later", QueueSettings()))
-    index = cluster.replicas[cluster.leader].engine.commit_index
-    cluster.run_until(lambda: (engine := cluster.replicas[name].engine).is_trusted and engine.applied_index >= index)
-    assert cluster.replicas[name].engine.membership == expected
+    index = cluster.replicas[cluster.leader].engine.log.commit_index
+    cluster.run_until(
+        lambda: (engine := cluster.replicas[name].engine).trust.is_trusted and engine.log.applied_index >= index
+    )
+    assert cluster.replicas[name].engine.memberships.latest == expected
     assert read_members(cluster.path(name)) == expected
 
 
@@ -58,12 +60,14 @@ def check_membership(cluster, name, expected):
 def test_uncommitted_change_is_reverted(cluster, is_first, verb, interrupt):
     before = FOUNDERS if is_first else FOUNDERS.with_learner("e", "e:1")
     if not is_first:
-        assert cluster.replicas[cluster.leader].change_members("gateway", MemberChangeRequest(1, "add", "e", "e:1"))
+        assert cluster.replicas[cluster.leader].requests.change_members(
+            "gateway", MemberChangeRequest(1, "add", "e", "e:1")
+        )
         cluster.run_until(lambda: all(each.engine.memberships.applied for each in cluster.replicas.values()))
     old, subject = cluster.leader, "d" if verb == "add" else follower(cluster)
     cluster.block(old)
-    assert cluster.replicas[old].change_members("gateway", MemberChangeRequest(2, verb, subject, "new:1"))
-    cluster.run_until(lambda: cluster.replicas[old].engine.membership != before)
+    assert cluster.replicas[old].requests.change_members("gateway", MemberChangeRequest(2, verb, subject, "new:1"))
+    cluster.run_until(lambda: cluster.replicas[old].engine.memberships.latest != before)
     cluster.run_until(lambda: any(each.report().serving for name, each in cluster.replicas.items() if name != old))
     interrupt(cluster, old)
     cluster.run(0.1)
@@ -76,7 +80,7 @@ def test_start_corrects_members_that_an_earlier_release_failed_to_revert(cluster
     cluster.stop("a")
     write_members(cluster.path("a"), configured(recorded, "c"))
     cluster.start("a")
-    assert cluster.replicas["a"].engine.membership == FOUNDERS
+    assert cluster.replicas["a"].engine.memberships.latest == FOUNDERS
     cluster.run_until(lambda: any(each.report().serving for each in cluster.replicas.values()))
     check_membership(cluster, "a", FOUNDERS)
 
@@ -84,8 +88,8 @@ def test_start_corrects_members_that_an_earlier_release_failed_to_revert(cluster
 def test_missing_record_is_written_without_the_pending_change(cluster):
     name, other = cluster.leader, follower(cluster)
     cluster.block(name)
-    assert cluster.replicas[name].change_members("gateway", MemberChangeRequest(1, "remove", other))
-    cluster.run_until(lambda: cluster.replicas[name].engine.membership != FOUNDERS)
+    assert cluster.replicas[name].requests.change_members("gateway", MemberChangeRequest(1, "remove", other))
+    cluster.run_until(lambda: cluster.replicas[name].engine.memberships.latest != FOUNDERS)
     (cluster.path(name) / "members.json").unlink()
     restart(cluster, name)
     cluster.run(0.1)
@@ -98,15 +102,15 @@ def test_only_voter_is_repaired_by_a_learner_whose_promotion_is_pending(tmp_path
         leader, arrive = filled(cluster).replicas["a"], cluster._arrive
 
         def drop_acks_of_promotion(source, target, message):
-            if target == "b" or "b" not in leader.engine.membership.voters:
+            if target == "b" or "b" not in leader.engine.memberships.latest.voters:
                 arrive(source, target, message)
 
         monkeypatch.setattr(cluster, "_arrive", drop_acks_of_promotion)
-        assert leader.change_members("gateway", MemberChangeRequest(1, "add", "b", "b:1"))
-        cluster.run_until(lambda: leader.engine.membership.learners)
+        assert leader.requests.change_members("gateway", MemberChangeRequest(1, "add", "b", "b:1"))
+        cluster.run_until(lambda: leader.engine.memberships.latest.learners)
         cluster.names = "ab"
         cluster.start("b")
-        cluster.run_until(lambda: "b" in leader.engine.membership.voters)
+        cluster.run_until(lambda: "b" in leader.engine.memberships.latest.voters)
         for body in (b"to be damaged", b""):
             cluster.ask(Send("q", 1), encode_block([(body, b"")]))
             cluster.run(0.1)

@@ -46,11 +46,11 @@ def filled(settings: ScrubSettings = OFTEN, *up: str) -> MemoryCluster:
 
 
 def passes(cluster: MemoryCluster) -> set[int]:
-    return {replica.scrub.counters.passes for replica in cluster.replicas.values()}
+    return {replica.parts.scrub.counters.passes for replica in cluster.replicas.values()}
 
 
 def ailing(cluster: MemoryCluster) -> set[str]:
-    return {name for name, replica in cluster.replicas.items() if replica.damage is not None}
+    return {name for name, replica in cluster.replicas.items() if replica.parts.health.cause is not None}
 
 
 def next_pass(cluster: MemoryCluster) -> None:
@@ -62,7 +62,7 @@ def run_until_pass_starts(cluster: MemoryCluster) -> bytes:
     """Advance time until a pass is running, and return the key at which its current span starts."""
     for _ in range(1000):
         cluster.run(STEP_S)
-        mark = cluster.replicas[cluster.leader].scrub._marker
+        mark = cluster.replicas[cluster.leader].parts.scrub._marker
         if mark is not None and mark.start:
             return mark.start
     raise AssertionError("no pass begins")
@@ -78,7 +78,7 @@ def corrupt_record(cluster: MemoryCluster, name: str, key: bytes = b"n") -> None
 def test_scrub_reads_everything_on_every_replica_once_per_interval() -> None:
     cluster = filled()
     assert passes(cluster) == {1}, "a new cluster is looked at once"
-    before = {name: replica.scrub.counters.bytes for name, replica in cluster.replicas.items()}
+    before = {name: replica.parts.scrub.counters.bytes for name, replica in cluster.replicas.items()}
     expected = sum(len(payload) for _, payload in cluster.stores["a"]._log.values.values())
     expected += sum(len(key) + len(value) for key, value in cluster.stores["a"]._state.values.items())
     cluster.run(INTERVAL_S / 4)
@@ -86,7 +86,7 @@ def test_scrub_reads_everything_on_every_replica_once_per_interval() -> None:
     next_pass(cluster)
     assert passes(cluster) == {2}
     for name, replica in cluster.replicas.items():
-        assert expected <= replica.scrub.counters.bytes - before[name] < 2 * expected
+        assert expected <= replica.parts.scrub.counters.bytes - before[name] < 2 * expected
     assert not ailing(cluster)
 
 
@@ -107,7 +107,7 @@ def test_scrub_without_an_interval_runs_only_on_request() -> None:
     cluster = filled(ScrubSettings(interval_ms=0))
     next_pass(cluster)
     assert passes(cluster) == {0}
-    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
     cluster.run(5.0)
     assert passes(cluster) == {1}
     next_pass(cluster)
@@ -118,18 +118,18 @@ def test_scrub_starts_when_a_follower_rejects_the_leaders_snapshot() -> None:
     cluster = filled(ScrubSettings(interval_ms=0))
     leader = cluster.replicas[cluster.leader]
     follower = next(name for name in cluster.names if name != cluster.leader)
-    read_bytes = leader.scrub.counters.bytes
-    leader.deliver(follower, SnapshotRejected(leader.engine.current_term))
+    read_bytes = leader.parts.scrub.counters.bytes
+    leader.deliver(follower, SnapshotRejected(leader.engine.core.current_term))
     cluster.run(2.0)
     assert passes(cluster) == {1}
-    assert leader.scrub.counters.bytes > read_bytes
+    assert leader.parts.scrub.counters.bytes > read_bytes
 
 
 def test_scrub_requested_during_a_pass_runs_afterwards() -> None:
     cluster = filled()
     run_until_pass_starts(cluster)
     assert passes(cluster) == {1}
-    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
     cluster.run(3.0)
     assert passes(cluster) == {3}
 
@@ -138,15 +138,15 @@ def test_requested_pass_does_not_seem_older_than_its_request_if_the_clock_slews_
     """`trimaran scrub` waits for a pass that began at the time of its request or later."""
     cluster = filled(ScrubSettings(interval_ms=0))
     leader = cluster.replicas[cluster.leader]
-    asked_ms = leader.clock.now_ms() + 500
-    leader.scrub.request_pass(asked_ms)
+    asked_ms = leader.parts.clock.now_ms() + 500
+    leader.parts.scrub.request_pass(asked_ms)
     cluster.run(5.0)
-    assert {replica.scrub.counters.began_ms for replica in cluster.replicas.values()} == {asked_ms}
+    assert {replica.parts.scrub.counters.began_ms for replica in cluster.replicas.values()} == {asked_ms}
 
 
 def test_request_is_not_used_up_by_repeating_the_first_span_of_an_earlier_pass() -> None:
     cluster = filled()
-    leader = cluster.replicas[cluster.leader].scrub
+    leader = cluster.replicas[cluster.leader].parts.scrub
     leader._marker, leader._digested = leader._marker._replace(pass_ms=leader._marker.pass_ms + 1, start=b""), None
     leader.request_pass()
     cluster.run(4.0)
@@ -187,7 +187,7 @@ def test_scrub_without_a_majority_repairs_nothing_and_reports_everywhere(monkeyp
     cluster.start(away)
     next_pass(cluster)
     assert ailing(cluster) == {wrong}
-    assert {replica.scrub.disagreement for replica in cluster.replicas.values()} == {None}
+    assert {replica.parts.scrub.disagreement for replica in cluster.replicas.values()} == {None}
 
 
 def test_scrub_repairs_nothing_when_all_three_differ() -> None:
@@ -234,16 +234,20 @@ def test_scrub_interval_survives_a_restart() -> None:
         cluster.crash(name)
     cluster.start()
     cluster.run(2.0)
-    (began_ms,) = {replica.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.scrub._marker}
+    (began_ms,) = {
+        replica.parts.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.parts.scrub._marker
+    }
     next_pass(cluster)
-    (next_ms,) = {replica.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.scrub._marker}
+    (next_ms,) = {
+        replica.parts.scrub._marker.pass_ms for replica in cluster.replicas.values() if replica.parts.scrub._marker
+    }
     assert next_ms - began_ms == pytest.approx(1000 * INTERVAL_S, abs=100)
 
 
 def test_scrub_respects_its_rate_limit() -> None:
     cluster = filled(ScrubSettings(interval_ms=0, bytes_per_s=200))
     state_bytes = sum(len(key) + len(value) for key, value in cluster.stores["a"]._state.values.items())
-    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
     before_s = cluster.now_s
     while passes(cluster) != {1}:
         cluster.run(0.1)
@@ -272,7 +276,7 @@ def test_scrub_raises_no_false_alarm_under_writes_and_restarts() -> None:
     cluster.run(3.0)
     assert max(passes(cluster)) > 3
     assert not ailing(cluster)
-    assert {replica.scrub.disagreement for replica in cluster.replicas.values()} == {None}
+    assert {replica.parts.scrub.disagreement for replica in cluster.replicas.values()} == {None}
 
 
 def _taken(cluster: MemoryCluster, queue: str, token: int) -> list[Claim]:
@@ -309,7 +313,7 @@ def test_scrub_keeps_a_digest_that_arrives_before_its_marker() -> None:
 def test_scrub_ignores_digests_of_another_format() -> None:
     cluster = filled()
     for name in cluster.names:
-        for index, votes in cluster.replicas[name].scrub._votes.items():
+        for index, votes in cluster.replicas[name].parts.scrub._votes.items():
             for other in set(cluster.names) - {name}:
                 digest = Digest(1, index, votes.pass_ms, FORMAT_MAX + 1, b"of an upgraded node")
                 cluster.replicas[name].deliver(other, digest)
@@ -320,8 +324,8 @@ def test_scrub_ignores_digests_of_another_format() -> None:
 def test_log_verification_does_not_count_as_a_scrub_pass() -> None:
     cluster = filled(ScrubSettings(interval_ms=0))
     for replica in cluster.replicas.values():
-        replica.scrub.verify_log()
-    cluster.replicas[cluster.leader].scrub.request_pass()
+        replica.parts.scrub.verify_log()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
     cluster.run(3.0)
     assert passes(cluster) == {1}
 
@@ -332,7 +336,7 @@ def test_scrub_pass_is_not_missed_by_a_follower_that_reads_a_span_of_the_previou
     """A restarted leader repeats the last span, and starts a requested pass without waiting for the followers."""
     monkeypatch.setattr(scrub, "SPAN_RECORDS", 1000)
     cluster = filled(ScrubSettings(interval_ms=0))
-    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
     cluster.run(1.0)
     for name in cluster.names:
         cluster.crash(name)
@@ -349,10 +353,10 @@ def test_scrub_pass_is_not_missed_by_a_follower_that_reads_a_span_of_the_previou
     cluster.start()
     cluster.run(3.0)
     assert len(slow_reads) == 2
-    cluster.replicas[cluster.leader].scrub.request_pass()
+    cluster.replicas[cluster.leader].parts.scrub.request_pass()
     cluster.run(0.5)
     for read in slow_reads.values():
         read.ready = True
     cluster.run(0.5)
-    requested_ms = cluster.replicas[cluster.leader].scrub.counters.began_ms
-    assert [replica.scrub.counters.began_ms for replica in cluster.replicas.values()] == [requested_ms] * 3
+    requested_ms = cluster.replicas[cluster.leader].parts.scrub.counters.began_ms
+    assert [replica.parts.scrub.counters.began_ms for replica in cluster.replicas.values()] == [requested_ms] * 3

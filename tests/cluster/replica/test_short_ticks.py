@@ -49,13 +49,13 @@ def test_short_ticks_replicate_and_answer_a_send(cluster: MemoryCluster) -> None
     seq = cluster.ask(Send("jobs", 1), BLOCK)
     assert short_round(cluster) == pytest.approx(cluster.tuning.defer_s)
     assert isinstance(cluster.answer(seq), Sent)
-    index = cluster.replicas[cluster.leader].engine.applied_index
+    index = cluster.replicas[cluster.leader].engine.log.applied_index
     assert [store.crashed().last_index for store in cluster.stores.values()] == [index] * 3
 
 
 def test_follower_defers_no_more_entries_than_one_full_tick_applies(cluster: MemoryCluster) -> None:
     follower = followers(cluster)[0]
-    applied_index = follower.engine.applied_index
+    applied_index = follower.engine.log.applied_index
     leader, tuning, waits_s = cluster.replicas[cluster.leader], cluster.tuning, []
     for _ in range(tuning.follower_defer_entries + 1):  # each entry brings the commit of the previous one
         cluster.ask(Send("jobs", 1), BLOCK)
@@ -64,17 +64,21 @@ def test_follower_defers_no_more_entries_than_one_full_tick_applies(cluster: Mem
         waits_s.append(follower.short_tick() - cluster.now_s)
         cluster._deliver()
     assert waits_s == pytest.approx([tuning.follower_defer_s] * tuning.follower_defer_entries + [0])
-    assert leader.engine.match_index(follower.name) == leader.engine.last_index, "it acknowledges before it applies"
-    assert follower.engine.applied_index == applied_index
+    assert leader.engine.leader_role.match_index(follower.name) == leader.engine.journal.last_index, (
+        "it acknowledges before it applies"
+    )
+    assert follower.engine.log.applied_index == applied_index
     follower.tick()
-    assert follower.engine.applied_index == follower.engine.commit_index > applied_index
+    assert follower.engine.log.applied_index == follower.engine.log.commit_index > applied_index
 
 
 def test_frequent_entries_reach_one_follower_at_once_and_the_other_in_a_full_tick(cluster: MemoryCluster) -> None:
     leader = cluster.replicas[cluster.leader]
 
     def lags() -> list[int]:
-        return sorted(leader.engine.last_index - each.engine.durable_index for each in followers(cluster))
+        return sorted(
+            leader.engine.journal.last_index - each.engine.journal.durable_index for each in followers(cluster)
+        )
 
     cluster.now_s += 2 * cluster.tuning.defer_s
     for _ in range(4):
@@ -125,7 +129,7 @@ def test_filter_indexing_is_not_deferred_by_short_ticks(cluster: MemoryCluster) 
     engine = cluster.replicas[cluster.leader].engine
     cluster.ask(Send("jobs", 1), BLOCK)
     short_round(cluster)
-    assert engine.last_index == engine.applied_index + 1, "a step of indexing is under way"
+    assert engine.journal.last_index == engine.log.applied_index + 1, "a step of indexing is under way"
 
 
 def test_message_held_for_no_consumer_is_available_to_the_next_receive(cluster: MemoryCluster) -> None:

@@ -209,5 +209,5 @@ def test_members_of_the_parent_shard_are_forgotten_after_a_split(tmp_path):
 
 @table("name, is_trusted", lost=("a", False), data_replica=("a.1.1", True))
 def test_founders_are_restored_only_from_a_complete_log_of_shard_0(tmp_path, name, is_trusted):
-    engine = follower(GROWN, is_trusted=is_trusted, memberships=SimpleNamespace(is_changed=False))
+    engine = follower(GROWN, is_trusted=is_trusted, is_changed=False)
     assert not RememberedMembers(name, ABC, tmp_path).restore_founders(Fake(Replica, engine=engine))

@@ -18,4 +18,4 @@ def test_passes_finish_when_the_log_check_outlasts_the_interval(monkeypatch):
     monkeypatch.setattr(MemoryStore, "start_check", lambda *arguments: SlowCheck(start_check(*arguments)))
     cluster.start()
     cluster.run(10)
-    assert min(replica.scrub.counters.passes for replica in cluster.replicas.values()) >= 4
+    assert min(replica.parts.scrub.counters.passes for replica in cluster.replicas.values()) >= 4

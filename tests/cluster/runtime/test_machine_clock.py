@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.cluster.replica_process import _new_clock
+from trimaran.cluster.replica_process.factory import _new_clock
 from trimaran.cluster.runtime import machine_clock
 
 DENIED = -1

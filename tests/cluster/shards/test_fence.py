@@ -87,11 +87,15 @@ def test_copy_appends_and_acknowledges_nothing_after_the_fence_even_after_a_rest
         harness.tick(("b", harness.append((1, 0), (1, "x"), (1, "fence"), (1, "y"), term=1, commit=2)))
         assert harness.log() == [(1, "x"), (1, "fence")]
         assert max(each.match_index for each in harness.got(AppendResponse)) == 3
-        assert not harness.engine.is_fenced, "the fence is not committed"
+        assert not harness.engine.log.has_applied_fence, "the fence is not committed"
         harness = copy(harness.store.crashed())
     for _ in range(2):
         harness.tick(("b", harness.append((3, 1), (1, "y"), (1, "z"), term=1, commit=5)))
-        assert (harness.engine.last_index, harness.engine.commit_index, harness.engine.is_fenced) == (3, 3, True)
+        assert (
+            harness.engine.journal.last_index,
+            harness.engine.log.commit_index,
+            harness.engine.log.has_applied_fence,
+        ) == (3, 3, True)
         harness = copy(harness.store.crashed())
 
 
@@ -99,7 +103,7 @@ def test_copy_follows_again_if_a_new_leader_replaces_the_fence() -> None:
     harness = copy()
     harness.tick(("b", harness.append((1, 0), (1, "fence"), (1, "y"), term=1)))
     harness.tick(("c", harness.append((1, 0), (2, "x"), (2, "fence"), (2, "z"), term=2, commit=4)))
-    assert (harness.log(), harness.engine.is_fenced) == ([(2, "x"), (2, "fence")], True)
+    assert (harness.log(), harness.engine.log.has_applied_fence) == ([(2, "x"), (2, "fence")], True)
 
 
 def test_only_the_fence_of_its_own_change_ends_the_log_of_a_copy() -> None:
@@ -113,30 +117,33 @@ def test_only_the_fence_of_its_own_change_ends_the_log_of_a_copy() -> None:
 def change(harness: EngineHarness, membership: Membership) -> None:
     """Make a change, and let all members follow for a few rounds."""
     harness.store.begin()
-    harness.engine.change_membership(membership)
+    harness.engine.leader_role.change_membership(membership)
     harness.store.commit()
     others = sorted(membership.members.keys() - {"a"})
     harness.connect(*others)
     for _ in range(6):
         harness.wait(0.05)
-        harness.tick(*((name, harness.ack(harness.engine.last_index)) for name in others))
+        harness.tick(*((name, harness.ack(harness.engine.journal.last_index)) for name in others))
 
 
 @pytest.mark.parametrize(("name", "is_promoted"), [("d", True), ("d.1.1", False)])
 def test_copy_for_a_split_is_never_promoted(name: str, is_promoted: bool) -> None:
     harness = EngineHarness()
     harness.lead()
-    change(harness, harness.engine.membership.with_learner(name, "D"))
-    assert (name in harness.engine.membership.voters) == is_promoted
+    change(harness, harness.engine.memberships.latest.with_learner(name, "D"))
+    assert (name in harness.engine.memberships.latest.voters) == is_promoted
 
 
 def test_ninth_member_stays_a_learner_until_a_voter_leaves() -> None:
     harness = EngineHarness("abcdefgh")
     harness.lead()
-    change(harness, harness.engine.membership.with_learner("i", "I"))
-    assert (len(harness.engine.membership.voters), list(harness.engine.membership.learners)) == (VOTERS_MAX, ["i"])
-    change(harness, harness.engine.membership.without("h"))
-    assert sorted(harness.engine.membership.voters) == list("abcdefgi")
+    change(harness, harness.engine.memberships.latest.with_learner("i", "I"))
+    assert (len(harness.engine.memberships.latest.voters), list(harness.engine.memberships.latest.learners)) == (
+        VOTERS_MAX,
+        ["i"],
+    )
+    change(harness, harness.engine.memberships.latest.without("h"))
+    assert sorted(harness.engine.memberships.latest.voters) == list("abcdefgi")
 
 
 def test_full_cluster_refuses_a_node_but_not_a_copy() -> None:

@@ -23,7 +23,7 @@ from tests.simulation.machines import SIDE_FILE_FUNCTIONS, Failed, SimulatedTime
 from tests.simulation.network import Socket
 from tests.simulation.shards.oracle import AGREE
 from tests.simulation.shards.world import World
-from trimaran.cluster import metrics, replica_process
+from trimaran.cluster import metrics
 from trimaran.cluster.client import client
 from trimaran.cluster.client.control import ControlClient
 from trimaran.cluster.client.router import ShardRouter
@@ -34,9 +34,11 @@ from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica import replica
+from trimaran.cluster.replica import parts, replica
 from trimaran.cluster.replica.shards import assignment, founding
 from trimaran.cluster.replica.shards.layout import Layout
+from trimaran.cluster.replica_process import factory
+from trimaran.cluster.replica_process import process as replica_process
 from trimaran.cluster.runtime import garbage_collection, machine_clock, process
 from trimaran.cluster.runtime.time_slices import TimeSlice
 from trimaran.storage import machine
@@ -105,7 +107,8 @@ def _files(world: World) -> Patches:
         return getattr(disk(), name)(*args)
 
     return {
-        replica_process: {"DiskStore": open_store, "free_bytes": lambda directory: 1 << 40},
+        factory: {"DiskStore": open_store},
+        replica_process: {"free_bytes": lambda directory: 1 << 40},
         **{module: {name: partial(call_disk, name) for name in names} for module, names in SIDE_FILE_FUNCTIONS.items()},
         assignment: {
             "read_layout": lambda data: world.present.machine.layout,
@@ -175,8 +178,8 @@ def _observers(world: World) -> Patches:
         ShardRouter: {"submit_to": observed_submit_to},
         ControlClient: {"change_members": observed_change_members},
         founding: {"mark_initialized": observed_mark_initialized},
-        replica: {"machine": SimpleNamespace(**{**vars(machine), "apply": apply})},
-        replica_process: {"Replica": type("Replica", (_ObservedReplica,), {"world": world})},
+        parts: {"machine": SimpleNamespace(**{**vars(machine), "apply": apply})},
+        factory: {"Replica": type("Replica", (_ObservedReplica,), {"world": world})},
     }
 
 
@@ -188,7 +191,7 @@ class _StoreWatch(Watch):
 
     def appended(self, index: int, term: int, payload: bytes, term_before: int) -> None:
         world, name = self._world, self._process.name
-        if self._process.replica is not None and self._process.replica.engine.is_leader:
+        if self._process.replica is not None and self._process.replica.engine.core.is_leader:
             if payload[0] == MEMBERSHIP_KIND:
                 world.steps.reach_nth("append members", payload)
             for item in decode_entry(payload)[1] if payload[0] == ENTRY_KIND else ():
@@ -208,15 +211,16 @@ class _ObservedReplica(replica.Replica):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._host.on_conflict = lambda node, cause: self.world.oracle.violate(AGREE, f"{node}: {cause}")
+        self._commit, self._transaction._commit = self._transaction._commit, self._observe_commit
 
-    def _commit(self) -> None:
-        super()._commit()
+    def _observe_commit(self) -> None:
+        self._commit()
         world, engine, name = self.world, self.engine, self.name
-        world.oracle.synced(name, engine.data_id, engine.last_index)
-        if engine.is_fenced:
+        world.oracle.synced(name, engine.enrollment.data_id, engine.journal.last_index)
+        if engine.log.has_applied_fence:
             world.steps.reach_nth("fenced", name)
-        if engine.is_leader:
-            world.oracle.leads(shard_of(name), engine.current_term, name)
+        if engine.core.is_leader:
+            world.oracle.leads(shard_of(name), engine.core.current_term, name)
             task = world.steps.task
             if task is not None and task.kind == "split" and task.target == shard_of(name):
                 world.steps.reach("elected")

@@ -106,9 +106,9 @@ def wipe_node(world: World, victims: Victims, length_s: float) -> None:
 
 def hand_over(world: World, victims: Victims, length_s: float) -> None:
     for process in victims:
-        if (replica := process.replica) is not None and replica.engine.is_leader and process.shard is not None:
-            process.dispatch(replica.engine.transfer)
-            process.dispatch(process.shard._tick_soon)
+        if (replica := process.replica) is not None and replica.engine.core.is_leader and process.shard is not None:
+            process.dispatch(replica.engine.leader_role.transfer)
+            process.dispatch(process.shard._ticks.tick_soon)
 
 
 # --- the network ------------------------------------------------------------------------------------------------------

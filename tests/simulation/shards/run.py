@@ -194,15 +194,17 @@ class Run:
         process = self.world.processes.get(name)
         if process is None or (replica := process.replica) is None:
             return "is not running"
-        if (trouble := replica.report().not_ready_reason) is not None or not replica.engine.is_trusted:
+        if (trouble := replica.report().not_ready_reason) is not None or not replica.engine.trust.is_trusted:
             return f"is not ready: {trouble}"
-        membership, placement = replica.engine.membership, read_placement(replica._store)
+        membership, placement = replica.engine.memberships.latest, read_placement(replica.parts.store)
         if not membership.members.keys() == membership.voters.keys() == set(names):
             return f"has the members {list(membership.members)}, and the voters {list(membership.voters)}"
         if (placement.shard, placement.split, placement.cleanup) != (shard, None, None):
             return f"has {placement}"
         held = [
-            key[1:].decode() for prefix in (keys.QUEUE_NAMES, keys.TOPICS) for key, _ in replica._store.scan(prefix)
+            key[1:].decode()
+            for prefix in (keys.QUEUE_NAMES, keys.TOPICS)
+            for key, _ in replica.parts.store.scan(prefix)
         ]
         if foreign := [each for each in held if self._oracle.shard_of(each) != shard]:
             return f"still has {foreign}"
@@ -213,7 +215,7 @@ class Run:
         for prefix, family in self._oracle.families.items():
             leader: Any = self.world.leader(self._oracle.shard_of(prefix))
             for name, queue in family.model.queues.items():
-                found = find_queue(leader.replica._store, name) if leader is not None else None
+                found = find_queue(leader.replica.parts.store, name) if leader is not None else None
                 if queue.messages or found is None or found.messages:
                     return f"{name} has {len(queue.messages)} messages in the model, and is stored as {found}"
         return None

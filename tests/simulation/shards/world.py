@@ -28,7 +28,7 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.shards.layout import Layout, socket_name
 from trimaran.cluster.replica.shards.outdated_layout import predates_founding, reason_to_keep
 from trimaran.cluster.replica_config import ReplicaConfig
-from trimaran.cluster.replica_process import ReplicaProcess
+from trimaran.cluster.replica_process.process import ReplicaProcess
 from trimaran.cluster.runtime import supervisor
 from trimaran.cluster.runtime.process import exit_on_unhandled_error, forever
 from trimaran.cluster.shards.controller import Controller
@@ -111,9 +111,9 @@ class World:
     def leader(self, shard: int) -> NodeProcess | None:
         """Return the process that leads a shard in the highest term."""
         terms = {
-            name: replica.engine.current_term
+            name: replica.engine.core.current_term
             for name, process in self.processes.items()
-            if (replica := process.replica) is not None and replica.engine.is_leader and shard_of(name) == shard
+            if (replica := process.replica) is not None and replica.engine.core.is_leader and shard_of(name) == shard
         }
         return self.processes[max(terms, key=terms.__getitem__)] if terms else None
 

@@ -1,0 +1,239 @@
+"""Builds the parts of a replica, and connects them to each other.
+
+The parts react to two sources of events, and this file passes each event to the parts that it concerns: the other
+replicas, and the Raft engine, whose `Host` this is. `cluster.replica.replica` decides when the parts run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from trimaran.cluster.leader.disk_space import ClusterDiskSpace
+from trimaran.cluster.leader.leadership import Leadership
+from trimaran.cluster.leader.outcome_buffer import OutcomeBuffer
+from trimaran.cluster.raft.clock import ClusterClock, Resumption
+from trimaran.cluster.raft.engine import Engine
+from trimaran.cluster.raft.host import HostStatus
+from trimaran.cluster.raft.journal import ConflictError
+from trimaran.cluster.raft.messages import AppendEntries, AppendResponse, Digest, Message, ResetApproved, ResetRequest
+from trimaran.cluster.replica.backup_source import BackupSource
+from trimaran.cluster.replica.health import Health
+from trimaran.cluster.replica.host import ReplicaHost, ReplicaSettings
+from trimaran.cluster.replica.levels import Levels
+from trimaran.cluster.replica.scrub import Scrub
+from trimaran.cluster.replica.staleness import Staleness
+from trimaran.cluster.replica.timekeeping import Timekeeper
+from trimaran.cluster.replica.transaction import Transaction
+from trimaran.cluster.replica.upgrades import Upgrades
+from trimaran.storage import machine
+from trimaran.storage.base.protocols import Store
+from trimaran.storage.dates import read_calendar
+from trimaran.storage.lookup import read_key_record
+from trimaran.storage.operations.entry import ENTRY_HEADER
+from trimaran.storage.placement import read_shard_map
+
+BACKLOG_ELECTION_DELAY_S = 0.3
+"""Extra election delay of a replica that has much to apply. It lets a replica that can serve at once win first."""
+
+
+class ReplicaParts:
+    """The parts of one replica, and the state that they share."""
+
+    def __init__(
+        self,
+        name: str,
+        members: Mapping[str, str] | Iterable[str],
+        store: Store,
+        host: ReplicaHost,
+        settings: ReplicaSettings,
+        *,
+        cluster: str,
+        damage: str | None,
+        clock: ClusterClock,
+    ) -> None:
+        """Build the parts on an open store. `Replica` describes the arguments."""
+        self.store = store
+        self.host = host
+        self.tuning = settings.tuning
+        self.clock = clock
+        self.connected_peers: set[str] = set()
+        """Names of the connected replicas. The parts share this set, and only this class changes it."""
+        self.leadership: Leadership | None = None
+        """The leader's state for the current term, or None if this replica is not the leader."""
+
+        self.shard_map = read_shard_map(store)
+        """The applied shard map. It is empty except in shard 0."""
+        self.key_record = read_key_record(store)
+        """The applied record of storage keys and seal keys. It is empty except in shard 0."""
+        self.access_index = 0
+        """Index of the last applied entry that changed an access key or `key_record`, as of the last full tick."""
+
+        self.outcomes = OutcomeBuffer(host.answer, read_calendar(store))
+        self.disk_space = ClusterDiskSpace(settings.disk_reserve_bytes)
+        self.staleness = Staleness()
+        self.engine = Engine(
+            name,
+            members,
+            store,
+            self,
+            monotonic=host.monotonic,
+            rng=host.rng,
+            tuning=settings.tuning,
+            cluster=cluster,
+            is_last_entry=host.is_last_entry,
+        )
+        self.timekeeper = Timekeeper(name, clock, self.engine, store, self.wall_ms)
+        self.transaction = Transaction(store, self.engine, self.timekeeper, host)
+        self.levels = Levels(
+            name,
+            store,
+            self.engine.memberships,
+            self.connected_peers,
+            level_max=settings.level_max,
+            auto_finish=settings.auto_finish_upgrade,
+        )
+        self.upgrades = Upgrades(store, self.engine, self.connected_peers, self.levels)
+        self.health = Health(name, self.engine, post=self.send, connected=self.connected_peers, cause=damage)
+        self.backups = BackupSource(
+            store, self.engine, clock, settings.tuning, host.monotonic, settings.disk_reserve_bytes
+        )
+        self.scrub = Scrub(
+            name,
+            store,
+            settings.scrub,
+            host.scrub_counters,
+            voters=lambda: self.engine.memberships.latest.voters,
+            connected=lambda: self.connected_peers,
+            damaged_nodes=lambda: self.health.damaged_nodes,
+            send=self.send,
+            term=lambda: self.engine.core.current_term,
+        )
+
+    # --- events from other replicas -----------------------------------------------------------------------------------
+
+    def on_connected(self, node: str, initialized: bool, level_max: int, migrated_index: int | None) -> None:
+        """Handle a new connection to a replica. The arguments come from its hello."""
+        self.connected_peers.add(node)
+        self.upgrades.announced(node, level_max, migrated_index)
+        self.engine.connected(node, initialized)
+        self.scrub.connected(node)
+
+    def on_disconnected(self, node: str) -> None:
+        """Handle the loss of the connection to a replica."""
+        self.connected_peers.discard(node)
+        self.health.disconnected(node)
+        self.engine.disconnected(node)
+        self.timekeeper.wall_clocks.forget(node)
+        self.disk_space.disconnected(node)
+
+    def on_message(self, node: str, message: Message) -> None:
+        """Handle a message from a replica."""
+        match message:
+            case Digest():
+                self.scrub.on_digest(node, message, self.host.monotonic())
+            case ResetRequest():
+                self.health.on_reset_request(node, message)
+            case ResetApproved():
+                self.health.on_reset_approved(node, message)
+            case _:
+                self.engine.receive(node, message)
+                self.track_leader_commit(node, message)
+
+    # --- the staleness estimate (`cluster.replica.staleness`) ---------------------------------------------------------
+
+    def track_leader_commit(self, node: str, message: Message) -> None:
+        """Record the commit index in a message that the engine has handled, if it is from the current leader."""
+        core = self.engine.core
+        if type(message) is AppendEntries and message.term == core.current_term and node == core.leader:
+            self.staleness.committed(message.commit_index, self.host.monotonic())
+
+    def update_staleness(self) -> None:
+        """Update the estimate. A leader knows that its commit index was current when a majority last confirmed it."""
+        engine = self.engine
+        if engine.core.is_leader:
+            self.staleness.committed(engine.log.commit_index, engine.leader_role.confirmed_since())
+        if engine.has_applied_own_term:
+            self.staleness.applied(engine.log.applied_index, self.host.monotonic())
+
+    # --- the engine's host (`cluster.raft.host`) ----------------------------------------------------------------------
+
+    def host_status(self) -> HostStatus:
+        """Return the argument for the engine's next tick."""
+        disk_space = self.disk_space
+        backlog_delay_s = BACKLOG_ELECTION_DELAY_S if self.engine.log.has_backlog else 0.0
+        return HostStatus(
+            damaged_replicas=frozenset(self.health.damaged_nodes),
+            full_replicas=disk_space.full_peers,
+            election_delay_s=max(self.health.election_delay_s, disk_space.election_delay_s, backlog_delay_s),
+            is_low_on_space=disk_space.is_local_space_low,
+            backup_floors=self.backups.floors(is_low_on_space=disk_space.is_local_space_low),
+        )
+
+    def send(self, node: str, message: Message) -> None:
+        """Send a message to another replica, subject to the durability rule."""
+        self.transaction.send(node, message)
+
+    def apply(self, index: int, term: int, payload: bytes) -> None:
+        """Apply a committed entry to the state machine, and reload the cached records that it has changed."""
+        if len(payload) < ENTRY_HEADER.size:
+            raise ValueError(f"entry {index} is shorter than an entry header")
+        result = machine.apply(self.store, index, payload)
+        self.levels.is_founding = False
+        if result.is_upgrade:
+            self.upgrades.reload()
+        if result.is_calendar_changed:
+            self.outcomes.calendar = read_calendar(self.store)
+        if result.is_placement_changed:
+            self.shard_map = read_shard_map(self.store)
+            # After a split, every log file holds messages that this shard no longer owns. Only compaction frees them.
+            self.store.request_compaction()
+        if self.leadership is not None:
+            self.leadership.applied(index, term, result)
+
+    def on_mark(self, index: int, payload: bytes) -> None:
+        """Pass an applied marker entry to the scrub."""
+        self.scrub.on_marker(index, payload)
+
+    def cluster_time_ms(self) -> int:
+        """Return the cluster time, or 0 if it is unknown."""
+        return self.clock.now_ms()
+
+    def estimate_time_ms(self) -> int:
+        """Return an estimate of the cluster time."""
+        return self.timekeeper.estimate_ms()
+
+    def resumption(self) -> Resumption:
+        """Return the latest epoch of cluster time that this replica knows."""
+        return self.clock.resumption
+
+    def on_leader_time(self, clock_ms: int, resumption: Resumption | None) -> None:
+        """Synchronize the cluster clock with the leader's."""
+        self.timekeeper.follow(clock_ms, resumption)
+
+    def wall_ms(self) -> int:
+        """Return this machine's wall clock."""
+        return self.host.wall_ms()
+
+    def has_space(self) -> bool:
+        """Return whether this replica's disk has enough free space."""
+        return self.disk_space.has_local_space
+
+    def choose_cluster(self, node: str | None) -> str | None:
+        """Return the cluster ID that this blank replica adopts, if any."""
+        return self.host.choose_cluster(node)
+
+    def on_conflict(self, node: str, error: ConflictError) -> None:
+        """Report a peer whose log or term conflicts with this replica's. Without a handler, raise `error`."""
+        if self.host.on_conflict is None:
+            raise error
+        self.host.on_conflict(node, str(error))
+
+    def on_follower_status(self, node: str, response: AppendResponse) -> None:
+        """Record the clocks and the disk state that a follower reported."""
+        self.timekeeper.on_response(node, response)
+        self.disk_space.update_peer(node, response.has_space, self.host.monotonic())
+
+    def on_snapshot_rejected(self) -> None:
+        """Verify the whole store now. A follower has rejected a snapshot of it, so it may be damaged."""
+        self.scrub.verify_log()
+        self.scrub.request_pass()
