@@ -1,7 +1,7 @@
 """Asks the peers of a node that is about to be restored whether they are running, and in which cluster.
 
 A restored store counts towards the quorum at once. If the node has been a member before and lost its disk, it would
-vote without remembering its earlier votes (`cluster.raft.trust`).
+vote without remembering its earlier votes (`cluster.raft.voting_eligibility`).
 """
 
 from __future__ import annotations

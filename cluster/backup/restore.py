@@ -29,7 +29,7 @@ from trimaran.cluster.raft.enrollment import ADOPTED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND, Membership, encode_membership
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.raft.trust import mark_initialized
+from trimaran.cluster.raft.voting_eligibility import mark_initialized
 from trimaran.cluster.replica.identity import FILE as IDENTITY_FILE
 from trimaran.cluster.replica.identity import STAGING, IdentityError, claim_directory, initial_identity, store_name
 from trimaran.cluster.replica.shards.layout import FILE as LAYOUT_FILE

@@ -477,7 +477,7 @@ class Leadership:
         ):
             return max(now_s, self.lingers_until_s)
         wakeup_s = min(self.receives.dispatcher.next_deadline_s, self.completion_waiters.next_deadline_s)
-        if self._due_ms < inf and self._clock.anchored:
+        if self._due_ms < inf and self._clock.is_known:
             wakeup_s = min(wakeup_s, now_s + max(self._due_ms - self._clock.now_ms(), 0) / 1000)
         return max(wakeup_s, self.lingers_until_s)
 

@@ -55,8 +55,8 @@ CANCEL_PAYLOAD = struct.Struct("<QQ")
 class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     """Identifies the sender. `role` is "replica" or "gateway", and `cluster` is its cluster ID.
 
-    A replica also reports whether it is `initialized` (`cluster.raft.trust`) and `blank` (`cluster.network.admission`),
-    the `address` at which peers can reach it, and in `data` the random ID of its store.
+    A replica also reports whether it is `initialized` (`cluster.raft.voting_eligibility`) and `blank`
+    (`cluster.network.admission`), the `address` at which peers can reach it, and in `data` the random ID of its store.
 
     level: the level that a replica has applied. level_max: the highest level that the sender supports. migrated_index:
     the entry at which a replica's state was migrated (`cluster.replica.migration`), if it was. is_backup: the

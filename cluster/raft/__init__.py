@@ -21,6 +21,7 @@ Trimaran implements everything else:
   including the consistency check, truncation and the follower's commit index (`follower`, `entry_parts`);
 * leadership confirmation for linearizable reads (`leader`), and leadership transfer (`handover`);
 * snapshot transfer (`snapshot_sender`, `snapshot_receiver`);
-* membership changes and learners (`membership`), and safety after the loss of a disk (`trust`, `enrollment`);
+* membership changes and learners (`membership`);
+* safety after the loss of a disk (`voting_eligibility`, `enrollment`);
 * the messages (`messages`), their transport (`cluster.network`), and cluster time (`clock`).
 """

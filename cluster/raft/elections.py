@@ -5,9 +5,9 @@ new term only after a majority has granted its pre-vote, so one that was partiti
 leader. A follower starts a pre-vote without waiting for the election timeout if its connection to the leader breaks, or
 if the leader's machine is unreachable (`cluster.network.leader_probe`).
 
-Votes count only if a majority arrives within one short *round* (`cluster.raft.trust` says why). A voter with a slow
-disk misses that, because it must first store its vote. Its late vote therefore starts another round in the same term,
-in which it repeats the stored vote without a sync.
+Votes count only if a majority arrives within one short *round* (`cluster.raft.voting_eligibility` says why). A voter
+with a slow disk misses that, because it must first store its vote. Its late vote therefore starts another round in the
+same term, in which it repeats the stored vote without a sync.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.messages import PreVote, PreVoteResponse, RequestVote, Vote
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.timeouts import Timeouts
-from trimaran.cluster.raft.trust import Trust
+from trimaran.cluster.raft.voting_eligibility import VotingEligibility
 
 FORGET_LEADER_TIMEOUTS = 3
 """Number of maximum election timeouts after which a silent leader is forgotten, even if it is still connected. It has
@@ -37,13 +37,13 @@ class Elections:
         context: Context,
         core: RaftCore,
         journal: Journal,
-        trust: Trust,
+        voting: VotingEligibility,
         enrollment: Enrollment,
         timeouts: Timeouts,
         *,
         was_torn: bool,
     ) -> None:
-        """Start the election timer. `was_torn`: the store dropped a torn write when it was opened."""
+        """Start the election timer. `was_torn` says that the store dropped an incomplete last write when it opened."""
         self._name = context.name
         self._host = context.host
         self._connected = context.connected
@@ -52,7 +52,7 @@ class Elections:
         self._timeouts = timeouts
         self._core = core
         self._journal = journal
-        self._trust = trust
+        self._voting = voting
         self._enrollment = enrollment
         self.steps: Counter[str] = Counter()
         """How often this replica has requested pre-votes ("asked"), "campaigned" and "won"."""
@@ -68,16 +68,19 @@ class Elections:
         self._requested_round = 0
         """The round of the vote request that is being handled."""
         self._is_storing_vote = False
+        """Whether a vote is waiting for the sync of the current tick. No pre-vote is granted meanwhile."""
         self._leader_contact_s = -inf
         self._syncs = context.syncs
 
-        now_s = self._backoff_until_s = self._monotonic()
+        now_s = self._monotonic()
+        self._backoff_until_s = now_s
         # A new replica or a sole voter has no leader to disrupt, so it can campaign immediately.
-        may_have_leader = trust.is_trusted and core.voters != {self._name}
+        may_have_leader = voting.is_eligible and core.voters != {self._name}
         # A restarted replica may have been following a leader a moment ago, and must not help to depose it.
         self._no_votes_until_s = now_s + (self._tuning.election_min_s if may_have_leader else 0.0)
         core.election_deadline_s = now_s + (timeouts.election_s() if may_have_leader else timeouts.jitter_s())
-        # A write that looked torn may have been acknowledged, so replicas that still have it get a head start.
+        # A write that looks incomplete may instead have been acknowledged and then damaged. This replica therefore
+        # campaigns later, so that one which still has the entry wins.
         self._torn_until_s = -inf
         if may_have_leader and was_torn:
             core.election_deadline_s += self._tuning.torn_write_delay_s
@@ -97,7 +100,10 @@ class Elections:
         return self._core.leader is not None and now_s - self._leader_contact_s < timeout_s
 
     def on_commit(self, stalled_s: float) -> None:
-        """Handle the end of a commit. If it was slow, its duration `stalled_s` counts towards no timeout."""
+        """Handle the end of a store commit. `stalled_s` is its duration if it was slow, and otherwise 0.
+
+        A replica reads no messages while it syncs. All election timers are therefore postponed by the stall.
+        """
         self._is_storing_vote = False
         self._core.election_deadline_s += stalled_s
         self._backoff_until_s += stalled_s
@@ -154,7 +160,7 @@ class Elections:
         forced = core.is_handover_target
         if now_s - self._leader_contact_s > FORGET_LEADER_TIMEOUTS * self._tuning.election_max_s:
             core.leader = None
-        if self._enrollment.is_removed or self._name not in core.voters or not self._trust.may_vote():
+        if self._enrollment.is_removed or self._name not in core.voters or not self._voting.may_vote():
             core.is_handover_target = False
             self._back_off(now_s)
             return False
@@ -164,7 +170,7 @@ class Elections:
             self._votes = set()
             self._vote_round = 0
             self._enrollment.join(None)
-            self._trust.voted()
+            self._voting.voted()
             self.steps["campaigned"] += 1
             return True
         if now_s > self._backoff_until_s:
@@ -198,7 +204,8 @@ class Elections:
         now_s = self._monotonic()
         if message.term != core.current_term or voter not in core.voters or not core.is_candidate:
             return
-        # Ignore a late vote: by now the voter may have lost its disk, and forgotten that vote (`cluster.raft.trust`).
+        # A late vote does not count, because its voter may since have lost its disk and forgotten the vote
+        # (`cluster.raft.voting_eligibility`). All voters are asked again instead.
         if now_s > self._votes_until_s:
             self._pre_votes = None
             self._votes = set()
@@ -208,8 +215,9 @@ class Elections:
                 self.send_vote_request(name, message.term, self._journal.last_index, self._journal.last_term)
         elif message.round == self._vote_round:
             self._votes.add(voter)
-            for name in sorted(self._votes) if core.is_majority({self._name, *self._votes}) else ():
-                core.on_vote(name, message.term)
+            if core.is_majority({self._name, *self._votes}):
+                for name in sorted(self._votes):
+                    core.on_vote(name, message.term)
 
     def on_won(self) -> None:
         """Count a won election."""
@@ -244,7 +252,7 @@ class Elections:
         """Pass a vote request to PySyncObj, unless this replica may not vote or the request would disrupt a leader."""
         core = self._core
         self._requested_round = message.round
-        if not (self._trust.may_vote() and (message.forced or self._accepts_election(self._monotonic()))):
+        if not (self._voting.may_vote() and (message.forced or self._accepts_election(self._monotonic()))):
             return
         if message.term == core.current_term and core.voted_for == candidate:
             self._pre_votes = None
@@ -256,7 +264,7 @@ class Elections:
     def send_vote(self, candidate: str, term: int) -> None:
         """Send the vote that PySyncObj has granted."""
         self._enrollment.join(candidate)
-        self._trust.voted()
+        self._voting.voted()
         self._is_storing_vote = True
         self._host.send(candidate, Vote(term, self._requested_round))
 
@@ -266,5 +274,5 @@ class Elections:
             not self._core.is_leader
             and not self.has_live_leader(now_s)
             and now_s >= self._no_votes_until_s
-            and self._trust.may_vote()
+            and self._voting.may_vote()
         )

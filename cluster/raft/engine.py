@@ -17,7 +17,7 @@ between idle replicas need no transaction. It must then call `next_wakeup` again
 
 `Engine` builds its parts, and routes events to them. For everything else, callers use the part itself:
 
-    trust                  whether this replica's votes and acknowledgements count
+    voting                 whether this replica's votes and acknowledgements count
     enrollment             which cluster this replica belongs to, and whether it was removed
     journal                the stored entries: `first_index`, `last_index`, `durable_index`
     memberships            the voters and learners: `latest` is the membership in effect
@@ -55,8 +55,8 @@ from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.sync_times import SLOW_S
 from trimaran.cluster.raft.timeouts import Timeouts
-from trimaran.cluster.raft.trust import Trust
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.raft.voting_eligibility import VotingEligibility
 from trimaran.storage.base.protocols import Store
 
 
@@ -85,7 +85,8 @@ class Engine:
         members: the configured replicas, as addresses by name or as names. They are the voters until the log or the
             state holds a membership (`cluster.raft.membership`).
         cluster: the cluster ID to use unless the store holds one.
-        is_last_entry: for a copy in a split, recognises the entry after which it stops following.
+        is_last_entry: given only to a replica that copies a shard for a split. It returns True for the payload of the
+            *fence*, the entry after which this replica stops following.
         """
         adopted = store.meta(ADOPTED_META)
         founders = configured(members, adopted.decode() if adopted is not None else cluster)
@@ -102,9 +103,9 @@ class Engine:
 
         store.begin()
         self.journal = Journal(store, tuning.cache_bytes)
-        self.trust = Trust(store, founders.voters.keys() - {name})
+        self.voting = VotingEligibility(store, founders.voters.keys() - {name})
         self.memberships = Memberships(store, self.journal, self.journal.applied_index, founders)
-        self.enrollment = Enrollment(store, host, self.trust, self.memberships, rng)
+        self.enrollment = Enrollment(store, host, self.voting, self.memberships, rng)
         store.commit()
         self.journal.synced()
 
@@ -115,15 +116,15 @@ class Engine:
         self._snapshot_sender = SnapshotSender(store, tuning, host.send, connected=self._connected)
         self.snapshot_receiver = SnapshotReceiver(store, tuning, host.send, self._connected)
         self.elections = Elections(
-            context, self.core, self.journal, self.trust, self.enrollment, self._timeouts, was_torn=store.was_torn
+            context, self.core, self.journal, self.voting, self.enrollment, self._timeouts, was_torn=store.was_torn
         )
         self._replication = Replication(context, self.journal, self._retention)
-        self.leader_role = LeaderRole(context, self.core, self.log, self.trust, self._replication)
+        self.leader_role = LeaderRole(context, self.core, self.log, self.voting, self._replication)
         self.follower_role = FollowerRole(
             context,
             self.core,
             self.log,
-            self.trust,
+            self.voting,
             self.enrollment,
             self.elections,
             self.snapshot_receiver,
@@ -140,7 +141,7 @@ class Engine:
         """
         self._connected.add(node)
         self._conflicting.discard(node)
-        self.trust.connected(node, initialized)
+        self.voting.connected(node, initialized)
         self._replication.connected(node)
         self._snapshot_sender.on_connected()
         self.elections.on_peer_connected()
@@ -148,7 +149,7 @@ class Engine:
     def disconnected(self, node: str) -> None:
         """Handle the loss of the connection to `node`. If it was the leader, an election starts almost immediately."""
         self._connected.discard(node)
-        self.trust.disconnected(node)
+        self.voting.disconnected(node)
         self.snapshot_receiver.disconnected(node)
         self.follower_role.on_disconnected(node)
 
@@ -157,7 +158,7 @@ class Engine:
         if node in self._conflicting or (node not in self._connected and node not in self.memberships.latest.members):
             return
         if self.log.is_fenced and self.log.commit_index == self.journal.last_index:
-            return  # the log is final, and not even a snapshot may replace it
+            return  # a copy whose fence is committed has its final log, which not even a snapshot may replace
         try:
             self._dispatch(node, message)
         except ConflictError as error:
@@ -199,15 +200,17 @@ class Engine:
                 self._host.on_snapshot_rejected()
 
     def receive_now(self, node: str, message: Message) -> bool:
-        """Handle a message between ticks if it changes nothing durable. Return whether it was handled.
+        """Handle a message between ticks if that needs no transaction. Return whether it was handled.
 
-        No transaction is open, so nothing may be written, and a response is sent without waiting for a commit. A
-        heartbeat therefore qualifies only if everything in its response is already durable: the term, whether this
-        replica is trusted, and the end of the log. A follower's response changes only the leader's memory. It
-        qualifies if it can make nothing due except a commit, which `next_wakeup` then reports.
+        Two kinds of message qualify:
 
-        Do not call this while an earlier message is waiting for a tick. A message qualifies only if its sender was
-        already responsive, so that `has_quorum` does not change.
+        * A heartbeat from the leader, if everything that the response reports is already durable: the term, the end of
+          the log, and whether this replica is eligible to vote.
+        * An acknowledgement from a follower, which changes only the leader's memory. The only work that it may cause is
+          a commit, which `next_wakeup` then reports.
+
+        In both cases the sender must have been in contact already, so that `has_quorum` does not change. Do not call
+        this while an earlier message is waiting for a tick.
         """
         match message:
             case AppendEntries():
@@ -268,7 +271,10 @@ class Engine:
             self.core.advance()
 
     def synced(self, commit_s: float = 0.0) -> None:
-        """Count a commit that took `commit_s` as durable. Raises `SnapshotInstalledError` after an install."""
+        """Count all writes as durable, because the store has committed them. That commit took `commit_s`.
+
+        Raises `SnapshotInstalledError` if a snapshot has now replaced the store's state.
+        """
         journal = self.journal
         now_s = self._monotonic()
         has_entries = journal.last_index != journal.durable_index

@@ -6,7 +6,7 @@ import random
 
 from trimaran.cluster.raft.host import Host
 from trimaran.cluster.raft.membership import Memberships
-from trimaran.cluster.raft.trust import Trust
+from trimaran.cluster.raft.voting_eligibility import VotingEligibility
 from trimaran.storage.base.protocols import Store
 
 ADOPTED_META = "cluster"
@@ -26,11 +26,13 @@ def stored_data_id(store: Store) -> str:
 class Enrollment:
     """Reads and updates the identity that is kept in the store's meta values."""
 
-    def __init__(self, store: Store, host: Host, trust: Trust, memberships: Memberships, rng: random.Random) -> None:
+    def __init__(
+        self, store: Store, host: Host, voting: VotingEligibility, memberships: Memberships, rng: random.Random
+    ) -> None:
         """Load the identity, and give a new store its ID. Requires an open transaction."""
         self._store = store
         self._host = host
-        self._trust = trust
+        self._voting = voting
         self._memberships = memberships
         self.data_id = (store.meta(_DATA_META) or rng.getrandbits(64).to_bytes(8)).hex()
         store.set_meta(_DATA_META, bytes.fromhex(self.data_id))
@@ -42,7 +44,7 @@ class Enrollment:
     @property
     def is_blank(self) -> bool:
         """Whether this replica has no entries, has never voted, and belongs to no cluster yet."""
-        return not (self._trust.is_trusted or self._has_adopted or self._store.last_index > 1)
+        return not (self._voting.is_eligible or self._has_adopted or self._store.last_index > 1)
 
     def join(self, node: str | None) -> None:
         """Adopt a cluster ID if this replica is blank. Requires an open transaction in that case.
@@ -56,7 +58,8 @@ class Enrollment:
 
     def mark_removed(self) -> None:
         """Record that this replica was removed. May be called outside a transaction."""
-        self.is_removed = self.is_dirty = True
+        self.is_removed = True
+        self.is_dirty = True
 
     def flush(self) -> None:
         """Write a pending removal into the open transaction."""

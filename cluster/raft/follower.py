@@ -20,7 +20,7 @@ from trimaran.cluster.raft.messages import (
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.retention import Retention
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
-from trimaran.cluster.raft.trust import Trust
+from trimaran.cluster.raft.voting_eligibility import VotingEligibility
 from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
 
 
@@ -32,7 +32,7 @@ class FollowerRole:
         context: Context,
         core: RaftCore,
         log: Log,
-        trust: Trust,
+        voting: VotingEligibility,
         enrollment: Enrollment,
         elections: Elections,
         snapshots: SnapshotReceiver,
@@ -44,7 +44,7 @@ class FollowerRole:
         self._core = core
         self._log = log
         self._journal = log.journal
-        self._trust = trust
+        self._voting = voting
         self._enrollment = enrollment
         self._elections = elections
         self._snapshots = snapshots
@@ -64,7 +64,11 @@ class FollowerRole:
     # --- messages that need less than a full tick ---------------------------------------------------------------------
 
     def is_plain_heartbeat(self, node: str, message: AppendEntries) -> bool:
-        """Return whether `message` is from the live leader, completes no entry, and matches a fully durable log."""
+        """Return whether `message` can be handled without writing anything.
+
+        It must come from the live leader, contain no complete entry, and refer to the end of this replica's log. That
+        log must be fully durable.
+        """
         journal = self._journal
         return (
             self._core.leader == node
@@ -99,7 +103,7 @@ class FollowerRole:
         if message.prev_fingerprint and not lacks_prev:
             self._journal.check_same(prev_index, message.prev_fingerprint)
         self._follow(node, message.term)
-        self._host.on_leader_time(message.clock_ms, message.resumption)
+        self._host.on_leader_time(message.clock_ms, message.epoch)
         self._retention.catching_up = message.catching_up
         if lacks_prev:
             self._respond(node, message, ok=False)
@@ -141,7 +145,7 @@ class FollowerRole:
             if index > journal.last_index and not log.is_fenced:
                 if log.append(index, term, payload):
                     self._core.reload_voters()
-                self._trust.appended()
+                self._voting.appended()
             index += 1
 
     def _truncate(self, index: int) -> None:
@@ -152,22 +156,22 @@ class FollowerRole:
         host = self._host
         clock_ms = host.cluster_time_ms()
         response = AppendResponse(
-            self._core.current_term,
-            ok,
-            message.prev_index,
-            match_index,
-            self._log.commit_index + 1,
-            message.echo,
-            host.wall_ms(),
-            host.has_space(),
-            self._trust.is_trusted,
-            clock_ms,
-            part_end,
-            0 if clock_ms else host.estimate_time_ms(),
-            self._syncs.last_us,
-            self._syncs.slow_s > 0,
-            None if message.clock_ms else host.resumption(),
-            self._log.has_backlog,
+            term=self._core.current_term,
+            ok=ok,
+            prev_index=message.prev_index,
+            match_index=match_index,
+            next_index=self._log.commit_index + 1,
+            echo=message.echo,
+            wall_ms=host.wall_ms(),
+            has_space=host.has_space(),
+            is_eligible=self._voting.is_eligible,
+            clock_ms=clock_ms,
+            part_end=part_end,
+            estimate_ms=0 if clock_ms else host.estimate_time_ms(),
+            commit_us=self._syncs.last_us,
+            is_slow=self._syncs.slow_s > 0,
+            epoch=None if message.clock_ms else host.clock_epoch(),
+            has_backlog=self._log.has_backlog,
         )
         host.send(node, response)
 
@@ -183,25 +187,25 @@ class FollowerRole:
         next_index = self._log.commit_index + 1
         self._host.send(node, SnapshotProgress(message.term, next_index, snapshots.percent, snapshots.resume_after))
 
-    # --- recovery from data loss (`cluster.raft.trust`) ---------------------------------------------------------------
+    # --- recovery from data loss (`cluster.raft.voting_eligibility`) --------------------------------------------------
 
     def on_ack_reminder(self, node: str, message: AckReminder) -> None:
         """Mark this replica as lost if it lacks an entry that it acknowledged.
 
         Only the leader of a later term could have legitimately truncated that entry.
         """
-        if message.term < self._core.current_term or not self._trust.is_trusted:
+        if message.term < self._core.current_term or not self._voting.is_eligible:
             return
         index = message.index
         term = message.index_term
         if index > self._journal.last_index or (term is not None and self._log.lacks(index, term)):
             self._follow(node, message.term)
-            self._trust.lost()
+            self._voting.lost()
 
     def on_admit(self, node: str, message: Admit) -> None:
-        """Become trusted, if the admission is from the current leader."""
-        if message.term == self._core.current_term and self._core.leader == node and not self._trust.is_trusted:
-            self._trust.admitted()
+        """Become eligible, if the admission is from the current leader."""
+        if message.term == self._core.current_term and self._core.leader == node and not self._voting.is_eligible:
+            self._voting.admitted()
             self._elections.on_admitted(node)
 
     # --- tracking the leader ------------------------------------------------------------------------------------------

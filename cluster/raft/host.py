@@ -8,7 +8,7 @@ from typing import Protocol
 
 import msgspec
 
-from trimaran.cluster.raft.clock import Resumption
+from trimaran.cluster.raft.clock import ClockEpoch
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AppendResponse, Message
 from trimaran.cluster.raft.sync_times import SyncTimes
@@ -31,12 +31,12 @@ class Host(Protocol):
         """Return the cluster time, or 0 if it is unknown. Every `AppendEntries` and `AppendResponse` carries it."""
 
     def estimate_time_ms(self) -> int:
-        """Return an estimate of the cluster time, which a follower reports while that is unknown."""
+        """Return an estimate of the cluster time. A follower reports it as long as it does not know the real one."""
 
-    def resumption(self) -> Resumption | None:
-        """Return the resumption that the cluster time, or the estimate of it, goes back to."""
+    def clock_epoch(self) -> ClockEpoch | None:
+        """Return the latest epoch of cluster time that this replica knows (`cluster.raft.clock`)."""
 
-    def on_leader_time(self, clock_ms: int, resumption: Resumption | None) -> None:
+    def on_leader_time(self, clock_ms: int, epoch: ClockEpoch | None) -> None:
         """Handle the cluster time that the leader sent with an `AppendEntries`."""
 
     def wall_ms(self) -> int:
@@ -78,7 +78,7 @@ class HostStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """The surroundings that all parts of one engine share."""
+    """The dependencies that all parts of one engine share."""
 
     name: str
     """The name of this replica."""

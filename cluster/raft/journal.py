@@ -104,13 +104,16 @@ class Journal:
         """Return the term, size and checksum of an entry, or nothing if it is compacted, missing or damaged."""
         if self.first_index <= index <= self.last_index:
             with suppress(DamageError):
-                return found if any(found := self._store.fingerprint(index)) else b""
+                fingerprint = self._store.fingerprint(index)
+                if any(fingerprint):  # all zeros means that the store does not know it
+                    return fingerprint
         return b""
 
     def check_same(self, index: int, fingerprint: bytes) -> None:
         """Raise `ConflictError` if the leader's entry differs from one here that has the same term.
 
-        A term has two leaders if a disk that returned to an earlier moment has forgotten its vote.
+        Raft rules that out, because a term has only one leader. It can still happen if a disk was rolled back, for
+        example to a snapshot of its virtual machine, and its replica has voted a second time in the same term.
         """
         if fingerprint and self.fingerprint(index) not in (b"", fingerprint):
             raise ConflictError(f"entry {index} has the same term here and at the leader, but other contents")
@@ -149,8 +152,9 @@ class Journal:
             self._store.keep_from(index)
 
     def clock_ms(self) -> int:
-        """Return the cluster time of the last operation in the log, or 0 if it is applied: the state then has that
-        time.
+        """Return the cluster time of the last unapplied operation in the log, or 0 if all are applied.
+
+        In the second case, the caller finds the time of the last operation in the state.
         """
         for index in range(self.last_index, self.applied_index, -1):
             payload = self.entry(index).payload
@@ -172,7 +176,7 @@ class Journal:
         self._store.set_meta("hard", _TERM.pack(term) + (voted_for or "").encode())
 
     def index_keys(self) -> bool:
-        """Index some more of the store's keys. Return whether the index is complete."""
+        """Continue building the store's index of idempotency keys and dedup ids. Return whether it is complete."""
         return self._store.index_keys()
 
     def set_applied(self, index: int, term: int) -> None:

@@ -26,7 +26,7 @@ from trimaran.cluster.raft.progress import Progress
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.replication import Replication
 from trimaran.cluster.raft.sync_times import HANDOVER_BACKOFF_S, SLOW_S, SLOWER_FACTOR, Allowance
-from trimaran.cluster.raft.trust import Trust
+from trimaran.cluster.raft.voting_eligibility import VotingEligibility
 
 
 class NotLeaderError(Exception):
@@ -36,7 +36,9 @@ class NotLeaderError(Exception):
 class LeaderRole:
     """Does the leader's work, and implements `LeaderHooks`. It has no followers while this replica is not leading."""
 
-    def __init__(self, context: Context, core: RaftCore, log: Log, trust: Trust, replication: Replication) -> None:
+    def __init__(
+        self, context: Context, core: RaftCore, log: Log, voting: VotingEligibility, replication: Replication
+    ) -> None:
         self._name = context.name
         self._host = context.host
         self._connected = context.connected
@@ -46,7 +48,7 @@ class LeaderRole:
         self._log = log
         self._journal = log.journal
         self._memberships = log.memberships
-        self._trust = trust
+        self._voting = voting
         self._replication = replication
         self.handover = Handover()
         self.handovers: Counter[Cause] = Counter()
@@ -56,7 +58,7 @@ class LeaderRole:
         self.full_replicas: frozenset[str] = frozenset()
         """From the latest `HostStatus`: replicas that become the leader only if no other replica can."""
         self.allowance = Allowance(self._tuning.election_min_s / 2)
-        """For the slow commits of this replica and of its followers."""
+        """Time added to the timeouts for followers, after slow commits of this replica or of a follower."""
         self._syncs = context.syncs
         self._next_slow_handover_s = -inf
         self._quorum_echo_s = -inf
@@ -66,7 +68,7 @@ class LeaderRole:
         """Start replicating to the other members."""
         self._replication.start(self._core.current_term, self._memberships.latest.members.keys() - {self._name})
         self._update_quorum_echo()
-        self._trust.appended()
+        self._voting.appended()
 
     def on_step_down(self) -> None:
         """Stop replicating, and cancel any handover."""
@@ -146,7 +148,7 @@ class LeaderRole:
             self._core.last_response_s[name] += by_s
 
     def observe_commit(self, commit_s: float) -> None:
-        """Make allowance for a slow commit of any replica, also in the timeouts that are already running."""
+        """Lengthen the timeouts for followers, including the running ones, after a slow commit of any replica."""
         before_s = self.allowance.seconds
         self.allowance.observe(commit_s, self._monotonic())
         self.extend_timeouts(max(0.0, self.allowance.seconds - before_s))
@@ -154,7 +156,7 @@ class LeaderRole:
     # --- responses from followers -------------------------------------------------------------------------------------
 
     def on_append_response(self, node: str, message: AppendResponse) -> None:
-        """Update the follower's progress. Only responses of trusted voters count towards a quorum."""
+        """Update the follower's progress. Only responses of eligible voters count towards a quorum."""
         core = self._core
         if message.term > core.current_term:
             core.enter_term(message.term)
@@ -176,7 +178,7 @@ class LeaderRole:
             follower.accepted(message.match_index, message.part_end, now_s)
         else:
             follower.rejected(message.prev_index, self._replication.next_probe(node, message))
-        if message.trusted:
+        if message.is_eligible:
             follower.echo_s = max(follower.echo_s, message.echo)
             if message.echo > self._quorum_echo_s:
                 self._update_quorum_echo()
@@ -187,13 +189,17 @@ class LeaderRole:
             follower.is_caught_up = False
             self._admit_when_safe(node, follower)
         if node in core.match_index:
-            core.match_index[node] = max(core.match_index[node], message.match_index) if message.trusted else 0
-            if message.trusted:
+            core.match_index[node] = max(core.match_index[node], message.match_index) if message.is_eligible else 0
+            if message.is_eligible:
                 core.last_response_s[node] = now_s + self.allowance.seconds
         self._host.on_follower_status(node, message)
 
     def is_plain_ack(self, node: str, message: AppendResponse) -> bool:
-        """Return whether `message` is an ack from a responsive, trusted voter for which no entry is due."""
+        """Return whether `message` only advances a follower's match index, and so needs no tick.
+
+        It must be a successful acknowledgement from an eligible voter that was already in contact, and no entry may be
+        waiting to be sent to that voter.
+        """
         core = self._core
         follower = self._replication.followers.get(node)
         return (
@@ -201,7 +207,7 @@ class LeaderRole:
             and node in core.voters
             and message.term == core.current_term
             and message.ok
-            and message.trusted
+            and message.is_eligible
             and message.match_index <= self._journal.last_index
             and (follower.next_index > self._journal.last_index or follower.is_deferred)
             and self.may_propose
@@ -210,7 +216,7 @@ class LeaderRole:
         )
 
     def on_snapshot_progress(self, node: str, message: SnapshotProgress) -> None:
-        """Pass a progress report of the current term on to the replication."""
+        """Record a follower's progress with its snapshot, if the report is from the current term."""
         if message.term == self._core.current_term and self._core.is_leader:
             self._replication.on_snapshot_progress(node, message)
 
@@ -227,7 +233,7 @@ class LeaderRole:
         return follower.snapshot_percent if follower is not None else None
 
     def _admit_when_safe(self, node: str, follower: Progress) -> None:
-        """Admit an untrusted follower once conditions (1) and (2) of `cluster.raft.trust` hold."""
+        """Admit an ineligible follower once conditions (1) and (2) of `cluster.raft.voting_eligibility` hold."""
         if follower.admit_index is None:
             follower.admit_index = self._journal.last_index
             follower.admit_after_s = self._monotonic() + self._tuning.candidacy_s
@@ -270,13 +276,13 @@ class LeaderRole:
 
     @property
     def healthy_members(self) -> set[str]:
-        """The leader itself, and the trusted followers that are connected and have responded recently."""
+        """The leader itself, and the eligible followers that are connected and have responded recently."""
         since_s = self._monotonic() - self._tuning.election_min_s - self.allowance.seconds
         followers = self._replication.followers
         return {self._name} | {name for name in self._connected & followers.keys() if followers[name].echo_s > since_s}
 
     def promote_learner(self) -> None:
-        """Promote one trusted learner that has caught up, unless it is only copying this shard for a split."""
+        """Promote one learner that has caught up to voter. A learner that only copies this shard for a split stays."""
         membership = self._memberships.latest
         if not (membership.learners and len(membership.voters) < VOTERS_MAX and self.may_change):
             return
@@ -295,7 +301,7 @@ class LeaderRole:
         for name in core.match_index.keys() - core.voters:
             del core.match_index[name]
         for name in replication.followers.keys() & core.voters:
-            # A learner is promoted only while it is trusted, so its earlier acknowledgements may count.
+            # A learner is promoted only while it is eligible, so its earlier acknowledgements may count.
             core.match_index.setdefault(name, replication.followers[name].match_index)
             core.last_response_s.setdefault(name, self._monotonic())
         self._update_quorum_echo()
@@ -308,21 +314,23 @@ class LeaderRole:
         Proposals are refused meanwhile. After `Tuning.handover_timeout_s` without success, this replica keeps leading.
         The call does nothing if this replica is not the leader, is already handing over, or is the only voter.
         """
-        if cause == "balance":
-            # Do not hand over to a silent target. The controller may not know yet that it is lost, and the attempt
-            # would only delay requests.
-            target = self._replication.followers.get(to or "")
-            if target is None or target.echo_s < self._monotonic() - self._tuning.election_min_s / 2:
-                return
-            # Requests would wait until the target has applied its backlog.
-            if target.has_backlog:
-                return
-            # A target with a slow disk would hand the leadership straight back.
-            if target.is_slow and not self._syncs.slow_s:
-                return
+        if cause == "balance" and not self._is_good_balance_target(to):
+            return
         if self.may_propose and self._core.voters != {self._name}:
             self.handover.start(to, self._monotonic() + self._tuning.handover_timeout_s + self.allowance.seconds)
             self.handovers[cause] += 1
+
+    def _is_good_balance_target(self, name: str | None) -> bool:
+        """Return whether handing over to `name`, only to even out the leaders among the nodes, would do no harm."""
+        target = self._replication.followers.get(name or "")
+        # The shard controller, which asks for this handover, may not know yet that the target has failed.
+        if target is None or target.echo_s < self._monotonic() - self._tuning.election_min_s / 2:
+            return False
+        # Requests would wait until the target has applied its backlog.
+        if target.has_backlog:
+            return False
+        # A target with a slow disk would hand the leadership straight back, unless this replica's disk is slow too.
+        return not target.is_slow or self._syncs.slow_s > 0
 
     def hand_over_if_slow(self) -> None:
         """Hand over to the fastest follower if this replica's disk is much slower. Every commit waits for that disk."""
@@ -342,7 +350,7 @@ class LeaderRole:
 
     @property
     def handover_candidates(self) -> dict[str, int]:
-        """The match index of each eligible follower that is caught up, and so could take over immediately."""
+        """The match index of each follower that may become leader and is caught up, and so could take over at once."""
         now_s = self._monotonic()
         lag_s = self._tuning.election_min_s
         followers = self._replication.followers
@@ -356,10 +364,10 @@ class LeaderRole:
             return
         last_index = self._journal.last_index
         now_s = self._monotonic()
-        eligible = self._possible_successors()
+        successors = self._possible_successors()
         followers = self._replication.followers
-        without_backlog = {name: index for name, index in eligible.items() if not followers[name].has_backlog}
-        target = self.handover.choose_target(without_backlog or eligible, last_index, now_s, self.full_replicas)
+        without_backlog = {name: index for name, index in successors.items() if not followers[name].has_backlog}
+        target = self.handover.choose_target(without_backlog or successors, last_index, now_s, self.full_replicas)
         if target is not None:
             self._host.send(target, TimeoutNow(self._core.current_term))
 

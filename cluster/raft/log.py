@@ -28,7 +28,11 @@ class Log:
         memberships: Memberships,
         is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
-        """`is_last_entry(payload)` recognises the fence that ends this log (`cluster.replica.shards.founding`)."""
+        """Start from the indexes in the journal.
+
+        A replica that copies a shard for a split gets `is_last_entry`. It returns True for the payload of the *fence*,
+        the entry that ends the copy's log (`cluster.replica.shards.founding`).
+        """
         self._host = context.host
         self._monotonic = context.monotonic
         self._tuning = context.tuning
@@ -39,18 +43,20 @@ class Log:
         self.applied_index = journal.applied_index
         """Index of the last applied entry."""
         self.is_indexing = not journal.index_keys()
-        """Whether the store is still indexing its keys. Meanwhile entries are appended and committed, not applied."""
+        """Whether the store is still building its in-memory index of idempotency keys and dedup ids, as it does after
+        opening. Until it has finished, entries are appended and committed, but not applied.
+        """
         self._end_samples = deque([(self._monotonic(), journal.first_index)])
         """Samples of (time, next index to append) that cover the last `Tuning.log_retention_s`."""
         self._is_last_entry = is_last_entry
         self.is_fenced = False
-        """Whether no further entry may be appended, unless the last one is truncated."""
+        """Whether the log ends with the fence of a split. No further entry is appended unless that one is truncated."""
         if is_last_entry is not None and (last := journal.last_entry()) is not None:
             self.is_fenced = is_last_entry(last.payload)
 
     @property
     def has_backlog(self) -> bool:
-        """Whether it will take some time until all committed entries are applied."""
+        """Whether this replica has so much left to apply that it would keep clients waiting if it became the leader."""
         return self.is_indexing or self.commit_index - self.applied_index > BACKLOG_ENTRIES
 
     @property

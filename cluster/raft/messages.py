@@ -15,7 +15,7 @@ from typing import ClassVar
 
 import msgspec
 
-from trimaran.cluster.raft.clock import Resumption
+from trimaran.cluster.raft.clock import ClockEpoch
 from trimaran.cluster.raft.membership import Membership
 from trimaran.storage.base.protocols import DamagedEntry, Patch
 
@@ -41,59 +41,71 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     also serves as a heartbeat.
 
     This message is urgent because the leader counts its own copy of an entry only once that is durable, and its term
-    was durable before it was elected. `prev_index` 0 precedes all entries and always matches. `clock_ms` is the
-    leader's cluster time (0 if unknown). `echo` is its monotonic time in seconds, which the response returns.
-    While the leader looks for the index at which the logs match, `prev_fingerprint` is that of its entry `prev_index`.
-    `resumption` belongs to `clock_ms`, and is None from releases up to 0.4.0. `catching_up` has the first index that
-    each lagging member needs (`cluster.raft.retention`), and is empty from releases up to 0.5.0.
+    was durable before it was elected.
     """
 
     urgent: ClassVar[bool] = True
     term: int
     prev_index: int
+    """Index of the entry before `entries`. Index 0 precedes all entries, and always matches."""
     prev_term: int
     entries: list[tuple[int, bytes]]
+    """The term and the payload of each entry."""
     commit_index: int
     clock_ms: int
+    """The leader's cluster time, or 0 if it does not know that yet."""
     echo: float
+    """The leader's monotonic time in seconds. The response returns it, which shows how recent the response is."""
     part: EntryPart | None = None
     prev_fingerprint: bytes = b""
-    resumption: Resumption | None = None
+    """The fingerprint of the leader's entry `prev_index`. It is sent only while the leader searches for the index at
+    which the two logs match.
+    """
+    epoch: ClockEpoch | None = None
+    """The epoch in which `clock_ms` is counted. Releases up to 0.4.0 do not send it."""
     catching_up: dict[str, int] = {}
+    """For each member that is catching up, the first log index that it needs (`cluster.raft.retention`). Releases up to
+    0.5.0 do not send it.
+    """
 
 
 class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """The response to the `AppendEntries` with the same `prev_index` and `echo`.
-
-    ok: if true, the entries up to `match_index` are durable here and match the leader's. If false, the consistency
-        check failed, and the leader may retry from `next_index`.
-    trusted: whether this response may count towards a majority (`cluster.raft.trust`).
-    has_space: whether this replica's disk has enough free space.
-    wall_ms, clock_ms: this replica's wall clock, and its cluster time (0 if unknown).
-    part_end: bytes received of the entry after `match_index`, if the request carried a part of it.
-    estimate_ms: while it has no cluster time, its estimate of that (`cluster.raft.clock`).
-    commit_us, is_slow: how long its last commit took, or 0, and whether its disk is slow (`cluster.raft.sync_times`).
-    resumption: while the leader has no cluster time, the latest that this replica knows; None up to release 0.4.0.
-    has_backlog: whether it would keep clients waiting if it led now (`Log.has_backlog`); False up to release 0.5.0.
-    """
+    """A follower's response to the `AppendEntries` with the same `prev_index` and `echo`."""
 
     urgent: ClassVar[bool] = False
     term: int
     ok: bool
+    """True if the entries up to `match_index` are durable at the follower, and match the leader's. False if the
+    consistency check failed. The leader may then retry from `next_index`.
+    """
     prev_index: int
     match_index: int
     next_index: int
     echo: float
     wall_ms: int
+    """The follower's wall clock."""
     has_space: bool
-    trusted: bool
+    """Whether the follower's disk has enough free space."""
+    is_eligible: bool
+    """Whether this response may count towards a majority (`cluster.raft.voting_eligibility`)."""
     clock_ms: int = 0
+    """The follower's cluster time, or 0 if it does not know that."""
     part_end: int = 0
+    """If the request carried a part of a large entry: how many bytes of that entry the follower now has."""
     estimate_ms: int = 0
+    """If the follower does not know the cluster time: its estimate of that time (`cluster.raft.clock`)."""
     commit_us: int = 0
+    """How long the follower's last store commit took, or 0 if it has made none (`cluster.raft.sync_times`)."""
     is_slow: bool = False
-    resumption: Resumption | None = None
+    """Whether the follower's disk has been slow for several commits in a row."""
+    epoch: ClockEpoch | None = None
+    """The latest clock epoch that the follower knows. It is sent only to a leader that does not know the cluster time
+    yet, and never by releases up to 0.4.0.
+    """
     has_backlog: bool = False
+    """Whether the follower has so much left to apply that it would keep clients waiting if it became the leader.
+    Releases up to 0.5.0 do not send it.
+    """
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
@@ -130,7 +142,10 @@ class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=5):
 
 
 class Vote(msgspec.Struct, array_like=True, frozen=True, tag=6):
-    """Grants the sender's vote in `term`, for the `RequestVote` with the same `round`. See `AppendResponse` too."""
+    """Grants the sender's vote in `term`, for the `RequestVote` with the same `round`.
+
+    `commit_us` is the duration of the voter's last store commit. The winner allows for it in its timeouts.
+    """
 
     urgent: ClassVar[bool] = False
     term: int
@@ -146,7 +161,10 @@ class TimeoutNow(msgspec.Struct, array_like=True, frozen=True, tag=7):
 
 
 class Admit(msgspec.Struct, array_like=True, frozen=True, tag=8):
-    """Makes the receiver trusted, because it again holds all that it may have lost (`cluster.raft.trust`)."""
+    """Makes the receiver eligible to vote, because it again holds every entry that it may have lost.
+
+    See `cluster.raft.voting_eligibility`.
+    """
 
     urgent: ClassVar[bool] = True
     term: int
@@ -155,8 +173,8 @@ class Admit(msgspec.Struct, array_like=True, frozen=True, tag=8):
 class AckReminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
     """The leader's first message on a new connection: the last entry that the follower acknowledged in this term.
 
-    A follower that lacks this entry has lost data (`cluster.raft.trust`). `index_term` is None if the leader has
-    compacted the entry.
+    A follower that lacks this entry has lost data (`cluster.raft.voting_eligibility`). `index_term` is None if the
+    leader has compacted the entry.
     """
 
     urgent: ClassVar[bool] = True
@@ -169,7 +187,8 @@ class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Tells a follower that the entries it needs have been compacted. Response: `SnapshotProgress`.
 
     `sources` lists the replicas that can send a snapshot, in order of preference. The indexes are the leader's.
-    `cause` is set if the leader released those entries while the follower was already catching up, and says why.
+    If the follower was already catching up when the leader compacted those entries, `cause` says why the leader could
+    not retain them. Otherwise it is empty.
     """
 
     urgent: ClassVar[bool] = True
@@ -286,7 +305,7 @@ class ResetRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
 
 
 class ResetApproved(msgspec.Struct, array_like=True, frozen=True, tag=22):
-    """Approves a `ResetRequest`. The sender is healthy and trusted, and durably holds the requested entries.
+    """Approves a `ResetRequest`. The sender is healthy and eligible, and durably holds the requested entries.
 
     `membership` is the sender's applied membership. A replica that cannot read its store may know only an outdated one.
     """

@@ -44,12 +44,12 @@ class Progress:
     is_deferred: bool = False
     """Whether entries are being held back for a batch, although the window allows them."""
     echo_s: float = -inf
-    """Send time, on the leader's clock, of the latest message that it responded to. -inf while it is untrusted."""
+    """Send time, on the leader's clock, of the latest message that it responded to. -inf while it is ineligible."""
     admit_index: int | None = None
-    """For an untrusted follower: the index that it must hold, and the others must commit, before it is admitted."""
+    """For an ineligible follower: the index that it must hold, and the others must commit, before it is admitted."""
     admit_after_s: float = inf
     is_caught_up: bool = False
-    """Whether the follower is trusted and caught up. A learner is promoted to voter once this holds."""
+    """Whether the follower is eligible and caught up. A learner is promoted to voter once this holds."""
     window: Window = field(default_factory=Window)
     split_entry: LogEntry | None = None
     """The entry at `next_index`, if it is being sent in parts."""
@@ -60,9 +60,9 @@ class Progress:
     resume_after: int = 0
     """Index after which the follower will need the log once its snapshot is installed. 0 if not known yet."""
     snapshot_cause: str = ""
-    """Why the leader released the log while the follower was catching up. Empty once it has caught up."""
+    """Why the leader stopped retaining the entries that this follower needed to catch up. Empty if it did not."""
     has_backlog: bool = False
-    """Whether the follower holds entries that will take it some time to apply, as in its latest `AppendResponse`."""
+    """Whether the follower last reported that it has much left to apply (`Log.has_backlog`)."""
     last_ack_s: float = -inf
     """Time at which the follower last acknowledged a message in flight."""
     commit_us: int = 0
@@ -136,11 +136,11 @@ class Progress:
                 self.part_end = 0
 
     def update_caught_up(self, last_index: int, now_s: float, timeout_s: float) -> None:
-        """Update `is_caught_up` after a trusted response. `last_index` is the leader's.
+        """Update `is_caught_up` after an eligible response. `last_index` is the leader's.
 
         Catching up is measured in rounds (Ongaro's thesis, section 4.2.1). A round ends when the follower holds all
         that the leader had at its start. The follower is caught up if the round took less than `timeout_s`, or if it
-        holds the whole log. It must also have applied nearly all of it, or it could not take over.
+        holds the whole log. A follower that has much left to apply is not caught up, because it could not take over.
         """
         goal_index, since_s = self._catch_up_round
         if self.has_backlog:

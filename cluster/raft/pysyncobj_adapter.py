@@ -269,7 +269,8 @@ class RaftCore(_SyncObjBase):
 
     def attach(self, elections: ElectionHooks, leader: LeaderHooks) -> None:
         """Register the hooks. This is a separate step because they are built on top of this object."""
-        self._elections = self._transport.elections = elections
+        self._elections = elections
+        self._transport.elections = elections
         self._leader_role = leader
 
     def _config(self) -> SyncObjConf:

@@ -72,8 +72,9 @@ class Replication:
     def next_probe(self, node: str, rejection: AppendResponse) -> int:
         """Return the index from which to probe a follower after a rejection.
 
-        The follower names the entry after its commit index, but may hold more. If the log was retained for it, that
-        part of the log is tried first.
+        A rejection suggests the entry after the follower's commit index. A restarted follower may hold many more
+        entries than it knows to be committed, and the suggested one may be compacted here. So if the log was retained
+        for this follower from a later index, that index is tried first, which can save a snapshot.
         """
         retained_index = self._retention.catching_up.get(node, 0)
         if rejection.next_index < retained_index <= rejection.prev_index:
@@ -201,7 +202,7 @@ class Replication:
         follower.heartbeat_due = False
         prev_term = self._journal.term(prev_index)
         clock_ms = self._host.cluster_time_ms()
-        resumption = self._host.resumption()
+        epoch = self._host.clock_epoch()
         fingerprint = self._journal.fingerprint(prev_index) if follower.probing else b""
         message = AppendEntries(
             self._term,
@@ -213,7 +214,7 @@ class Replication:
             now_s,
             part,
             fingerprint,
-            resumption,
+            epoch,
             self._retention.catching_up,
         )
         self._host.send(name, message)

@@ -25,13 +25,13 @@ from trimaran.storage.log.format import PAGE_BYTES
 LOW_ON_SPACE = "the leader's disk was nearly full while this replica was disconnected. Free up space on the leader"
 
 _SAMPLES = 16
-"""Number of steps in which the retained part of the log is measured."""
+"""Number of samples of the log's size per size limit. The limit is thus enforced in steps of a sixteenth."""
 
 _log = structlog.get_logger()
 
 
 class SizeLimit:
-    """Limits how far back the log is retained, by the bytes that were appended since."""
+    """Finds the oldest entry that may be retained, if the entries from it to the end of the log must fit a size."""
 
     def __init__(self, limit_bytes: int, entry_overhead_bytes: int) -> None:
         """`entry_overhead_bytes` is added to the payload of each entry."""
@@ -41,7 +41,10 @@ class SizeLimit:
         """Samples of (index, size of the log before that index), oldest first."""
 
     def oldest_index(self, last_index: int, appended_bytes: int) -> int:
-        """Return the oldest index within the limit. Entries from before the first call do not count towards it."""
+        """Return the oldest index within the limit. Call this regularly, because each call samples the log's size.
+
+        `appended_bytes` is the total payload appended so far. Entries from before the first call count as empty.
+        """
         samples = self._samples
         size = appended_bytes + self._entry_overhead_bytes * last_index
         if not samples:
@@ -71,21 +74,22 @@ class Retention:
             "until it is ready, or give it a faster disk or network"
         )
         self.catching_up: dict[str, int] = {}
-        """The first index that each member needs while it catches up. A follower has its leader's record.
+        """For each member that is catching up, the first index that it needs. A follower copies this from its leader.
 
-        Messages refer to this dictionary, so it is replaced and never changed.
+        Queued messages refer to this dictionary, so it is replaced instead of changed.
         """
 
-    def floor(self, followers: Mapping[str, Progress], others: Iterable[int], *, is_low_on_space: bool) -> int:
+    def floor(self, followers: Mapping[str, Progress], snapshot_floors: Iterable[int], *, is_low_on_space: bool) -> int:
         """Return the first index to retain.
 
-        `followers` is empty unless this replica leads. `others` are the indexes that its snapshot transfers need.
+        `followers` is empty unless this replica leads. `snapshot_floors` has, for each snapshot that this replica is
+        sending, the first index that its receiver will need afterwards.
         """
         journal = self._journal
         oldest_index = self._limit.oldest_index(journal.last_index, journal.appended_bytes)
         if followers:
             self._update(followers, oldest_index, is_low_on_space=is_low_on_space)
-        floors = [journal.last_index + 1, *others]
+        floors = [journal.last_index + 1, *snapshot_floors]
         for name in self._connected & followers.keys():
             follower = followers[name]
             if follower.next_index >= journal.first_index:
@@ -96,7 +100,7 @@ class Retention:
         return max(min(floors), oldest_index)
 
     def _update(self, followers: Mapping[str, Progress], oldest_index: int, *, is_low_on_space: bool) -> None:
-        """On the leader, record what each follower needs, and give up on those that exceed a limit."""
+        """On the leader, record the first index that each lagging follower needs, within the limits on disk space."""
         catching_up = {}
         for name, follower in followers.items():
             if follower.is_caught_up:
@@ -106,25 +110,25 @@ class Retention:
             if index is None:
                 continue
             if index < oldest_index:
-                _give_up(name, follower, self._too_far_behind)
+                _stop_retaining(name, follower, self._too_far_behind)
             elif is_low_on_space and name not in self._connected:
-                _give_up(name, follower, LOW_ON_SPACE)
+                _stop_retaining(name, follower, LOW_ON_SPACE)
             else:
                 catching_up[name] = index
         self.catching_up = catching_up
 
     def _needed_index(self, name: str, follower: Progress) -> int | None:
-        """Return the first index that a follower needs, or None if no entry of today's log is of use to it."""
+        """Return the first index that a follower needs, or None if that is unknown and nothing is retained for it."""
         if name in self._connected:
             if follower.is_fetching_snapshot:
-                # While it still fetches bodies, it has not chosen a snapshot yet.
+                # A transfer begins with the message bodies. The index of the snapshot is known only after those.
                 return follower.resume_after + 1 if follower.resume_after else None
             if follower.match_index:
                 return follower.match_index + 1
         return self.catching_up.get(name)
 
 
-def _give_up(name: str, follower: Progress, cause: str) -> None:
+def _stop_retaining(name: str, follower: Progress, cause: str) -> None:
     if cause != follower.snapshot_cause:
         _log.warning("releasing the log that a replica needs to catch up", peer=name, cause=cause)
     follower.snapshot_cause = cause

@@ -425,7 +425,9 @@ class SnapshotReceiver:
     def _restart(self) -> None:
         """Return to the start of the phase BODIES. Batches that are already stored are kept."""
         self._drop_state()
-        self._pending = self._batch = self._ahead = None
+        self._pending = None
+        self._batch = None
+        self._ahead = None
         self._batch_chunks = []
         self._has_all_bodies = False
 

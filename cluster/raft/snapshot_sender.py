@@ -53,7 +53,7 @@ class _Transfer:
     higher.
     """
 
-    def drop_copy(self) -> None:
+    def release_snapshot(self) -> None:
         if self.copy is not None:
             self.copy.close()
             self.copy = None
@@ -114,13 +114,13 @@ class SnapshotSender:
     def on_rejected(self, node: str) -> None:
         """Discard the copy that `node` rejected. The store may be intact, so a new copy may succeed."""
         if node in self._transfers:
-            self._transfers[node].drop_copy()
+            self._transfers[node].release_snapshot()
 
     def forget(self, node: str) -> None:
         """End the transfer to `node`, and release its reads and its copy of the state."""
         if (transfer := self._transfers.pop(node, None)) is not None:
             transfer.drop_reads()
-            transfer.drop_copy()
+            transfer.release_snapshot()
 
     def step(self, term: int, refusal: str, now_s: float) -> None:
         """Send the chunks that are ready and due. A non-empty `refusal` is sent in response to every request instead.
@@ -146,8 +146,9 @@ class SnapshotSender:
             except SnapshotError as error:
                 self._send(node, SnapshotChunk(term, transfer.request.number, refusal=str(error)))
                 transfer.request = None
-                transfer.drop_copy()
-            self.next_s = self._throttled_until_s = now_s + self._tuning.snapshot_poll_s
+                transfer.release_snapshot()
+            self._throttled_until_s = now_s + self._tuning.snapshot_poll_s
+            self.next_s = self._throttled_until_s
 
     def _respond(self, node: str, transfer: _Transfer, request: SnapshotRequest, term: int, now_s: float) -> None:
         found = self._state(transfer, request) if request.of_state else self._bodies(transfer, request)
@@ -175,7 +176,7 @@ class SnapshotSender:
     ) -> tuple[BodiesHeader, Callable[[int, int], bytes]] | None:
         """Return the header and a reader for the requested bodies, or None if they are not ready. Reads ahead."""
         if transfer.copy is not None and transfer.copy.ready and request.after >= transfer.copy.applied[0]:
-            transfer.drop_copy()  # the follower is already past this copy
+            transfer.release_snapshot()  # the follower is already past this copy
         if request.after not in transfer.reads:
             transfer.drop_reads()
             self._read(transfer, request.after, request.size)
@@ -209,7 +210,7 @@ class SnapshotSender:
             return None
         index, index_term = transfer.copy.applied
         if index < request.after:
-            transfer.drop_copy()
+            transfer.release_snapshot()
             return None
         if request.offset and index != request.after:  # the follower has part of an earlier copy, which is gone
             transfer.request = request = SnapshotRequest(

@@ -13,11 +13,11 @@ SLOW_S = 0.05
 SLOW_COMMITS = 8
 """A disk is slow once this many consecutive commits of entries were all slow."""
 SLOW_FOR_S = 3.0
-"""The shortest time that those commits must span."""
+"""The shortest time that `SLOW_COMMITS` commits must span, so that one brief stall does not count as a slow disk."""
 SLOW_MEMORY_S = 60.0
-"""For how long a disk stays slow without any further commit."""
+"""How long an idle disk still counts as slow after its last commit."""
 SLOWER_FACTOR = 4
-"""How many times faster than a slow leader's the commits of a follower must be for a handover."""
+"""A leader with a slow disk hands over only to a follower whose commits are this many times faster."""
 HANDOVER_BACKOFF_S = 30.0
 """Least time between two handovers of a replica because of its disk, in case the disks take turns at being slow."""
 
@@ -26,13 +26,14 @@ SYNCS_PER_COMMIT = 3
 MEMORY_S = 10.0
 """For how long a slow commit lengthens the timeouts."""
 ALLOWANCE_S_MAX = 6.0
+"""The most that slow commits can add to a timeout, so that a failed node is still noticed."""
 
 
 class Allowance:
-    """The time that a timeout must add for the longest of the recent commits. It is 0 unless one was very slow."""
+    """Extra time for a timeout, so that it outlasts the slowest of the recent commits. It is 0 on a normal disk."""
 
     def __init__(self, included_s: float) -> None:
-        """`included_s` is the stall that the timeouts survive by themselves."""
+        """`included_s` is the length of a stall that the timeout already tolerates without any extra time."""
         self._included_s = included_s
         self._until_s = -inf
         self.seconds = 0.0
@@ -41,6 +42,7 @@ class Allowance:
         """Record a slow commit."""
         self.expire(now_s)
         needed_s = min(SYNCS_PER_COMMIT * commit_s - self._included_s, ALLOWANCE_S_MAX)
+        # A commit that is much faster than the one which set the allowance does not prolong it.
         if needed_s > self.seconds / (2 * SYNCS_PER_COMMIT):
             self.seconds = max(self.seconds, needed_s)
             self._until_s = now_s + MEMORY_S
@@ -52,7 +54,7 @@ class Allowance:
 
 
 class SyncTimes:
-    """The commits of this replica's own store."""
+    """Tracks how long the commits of this replica's own store take, and decides whether its disk is slow."""
 
     def __init__(self) -> None:
         self.last_us = 0

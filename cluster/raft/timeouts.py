@@ -17,7 +17,7 @@ class Timeouts:
         self.election_delay_s = 0.0
         """Extra wait before campaigning, so that this replica becomes leader only if no other one can."""
         self.allowance = Allowance(tuning.election_min_s / 2)
-        """For this replica's own slow commits. If its disk is slow, the leader's may well be too."""
+        """Time added to the election timeout after this replica's slow commits, since the leader's may be slow too."""
 
     def election_s(self) -> float:
         """Return how long a follower waits for a message from a leader."""
@@ -31,7 +31,8 @@ class Timeouts:
     def slow_retry_s(self, commit_s: float) -> float:
         """Return the wait before another campaign, for a candidate that needed `commit_s` to store its own vote.
 
-        The voters may need as long. Two candidates that gave up sooner would take turns for ever.
+        The voters may need as long to store theirs. If candidates started a new term sooner, each would interrupt the
+        other's election, and neither would ever win.
         """
         return self.retry_s() + commit_s * self._rng.uniform(1.5, 3.0)
 

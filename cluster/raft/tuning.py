@@ -38,7 +38,7 @@ class Tuning:
 
     @property
     def candidacy_s(self) -> float:
-        """Maximum duration of a round of a candidacy. Later votes must be requested again (`cluster.raft.trust`)."""
+        """Maximum duration of one round of vote requests. A vote that arrives later must be requested again."""
         return 2 * self.election_retry_s
 
     handover_timeout_s: float = 1.0
@@ -63,8 +63,8 @@ class Tuning:
     """How long a follower may defer applying. A new leader first applies these entries, which delays a failover."""
 
     follower_defer_entries: int = 4
-    """Number of deferred entries at which a follower applies them. It does so while the leader responds and the client
-    sends again. With more, the next entry would wait for it.
+    """Number of deferred entries at which a follower applies them. Applying this many fits into the pause in which the
+    leader responds and the client sends again. A larger batch would delay the acknowledgement of the next entry.
     """
 
     batch_bytes: int = 128 * 1024

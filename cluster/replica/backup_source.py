@@ -170,13 +170,13 @@ class BackupSource:
                 entry = engine.journal.entry(index)
                 entries.append((entry.term, entry.payload))
                 left -= len(entry.payload) + ENTRY_OVERHEAD_BYTES
-        is_current = engine.core.is_leader and engine.has_applied_own_term and self._clock.anchored
+        is_current = engine.core.is_leader and engine.has_applied_own_term and self._clock.is_known
         calendar = read_calendar(self._store)
         shards = self._data_shards()
         is_encrypted = self._store.is_encrypted
         status = (engine.log.applied_index, is_current, calendar.date_of(self._clock.now_ms()), shards, is_encrypted)
         is_required = bool(read_key_record(self._store).requires_encryption)
-        downtime_ms = self._clock.resumption.downtime_ms
+        downtime_ms = self._clock.epoch.downtime_ms
         return BackupLogResponse(request.number, engine.name, entries, *status, calendar, is_required, downtime_ms)
 
     def _continues(self, request: BackupLogRequest) -> bool:

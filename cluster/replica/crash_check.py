@@ -48,9 +48,9 @@ def verify_after_crash(directory: Path, known_cause: str, keys: Sequence[Storage
 
 
 def report_damage_after_crash(directory: Path, known_cause: str, keys: Sequence[StorageKey]) -> None:
-    """Like `verify_after_crash`, for a replica without peers. It only logs a finding, because nothing can repair that.
+    """Verify the state of a replica without peers if its last run crashed, and log any damage.
 
-    The replica then tries to start anyway, because it may never need the damaged page.
+    No peer can repair the damage. The replica tries to start anyway, because it may never need the damaged page.
     """
     try:
         finding = verify_after_crash(directory, known_cause, keys)

@@ -62,7 +62,8 @@ class DamageRecorder:
 
     def add_divergence(self, cause: str, source: str = "") -> None:
         """Record that this replica's state differs from the one that was chosen for the cluster."""
-        self._counters.damages += self.record is None
+        if self.record is None:
+            self._counters.damages += 1
         _log.warning("the state will be replaced with a snapshot", cause=cause)
         self.replace(DamageRecord(cause, is_diverged=True, source=source))
 

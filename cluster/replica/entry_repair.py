@@ -83,7 +83,8 @@ class EntryRepairer:
         self._connected: set[str] = set()
         self._voters: Set[str] = set()
         self._members: Set[str] = set()
-        self._number = self._passes = 0
+        self._number = 0
+        self._passes = 0
         self.next_s = -inf
         """Monotonic time at which `step` must run even if no message arrives."""
 

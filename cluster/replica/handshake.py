@@ -47,7 +47,10 @@ class Handshake:
         storage_key: Callable[[], str],
         key_policy: Callable[[], KeyPolicy],
     ) -> None:
-        """`on_joined` gets the id of an existing cluster on joining. The later ones return fields of `LocalView`."""
+        """`on_joined(cluster)` is called when this replica joins an existing cluster.
+
+        `gateways()`, `storage_key()` and `key_policy()` return the current values of those fields of `LocalView`.
+        """
         self._storage_key = storage_key
         self._key_policy = key_policy
         self._node = node
@@ -86,7 +89,7 @@ class Handshake:
             self._shard,
             "replica",
             self._node,
-            engine.trust.initialized,
+            engine.voting.initialized,
             engine.enrollment.is_blank,
             self._configured[self._node],
             engine.enrollment.data_id,
@@ -98,7 +101,10 @@ class Handshake:
         )
 
     def enforced_policy(self) -> KeyPolicy:
-        """Return the storage keys that this replica refuses: none if the cluster refuses its own."""
+        """Return the storage keys with which this replica accepts no peer.
+
+        A replica whose own key the cluster refuses enforces nothing, so the result is then empty.
+        """
         policy = self._key_policy()
         return KeyPolicy(policy.version) if self._storage_key() in policy.refused else policy
 

@@ -16,8 +16,8 @@ from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.reset import ELECTION_DELAY_S, ResetPoll
 
 TURN_ROUNDS = 20
-"""Polling rounds that a damaged replica waits before a resync, for each damaged replica whose name sorts before its
-own.
+"""Damaged replicas resync one at a time, in the order of their names. Each waits this many rounds of its reset poll for
+every damaged replica that is ahead of it.
 """
 
 NO_SPACE = "no free space for a snapshot next to the outdated store; waiting for approval to delete that store"
@@ -123,7 +123,7 @@ class Health:
         engine = self._engine
         is_healthy = (
             (self._reset_poll or self.space_reset_poll) is None
-            and engine.trust.is_trusted
+            and engine.voting.is_eligible
             and engine.core.leader is not None
         )
         # Until an entry of the current term is applied here, this log may end with entries that were never committed.

@@ -1,4 +1,4 @@
-"""The surroundings of a `Replica`: the program that runs it, and the operator's settings."""
+"""What a `Replica` is given: the functions of the program that runs it, and the operator's settings."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ReplicaHost:
     """The program that runs a replica. It provides all input and output, so that a replica does no I/O itself."""
 
     post: Callable[[str, Message], None]
-    """Sends a message to another replica. It is called during a tick and at its end."""
+    """Sends a message to another replica. Only `cluster.replica.transaction` calls it."""
     answer: Callable[[object, list[bytes]], None]
     """Sends the parts of a frame of outcomes to a gateway."""
     monotonic: Callable[[], float]
@@ -30,14 +30,17 @@ class ReplicaHost:
     choose_cluster: Callable[[str | None], str | None] = lambda node: None
     """Returns the cluster ID that this blank replica adopts when it follows a node, or None."""
     on_conflict: Callable[[str, str], None] | None = None
-    """Gets the name of a peer whose log conflicts, and the cause. Without it, the conflict is raised."""
+    """Called with the name of a peer whose log conflicts with this replica's, and with the cause. If it is None, the
+    `ConflictError` is raised instead.
+    """
     is_last_entry: Callable[[bytes], bool] | None = None
-    """For a copy in a split: whether an entry is the fence, at which the copy stops."""
+    """For a replica that copies a shard for a split: returns whether an entry is the fence, at which the copy stops."""
     is_subscribed: Callable[[Consumer], bool] = lambda consumer: False
+    """Returns whether a consumer counts as connected (`Presence.has`)."""
     is_announced: Callable[[Consumer], bool] = lambda consumer: False
-    """These report the presence of a consumer (`cluster.presence`)."""
+    """Returns whether a gateway has reported a consumer as connected (`Presence.is_announced`)."""
     metrics: ReplicaMetrics = field(default_factory=ReplicaMetrics)
-    """These and `scrub_counters` belong to the process, and outlive a replica."""
+    """The process's metrics. They continue when the replica is replaced, and so do `scrub_counters`."""
     scrub_counters: ScrubCounters = field(default_factory=ScrubCounters)
 
 
@@ -46,7 +49,7 @@ NO_SCRUB = ScrubSettings(interval_ms=0)
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ReplicaSettings:
-    """See `cluster.replica.levels` for `level_max` and `auto_finish_upgrade`."""
+    """The settings of one replica. `cluster.replica.levels` explains `level_max` and `auto_finish_upgrade`."""
 
     tuning: Tuning
     disk_reserve_bytes: int

@@ -5,9 +5,10 @@ exist. The cluster id is therefore random. It is generated when the cluster is f
 
 * Each node generates a random data id with its store, persists it before it sends anything, and includes it in every
   hello.
-* The first election needs all nodes (`cluster.raft.trust`), so a candidate in that election has every node's hello. The
-  cluster id is a digest of all their data ids, so two concurrent candidates compute the same id. A candidate persists
-  the id in the transaction that starts its candidacy, and announces it on all connections before it requests votes.
+* The first election needs all nodes (`cluster.raft.voting_eligibility`), so a candidate in that election has every
+  node's hello. The cluster id is a digest of all their data ids, so two concurrent candidates compute the same id. A
+  candidate persists the id in the transaction that starts its candidacy, and announces it on all connections before it
+  requests votes.
 * Any other empty node is *blank* until it first votes for a candidate or follows a leader. It then adopts that node's
   cluster id in the same transaction, and disconnects from the nodes of any other cluster. A connection alone does not
   bind it to a cluster. Otherwise the first node with an old disk to connect would capture it.

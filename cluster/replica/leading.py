@@ -54,12 +54,12 @@ class LeaderSteps:
         """Whether this leader knows the cluster time, is not handing over, and has been confirmed by a majority."""
         parts = self._parts
         leader_role = parts.engine.leader_role
-        return parts.clock.anchored and leader_role.may_propose and leader_role.confirmed_since() > -inf
+        return parts.clock.is_known and leader_role.may_propose and leader_role.confirmed_since() > -inf
 
     def run_full(self, leadership: Leadership, now_s: float) -> None:
         """Run the leader's steps of a full tick."""
         parts = self._parts
-        if not parts.clock.anchored:
+        if not parts.clock.is_known:
             parts.timekeeper.resume(parts.connected_peers)
         if self._may_propose:
             parts.upgrades.propose(parts.clock.now_ms(), now_s)

@@ -21,7 +21,7 @@ from trimaran.cluster.raft.engine import SnapshotInstalledError
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.raft.trust import mark_lost
+from trimaran.cluster.raft.voting_eligibility import mark_lost
 from trimaran.cluster.replica.crash_check import report_damage_after_crash, verify_after_crash
 from trimaran.cluster.replica.known_damage.lost_writes import describe_loss
 from trimaran.cluster.replica.remembered_members import RememberedMembers
@@ -84,7 +84,9 @@ class Lifecycle:
         `create_replica(membership, store, counters, damage)` builds a replica. `membership` comes from the node's
         configuration, and applies until a later one is known to have been in effect. It determines which peers are
         asked for help if the store does not open, and which members a replica starts with after a reset.
-        `check_files()` raises `StorageFailure` if apparent damage is only a deleted file, which `reopen` writes back.
+
+        `check_files()` is called before damage is recorded. It raises `StorageFailure` if files of the store have been
+        deleted, because those need no repair: `reopen` writes them back.
 
         Raises the errors of `open_store`. `DamageError` is raised only if there are no peers to repair from.
         """
@@ -123,7 +125,8 @@ class Lifecycle:
         self.close()
         try:
             finding = self._verify_after_crash()
-            store = self.store = self._open_store()
+            store = self._open_store()
+            self.store = store
             store.tolerate(self._known.tolerance)
             loss = describe_loss(store) if store.has_lost_data and self._members.is_alone else ""
             if not loss:
@@ -149,12 +152,12 @@ class Lifecycle:
             replica = self._create_replica(self._members.for_new_replica, store, self.counters, self._damage.cause)
         except DamageError as error:
             return self._open(error)
-        self._was_lost = replica.engine.trust.is_lost
+        self._was_lost = replica.engine.voting.is_lost
         self._is_state_aside = False
         return replica
 
     def _verify_after_crash(self) -> DamageError | None:
-        """Return damage that the peers must repair before the replica runs."""
+        """Verify the state if the last run crashed. Return damage that peers must repair before the replica runs."""
         known_cause = self._known.tolerance.state_cause
         if self._members.is_alone:
             report_damage_after_crash(self._directory, known_cause, self._keys)
@@ -214,6 +217,7 @@ class Lifecycle:
         return self._run_if_intact(lambda replica: replica.response_tick(), False)
 
     def _run_if_intact(self, tick: Callable[[Replica], _T], otherwise: _T) -> _T:
+        """Return the result of `tick`, or `otherwise` if a repair needs a full tick or `tick` runs into damage."""
         if (
             isinstance(self.replica, Replica)
             and not self._repairs.inbox
@@ -237,7 +241,8 @@ class Lifecycle:
             if self._repairs.inbox:
                 self._repairs.read_inbox(self.store)
             record = self._damage.record
-            if not (self._make_space() if record is None else self._step_repair(record)):
+            was_replaced = self._make_space() if record is None else self._step_repair(record)
+            if not was_replaced:
                 return TickResult.NONE
         except SnapshotInstalledError:
             # Peers treat a replica that has requested a reset as damaged until it reconnects.
@@ -251,7 +256,8 @@ class Lifecycle:
             self._check_files()
             self._on_damage(error)
         except AssertionError as error:
-            # A damaged state can hide records. An exit would also stop the node's other replicas.
+            # A state that is known to be damaged may lack records, which breaks the rules' assertions. That is handled
+            # as damage, because an exit would also stop the node's other replicas.
             record = self._damage.record
             if record is None or record.entries or self._members.is_alone or isinstance(self.replica, RepairStub):
                 raise
@@ -268,7 +274,7 @@ class Lifecycle:
             self._repairs.request_resync(replica.parts.health.cause)
         if self.store is not None:
             self._known.step(self.store, self._monotonic())
-        is_lost = replica.engine.trust.is_lost
+        is_lost = replica.engine.voting.is_lost
         if is_lost and not self._was_lost:
             self._was_lost = True
             self.counters.damages += 1
@@ -389,7 +395,9 @@ class Lifecycle:
             _log.warning("the replica is repaired", repaired_entries=len(record.entries), new_state=not record.entries)
 
     def _set_aside(self) -> None:
-        keeps_log = self._is_state_aside = self.store is None and not self._is_state_aside
+        # If the store does not open, only its state is quarantined at first. If that does not help, the log follows.
+        keeps_log = self.store is None and not self._is_state_aside
+        self._is_state_aside = keeps_log
         _log.critical(
             "reset approved by a majority: moving the store aside", kept_as=DAMAGED_FOLDER, keeps_log=keeps_log
         )
@@ -453,7 +461,9 @@ class Lifecycle:
     def close(self) -> None:
         """Close the store."""
         store = self.store
-        self.store = self._pending_error = None  # first, so that the watchdog allows for writing files back
+        # Closing may take long, because it writes deleted files back. The watchdog allows that while `store` is None.
+        self.store = None
+        self._pending_error = None
         if store is not None:
             store.close()
         self._repairs.on_store_closed()

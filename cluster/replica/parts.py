@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from trimaran.cluster.leader.disk_space import ClusterDiskSpace
 from trimaran.cluster.leader.leadership import Leadership
 from trimaran.cluster.leader.outcome_buffer import OutcomeBuffer
-from trimaran.cluster.raft.clock import ClusterClock, Resumption
+from trimaran.cluster.raft.clock import ClockEpoch, ClusterClock
 from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.journal import ConflictError
@@ -202,13 +202,13 @@ class ReplicaParts:
         """Return an estimate of the cluster time."""
         return self.timekeeper.estimate_ms()
 
-    def resumption(self) -> Resumption:
+    def clock_epoch(self) -> ClockEpoch:
         """Return the latest epoch of cluster time that this replica knows."""
-        return self.clock.resumption
+        return self.clock.epoch
 
-    def on_leader_time(self, clock_ms: int, resumption: Resumption | None) -> None:
+    def on_leader_time(self, clock_ms: int, epoch: ClockEpoch | None) -> None:
         """Synchronize the cluster clock with the leader's."""
-        self.timekeeper.follow(clock_ms, resumption)
+        self.timekeeper.follow(clock_ms, epoch)
 
     def wall_ms(self) -> int:
         """Return this machine's wall clock."""

@@ -25,14 +25,14 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         )
     if engine.log.is_indexing:
         return "this replica is catching up: it is indexing its idempotency keys and dedup ids"
-    if engine.trust.is_lost:
+    if engine.voting.is_lost:
         cause = "started empty" if shard_of(engine.name) else "was reset after damage"
         if engine.journal.last_index > 1:
             cause += " or has lost entries,"
         state = "waiting for a leader" if engine.core.leader is None else "catching up from the other replicas"
         return f"this replica {cause} and is {state}"
-    if engine.core.leader is None and not engine.trust.is_trusted and engine.trust.initialized_peers:
-        peers = ", ".join(sorted(engine.trust.initialized_peers))
+    if engine.core.leader is None and not engine.voting.is_eligible and engine.voting.initialized_peers:
+        peers = ", ".join(sorted(engine.voting.initialized_peers))
         return (
             f"{engine.name} is empty and is waiting for a leader of the cluster of {peers}: keep the data of {peers}, "
             "which may be the last copy, and start any stopped node. If a majority of the nodes has lost its data, "
@@ -40,7 +40,7 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         )
     if engine.core.leader is None:
         return NO_LEADER
-    if not engine.trust.is_trusted:  # stopping another node now would leave the cluster without a majority
+    if not engine.voting.is_eligible:  # stopping another node now would leave the cluster without a majority
         return "this replica started empty and cannot vote until it has caught up"
     if engine.snapshot_receiver.is_active:
         return "this replica is catching up from a snapshot"
@@ -54,8 +54,8 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
 def store_state(engine: Engine, damage: str | None, staleness: Staleness) -> StoreState:
     """Return how much of its shard's data the replica has. Does not read the store."""
     if engine.journal.last_index <= 1:
-        return "empty" if engine.trust.is_lost else "new"
-    if not engine.trust.is_trusted:
+        return "empty" if engine.voting.is_lost else "new"
+    if not engine.voting.is_eligible:
         return "partial"
     if damage is not None:
         return "damaged"

@@ -34,7 +34,7 @@ from trimaran.cluster.raft.enrollment import ADOPTED_META, REMOVED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.raft.trust import is_trusted, mark_initialized
+from trimaran.cluster.raft.voting_eligibility import is_eligible, mark_initialized
 from trimaran.cluster.replica.identity import Identity, read, store_name
 from trimaran.cluster.replica.known_damage.lost_writes import describe_loss, write_lost_writes
 from trimaran.cluster.replica.shards.founding import is_copy
@@ -96,7 +96,7 @@ def summarize(store: Store, founders: Membership) -> StoreSummary:
         journal.last_index,
         applied_index,
         read_calendar(store).date_of(journal.clock_ms() or clock_ms(store)),
-        is_trusted(store) and not store.has_lost_data,
+        is_eligible(store) and not store.has_lost_data,
         bool(store.meta(REMOVED_META)),
     )
 
@@ -191,7 +191,8 @@ def survivor(
 ) -> Iterator[Survivor]:
     """Verify and open the stores in `data`, the data directory of a stopped node.
 
-    `on_damage` gets the finding for a damaged state before LMDB opens it, because that can crash the process.
+    If a state is damaged, `on_damage` is called before LMDB opens it. The caller can thus warn the operator first,
+    because LMDB may crash the process on a damaged file.
 
     Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also if the node is running) or `StorageFailure`.
     """

@@ -55,7 +55,7 @@ class RememberedMembers:
         """
         engine = replica.engine
         founders = self._configured.members
-        if shard_of(self._name) or not engine.trust.is_trusted or engine.memberships.is_changed:
+        if shard_of(self._name) or not engine.voting.is_eligible or engine.memberships.is_changed:
             return False
         if engine.memberships.latest.members.keys() == founders.keys():
             return False
@@ -64,7 +64,7 @@ class RememberedMembers:
 
     def follow(self, replica: Replica) -> None:
         """Remember the replica's membership, unless the replica may have lost data."""
-        if replica.engine.trust.is_trusted and self.current is not replica.engine.memberships.latest:
+        if replica.engine.voting.is_eligible and self.current is not replica.engine.memberships.latest:
             self._persist(self._settled(replica))
 
     def keep_if_newer(self, replica: Replica | RepairStub) -> None:
@@ -75,7 +75,8 @@ class RememberedMembers:
 
     def change_shard(self, membership: Membership) -> None:
         """Forget the members of the parent shard."""
-        self._configured = self.current = membership
+        self._configured = membership
+        self.current = membership
         self._persisted = None
 
     def _settled(self, replica: Replica | RepairStub) -> Membership:

@@ -232,7 +232,7 @@ class Replica:
         parts = self.parts
         if self._inbox:
             return False  # the message must not overtake the queued events
-        if parts.scrub.is_reading or not parts.clock.anchored:
+        if parts.scrub.is_reading or not parts.clock.is_known:
             return False  # only a tick can collect the scrub's result, or start the cluster time
         if not self.engine.receive_now(node, message):
             return False

@@ -23,7 +23,7 @@ def build_report(parts: ReplicaParts) -> Report:
     calendar = parts.outcomes.calendar
     scrub = parts.scrub.counters.report(parts.scrub.disagreement, health.damaged_nodes)
     is_confirmed_leader = engine.core.is_leader and engine.leader_role.confirmed_since() > -inf
-    is_leading = is_confirmed_leader and parts.clock.anchored and not health.must_step_down
+    is_leading = is_confirmed_leader and parts.clock.is_known and not health.must_step_down
     return Report(
         node=engine.name,
         leader=engine.core.leader,

@@ -15,8 +15,8 @@ The damaged replica polls all peers, in rounds, for approval of its reset. A pee
 * it has every entry that the damaged replica had committed.
 
 When a majority of the voters, not counting the damaged replica, has approved within one round, the replica may move its
-store aside. It is then *lost* (`cluster.raft.trust`): like a wiped replica, it neither votes nor counts towards the
-quorum until a leader readmits it, and it gets all its data from its peers.
+store aside. It is then *lost* (`cluster.raft.voting_eligibility`): like a wiped replica, it neither votes nor counts
+towards the quorum until a leader readmits it, and it gets all its data from its peers.
 
 Two replicas never reset by relying on each other. Let Q(X) be the majority that approved X's reset, and Q(Y) the one
 that approved Y's. Suppose that Y is in Q(X) and X is in Q(Y). Y approved X before Y was damaged, hence before Y polled,
@@ -27,12 +27,13 @@ three, a replica resets only if both others are healthy.
 The whole store is discarded even if just one entry cannot be repaired, because a log with a gap is not the same as a
 shorter log. This replica has acknowledged the missing entry, and a leader may have committed it on the strength of
 that. A replica that has lost any of its data must be treated like one that has lost all of it, which
-`cluster.raft.trust` proves to be safe.
+`cluster.raft.voting_eligibility` proves to be safe.
 
 A follower that needs a snapshot, but has no free space for it next to its old store, polls in the same way. The
 argument above only requires that a replica approves no other reset once it has started polling, and that holds for this
 follower too. Its store is deleted as soon as it has been moved aside. It writes no damage record, for which there may
-be no space: after a crash it has either its old store or an empty one, and `cluster.raft.trust` covers both cases.
+be no space: after a crash it has either its old store or an empty one, and `cluster.raft.voting_eligibility` covers
+both cases.
 
 If a store does not open, or a replica that is already marked as damaged hits the damage again, no replica can run on
 it. A stub (`cluster.replica.stub`) then takes the replica's place and does nothing but poll. I/O errors of the disk

@@ -51,7 +51,8 @@ class StateResync:
         self._receiver = SnapshotReceiver(store, Tuning(), post, self._sources)
         self._progress_s = now_s
         self._retry_s = -inf
-        self._has_begun = self.has_failed = False
+        self._has_begun = False
+        self.has_failed = False
 
     @property
     def next_s(self) -> float:

@@ -45,7 +45,9 @@ CPU_SHARE = 0.1
 """Fraction of one core that a scrub may use."""
 
 DIGEST_TIMEOUT_S = 10.0
-"""How long the next marker, and the report that no majority agrees, wait for missing digests."""
+"""How long to wait for the digests of all replicas. After this time, the leader proposes the next marker without the
+missing ones, and differing digests without a majority are reported.
+"""
 
 DIGESTS_KEPT = 8
 """Number of undisputed markers, and of disputed ones, whose digests are kept. Replicas may be this many spans apart."""
@@ -165,14 +167,15 @@ class Scrub:
         """The store format at the last marker."""
         self._marked_s = -inf
         self._joined_s: dict[int, float] = {}
-        """When this replica began its part of each unfinished pass. After a restart, the pass may be much older."""
+        """For each unfinished pass, when this replica started to work on it. Only used to log the duration."""
         self._has_new_marker = False
         self._digesting: BackgroundRead | None = None
         self._digested_marker = (0, 0)
         self._digested: SpanDigest | None = None
         self._log_check: BackgroundRead | None = None
         self._log_check_ms = -1
-        self._log_checked_ms = self._state_checked_ms = -1
+        self._log_checked_ms = -1
+        self._state_checked_ms = -1
         self._known_damage_ms = -1
         """The last pass that met the known damage."""
         self._votes: dict[int, _Votes] = {}
@@ -214,7 +217,9 @@ class Scrub:
             self.damage = str(error)
             self.damaged_entries = error.entries
             return
-        self._count_finished_pass(now_ms, now_s)  # first, so that no report pairs this pass with an earlier verdict
+        # Finishing a pass drops the digests of earlier passes. That comes first, so that no report shows a finished
+        # pass together with a disagreement that this pass has cleared.
+        self._count_finished_pass(now_ms, now_s)
         self._compare_digests(now_s)
 
     def _start_digest(self, now_s: float) -> None:
@@ -261,8 +266,9 @@ class Scrub:
             return
         self._vote(index, pass_ms, self._name, digested.digest, now_s)
         # If the marker has no votes, it is too old for its digests to be compared.
-        for node in self._connected() if index in self._votes else ():
-            self._send_digest(node, index)
+        if index in self._votes:
+            for node in self._connected():
+                self._send_digest(node, index)
 
     def _poll_log_check(self) -> None:
         if (checked := self._result(self._log_check)) is not None:
@@ -289,7 +295,8 @@ class Scrub:
             self.counters.began_ms = pass_ms
             self.counters.ended_ms = now_ms
             self.counters.passes += 1
-            self.counters.clean_passes += self._known_damage_ms < pass_ms
+            if self._known_damage_ms < pass_ms:
+                self.counters.clean_passes += 1
             _log.info("scrub finished", took_ms=round(1000 * (now_s - self._joined_s.get(pass_ms, now_s))))
             self._joined_s = {later_ms: at_s for later_ms, at_s in self._joined_s.items() if later_ms > pass_ms}
             # Drop the votes of earlier passes. This pass has rechecked the spans that they left undecided.

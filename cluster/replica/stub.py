@@ -29,8 +29,8 @@ class _EnrollmentStub:
         self.is_removed = True
 
 
-class _TrustStub:
-    is_trusted = False
+class _VotingEligibilityStub:
+    is_eligible = False
     initialized = True  # a store can only be damaged if the cluster was founded
 
 
@@ -53,7 +53,7 @@ class EngineStub:
 
     def __init__(self, membership: Membership) -> None:
         self.core = _CoreStub()
-        self.trust = _TrustStub()
+        self.voting = _VotingEligibilityStub()
         self.enrollment = _EnrollmentStub()
         self.memberships = _MembershipsStub(membership, version=0)
 

@@ -1,6 +1,7 @@
 """The entries that a leader logs on its own for an upgrade: a level raise, or the decision after a migration.
 
-A new cluster whose founders have a storage key requires encryption before it serves a request.
+If the founders of a new cluster have a storage key, the leader also logs that the cluster requires encryption. It does
+so before it serves any request.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ class ConnectionUpkeep:
                 addresses.setdefault(name, []).append(address)
         # A new replica of a data shard replays an old log, which lists past members or those of the parent shard. Until
         # it has caught up, it therefore also dials all peers in its node's layout file.
-        is_new_data_replica = shard_of(assignment.name) != 0 and not replica.engine.trust.is_trusted
+        is_new_data_replica = shard_of(assignment.name) != 0 and not replica.engine.voting.is_eligible
         for name, address in assignment.peers.items():
             if name in addresses or is_new_data_replica:
                 addresses.setdefault(name, []).append(address)

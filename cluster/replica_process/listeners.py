@@ -42,7 +42,7 @@ class Listeners:
 
     @property
     def refused_count(self) -> int:
-        """Number of connections that were closed before they had identified themselves."""
+        """Number of connections that were refused since the process started."""
         return self._tcp.refused + self._unix.refused
 
     async def listen_tcp(self, address: str) -> None:

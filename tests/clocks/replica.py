@@ -89,7 +89,7 @@ def follow(process: bytes, reference: bytes | None, clocks: Clocks, log: Log, st
     keeper.poll()
     clock_ms = keeper._clock.now_ms()
     times = {"clock_ms": clock_ms, "estimate_ms": 0 if clock_ms else keeper.estimate_ms()}
-    times["resumption"] = None if stamp[0] else keeper._clock.resumption
+    times["epoch"] = None if stamp[0] else keeper._clock.epoch
     response = AppendResponse(0, True, 0, 0, 0, 0.0, clocks.wall_ms, True, True, **times)
     return pickle.dumps(keeper), HOST.reference, response
 
@@ -97,7 +97,7 @@ def follow(process: bytes, reference: bytes | None, clocks: Clocks, log: Log, st
 @cached
 def stamp_of(process: bytes, uptime_s: int) -> tuple:
     clock = HOST.load(process, None, Clocks(uptime_s, 0, False), Log())._clock
-    return clock.now_ms(), clock.resumption
+    return clock.now_ms(), clock.epoch
 
 
 @cached
@@ -110,7 +110,7 @@ def lead(process: bytes, reference: bytes | None, clocks: Clocks, log: Log, size
     for name in connected or [None]:
         if name:
             keeper.on_response(name, connected[name])
-        if not keeper._clock.anchored:
+        if not keeper._clock.is_known:
             keeper.resume(connected)
     keeper.poll()
     keeper.propose()

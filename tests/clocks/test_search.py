@@ -29,13 +29,13 @@ def forget_time_service(reference, earlier, **options):
 MISSING_RULES = {
     "clock may be behind": ("early", 1, False, BAD_BOOT, (ClockReference, "after", lambda self, *_, **__: self)),
     "time service": ("early", 1, True, STOPPED_CLOCK, (ClockReference, "after", forget_time_service)),
-    "latest resumption": (
+    "latest epoch": (
         *("early", 3, False, STOPPED_CLOCK),
         (timekeeping, "_Estimate", lambda ahead_ms, is_running, _: _Estimate(ahead_ms, is_running, None)),
     ),
     "running replica": (
         *("early", 3, False, ["off", "off", "clock a year ahead", "start"]),
-        (timekeeping, "_Estimate", lambda ahead_ms, _, resumption: _Estimate(ahead_ms, False, resumption)),
+        (timekeeping, "_Estimate", lambda ahead_ms, _, epoch: _Estimate(ahead_ms, False, epoch)),
     ),
     "running time": (
         *("pruned", 1, False, ["minutes pass", "off", "clock a year ahead", "start"]),

@@ -60,7 +60,7 @@ class MemoryCluster:
         """Give replica `to` the contents of the hello of `name`."""
         replica = self.replicas[name]
         self.replicas[to].connected(
-            name, replica.engine.trust.initialized, replica.report().level_max, replica.migrated_index
+            name, replica.engine.voting.initialized, replica.report().level_max, replica.migrated_index
         )
 
     def _build(self, name: str) -> Replica:

@@ -63,13 +63,13 @@ class TrustsWipedReplica(FollowerRole):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._trust.may_vote = lambda: True
+        self._voting.may_vote = lambda: True
 
     def _respond(self, node: str, message: AppendEntries, **kwargs: Any) -> None:
-        status = self._trust._value
-        self._trust._value = status or b"0"
+        status = self._voting._value
+        self._voting._value = status or b"0"
         super()._respond(node, message, **kwargs)
-        self._trust._value = status
+        self._voting._value = status
 
 
 class ReadsWithoutQuorum(LeaderRole):

@@ -148,7 +148,7 @@ class Disk:
         self.slowness, self.sync_s, self.room_bytes, self.trouble = 1.0, 0.0, None, None
 
     @contextmanager
-    def trusted(self) -> Iterator[None]:
+    def eligible(self) -> Iterator[None]:
         """Temporarily read corrupted entries as they were written, so that the oracle can inspect the replica."""
         flipped, self.flipped = self.flipped, set()
         yield

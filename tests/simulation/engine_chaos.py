@@ -208,7 +208,9 @@ class Chaos:
             self.world.start()  # a crash may have been pending when the faults ended
             return False
         last_index = max(engine.journal.last_index for engine in engines if engine)
-        return all(engine and engine.trust.initialized and engine.log.applied_index == last_index for engine in engines)
+        return all(
+            engine and engine.voting.initialized and engine.log.applied_index == last_index for engine in engines
+        )
 
 
 def failure_of(seed: int, *, engine_class: Callable[..., Engine] = Engine, release_early: bool = False) -> str | None:

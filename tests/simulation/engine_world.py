@@ -171,7 +171,7 @@ class World:
             else f"{n.name}: term {n.engine.core.current_term} leads {n.engine.core.is_leader} "
             f"follows {n.engine.core.leader} applied "
             f"{n.engine.log.applied_index} commit {n.engine.log.commit_index} last {n.engine.journal.last_index} "
-            f"born {n.engine.trust.initialized}"
+            f"born {n.engine.voting.initialized}"
             for n in self.nodes.values()
         )
 
@@ -401,7 +401,7 @@ class World:
         epoch = self.epochs[pair] = self._link_number
         for node, other in (both, both[::-1]):
             assert other.engine is not None
-            self._notify(node, other.name, epoch, connected=True, initialized=other.engine.trust.initialized)
+            self._notify(node, other.name, epoch, connected=True, initialized=other.engine.voting.initialized)
 
     def cut(self, a: str, b: str) -> None:
         """Break the connection. Each end notices after its own delay, and they reconnect automatically."""

@@ -270,7 +270,7 @@ def replace_leader(world: World, leader: Machine, ways: list[tuple[str, str]]) -
 
 @fault
 def wipe_sole_follower(world: World, machines: list[Machine], event: Event) -> None:
-    """Let only one follower receive from the leader, wipe it, and kill the leader as soon as it is trusted again.
+    """Let only one follower receive from the leader, wipe it, and kill the leader as soon as it is eligible again.
 
     By then the leader must have restored the entries that only these two had.
     """
@@ -292,7 +292,7 @@ def wipe_sole_follower(world: World, machines: list[Machine], event: Event) -> N
     def follow_up(patience: int) -> None:
         if world.healed != healed:
             return
-        if patience and not (only.replica is not None and only.replica.engine.trust.is_trusted):
+        if patience and not (only.replica is not None and only.replica.engine.voting.is_eligible):
             world.scheduler.later(0.005, follow_up, patience - 1)
         else:
             replace_leader(world, lead, ways)

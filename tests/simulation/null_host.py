@@ -18,10 +18,10 @@ class NullHost:
     def estimate_time_ms(self) -> int:
         return 0
 
-    def resumption(self) -> None:
+    def clock_epoch(self) -> None:
         return None
 
-    def on_leader_time(self, clock_ms: int, resumption: object) -> None:
+    def on_leader_time(self, clock_ms: int, epoch: object) -> None:
         pass
 
     def wall_ms(self) -> int:

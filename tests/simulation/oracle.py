@@ -460,7 +460,7 @@ class ObservedReplica(Replica):
     def _resume_time(self, connected: set[str]) -> None:
         """Excuse a gain of cluster time if most machines cannot know how long they were down."""
         self._resume(connected)
-        if self.parts.clock.anchored:
+        if self.parts.clock.is_known:
             self.oracle.count("cluster time resumed")
             voters = self.engine.memberships.latest.voters
             if 2 * sum(map(self.oracle.is_clock_unreliable, voters)) > len(voters):

@@ -180,12 +180,12 @@ class Run:
             self.oracle.violate("rejoining causes no election", f"{alone} was alone, and there was an election: {self}")
 
     def _may_change_leaders(self) -> bool:
-        """Return whether a pending store reset or member removal may legitimately cause an election. An untrusted
+        """Return whether a pending store reset or member removal may legitimately cause an election. An ineligible
         replica does not count towards a quorum yet, so losing one more may leave no majority.
         """
         machines = self.world.machines.values()
         return self.world.changes > 0 or not all(
-            machine.disk.is_sound and machine.replica is not None and machine.replica.engine.trust.is_trusted
+            machine.disk.is_sound and machine.replica is not None and machine.replica.engine.voting.is_eligible
             for machine in machines
         )
 
@@ -247,7 +247,7 @@ class Run:
     def _is_caught_up(self) -> bool:
         machines = self.world.machines.values()
         replicas = [machine.replica for machine in machines]
-        if not all(replica is not None and replica.engine.trust.initialized for replica in replicas):
+        if not all(replica is not None and replica.engine.voting.initialized for replica in replicas):
             return False
         engines = [replica.engine for replica in replicas if replica is not None]
         last_index = max(engine.journal.last_index for engine in engines)
@@ -257,7 +257,7 @@ class Run:
         """Run the checks that are too slow for every step: complete states, and the invariants of the rules."""
         with ExitStack() as stack:
             for machine in self.world.machines.values():
-                stack.enter_context(machine.disk.trusted())
+                stack.enter_context(machine.disk.eligible())
             self._compare_states()
         self._compare_memberships()
 
@@ -265,7 +265,7 @@ class Run:
         """The founders are not part of the state, so its digest does not cover them."""
         first_at: dict[int, Any] = {}
         for machine in self.world.machines.values():
-            if machine.replica is not None and (engine := machine.replica.engine).trust.is_trusted:
+            if machine.replica is not None and (engine := machine.replica.engine).voting.is_eligible:
                 other = first_at.setdefault(engine.log.applied_index, engine)
                 if (own := engine.memberships.known[0]) != (theirs := other.memberships.known[0]):
                     self.oracle.violate("members are the same", f"{engine.name} has {own}, {other.name} has {theirs}")
@@ -305,7 +305,7 @@ class Run:
                 f"{machine.name}: term {engine.core.current_term}, "
                 f"{'leads' if engine.core.is_leader else f'follows {engine.core.leader}'}, "
                 f"applied {engine.log.applied_index} of {engine.log.commit_index} of {engine.journal.last_index}"
-                + ("" if engine.trust.initialized else ", unborn")
+                + ("" if engine.voting.initialized else ", unborn")
             )
         return "; ".join(result)
 

@@ -57,13 +57,18 @@ class KnownDamage:
             state_cause=self._written.state_cause,
             scrub_finding=self._written.log_finding,
         )
-        self._compaction_failure = self._finding = ""
+        self._compaction_failure = ""
+        self._finding = ""
         self._lost_writes = read_lost_writes(directory)
         self._repaired_entries = frozenset[int]()
-        self._repairs = self._passed_checks = self._clean_passes = 0
+        self._repairs = 0
+        self._passed_checks = 0
+        self._clean_passes = 0
         self._resynced_cause = ""
         self._sharing_peers: set[str] = set()
-        self._next_s = self._doubt_until_s = self._next_state_s = -inf
+        self._next_s = -inf
+        self._doubt_until_s = -inf
+        self._next_state_s = -inf
         self._publish()
 
     # --- the log ------------------------------------------------------------------------------------------------------
@@ -129,7 +134,8 @@ class KnownDamage:
         self._next_s = now_s + STEP_S
         tolerance = self.tolerance
         if self._counters.clean_passes != self._clean_passes:
-            tolerance.state_cause = self._resynced_cause = ""
+            tolerance.state_cause = ""
+            self._resynced_cause = ""
         if tolerance.finding:
             self._doubt_until_s = now_s + DOUBT_S
         tolerance.is_enabled = now_s < self._doubt_until_s

@@ -9,8 +9,8 @@ the fence. Once the map records that they all hold that entry, each appends the 
 Both have the term after that of the fence. Identical logs are a valid Raft state, so an ordinary election follows. The
 replicas never talk to the parent again, because their hello names another shard.
 
-An empty store starts as lost (`cluster.raft.trust`). A data shard is only ever founded by a split, so replicas that
-have all lost their disks wait for an operator instead of starting an empty shard.
+An empty store starts as lost (`cluster.raft.voting_eligibility`). A data shard is only ever founded by a split, so
+replicas that have all lost their disks wait for an operator instead of starting an empty shard.
 
 Only an empty store becomes a copy, and only a copy is ever deleted here. So no map can cost a founded store its data.
 """
@@ -23,7 +23,7 @@ from trimaran.cluster.raft.enrollment import ADOPTED_META, REMOVED_META, stored_
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, Memberships, configured, encode_membership
 from trimaran.cluster.raft.names import shard_of
-from trimaran.cluster.raft.trust import mark_initialized, mark_lost
+from trimaran.cluster.raft.voting_eligibility import mark_initialized, mark_lost
 from trimaran.cluster.replica.shards.outdated_layout import is_own
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry, encode_entry, encode_item

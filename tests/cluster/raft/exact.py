@@ -9,8 +9,8 @@ import msgspec
 
 from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.raft.engine import Engine
-from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.raft.voting_eligibility import mark_initialized
 from trimaran.storage.database.memory_store import MemoryStore
 
 TUNING = Tuning(heartbeat_s=0.25, election_min_s=1, election_max_s=2, jitter_s=0.125, election_retry_s=0.25)
@@ -71,7 +71,7 @@ def open_store():
     return store
 
 
-def trusted_store():
+def eligible_store():
     store = open_store()
     mark_initialized(store)
     store.commit()
@@ -79,8 +79,8 @@ def trusted_store():
 
 
 def follower(members="abc", **options):
-    """Return a trusted follower that has just received the uncommitted entry 2 from b, the leader of term 1."""
-    node = ExactHarness(members, trusted_store(), **options)
+    """Return an eligible follower that has just received the uncommitted entry 2 from b, the leader of term 1."""
+    node = ExactHarness(members, eligible_store(), **options)
     node.connect(*members[1:], initialized=True)
     node.wait(1)
     node.tick(("b", node.append((1, 0), (1, "x"), term=1)))

@@ -123,10 +123,10 @@ class EngineHarness(NullHost):
         assert self.engine.core.is_leader
 
     def ack(
-        self, index: int, *, term: int | None = None, trusted: bool = True, echo: float | None = None
+        self, index: int, *, term: int | None = None, is_eligible: bool = True, echo: float | None = None
     ) -> AppendResponse:
         term = self.engine.core.current_term if term is None else term
-        return AppendResponse(term, True, index, index, 0, self.now_s if echo is None else echo, 0, True, trusted)
+        return AppendResponse(term, True, index, index, 0, self.now_s if echo is None else echo, 0, True, is_eligible)
 
     def append(self, prev: tuple[int, int], *entries: tuple[int, str], term: int, commit: int = 1) -> AppendEntries:
         return AppendEntries(term, *prev, [(t, payload(text)) for t, text in entries], commit, 0, 0.0)

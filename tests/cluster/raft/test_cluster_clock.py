@@ -126,7 +126,7 @@ def test_drift_is_slewed_away_without_a_step(drift_ms: int) -> None:
 def test_clock_without_cluster_time_ignores_an_unknown_timestamp() -> None:
     clock = ClusterClock(lambda: 5.0)
     clock.set(0)
-    assert (clock.anchored, clock.now_ms()) == (False, 0)
+    assert (clock.is_known, clock.now_ms()) == (False, 0)
 
 
 def test_delayed_timestamps_cause_few_writes_of_the_clock_reference() -> None:
@@ -156,7 +156,7 @@ def test_full_restart_from_old_checkpoint_leaves_no_future_lease(monkeypatch: py
     trio.tuning = Tuning(apply_entries=1, heartbeat_s=0.02, election_min_s=0.1, election_max_s=0.2)
     trio.start()
     assert all(replica.engine.log.applied_index <= 3 for replica in trio.replicas.values())
-    while not any(replica.parts.clock.anchored for replica in trio.replicas.values()):
+    while not any(replica.parts.clock.is_known for replica in trio.replicas.values()):
         trio.run(0.02)
     assert all(replica.engine.log.applied_index < 100 for replica in trio.replicas.values()), (
         "it was too slow to show it"

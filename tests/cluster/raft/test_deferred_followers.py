@@ -72,7 +72,7 @@ def tick_with(harness: EngineHarness, status: HostStatus) -> None:
 
 UNSUITABLE = {
     "disconnected": lambda harness: harness.disconnect("b"),
-    "wiped": lambda harness: harness.tick(("b", harness.ack(harness.engine.journal.last_index, trusted=False))),
+    "wiped": lambda harness: harness.tick(("b", harness.ack(harness.engine.journal.last_index, is_eligible=False))),
     "damaged": lambda harness: tick_with(harness, HostStatus(damaged_replicas=frozenset("b"))),
     "nearly full": lambda harness: tick_with(harness, HostStatus(full_replicas=frozenset("b"))),
 }

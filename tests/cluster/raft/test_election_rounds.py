@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.cluster.raft.exact import MOMENT_S, TUNING, ExactHarness, follower, leader, trusted_store
+from tests.cluster.raft.exact import MOMENT_S, TUNING, ExactHarness, eligible_store, follower, leader
 from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.messages import AckReminder, PreVote, PreVoteResponse, RequestVote, TimeoutNow, Vote
 from trimaran.cluster.raft.timeouts import Timeouts
@@ -39,13 +39,13 @@ def test_timeouts_have_bounds(draw, expected):
 
 @pytest.mark.parametrize(("members", "was_torn", "due_s"), [("abc", False, 2), ("abc", True, 2.5), ("a", True, 0.125)])
 def test_election_after_a_restart_waits_only_if_there_may_be_a_leader(members, was_torn, due_s):
-    store = trusted_store()
+    store = eligible_store()
     store.was_torn = was_torn
     assert ExactHarness(members, store).due_in_s == due_s
 
 
 def test_election_in_a_new_shard_skips_the_startup_delay():
-    node = ExactHarness(store=trusted_store())
+    node = ExactHarness(store=eligible_store())
     node.engine.elections.skip_startup_delay()
     assert (node.due_in_s, grants(node)) == (0.125, True)
 

@@ -20,7 +20,7 @@ def settled(members: str = "abc") -> EngineHarness:
     first.connect("b", "c")
     first.tick(("b", first.append(START, (1, "x"), term=1)))
     first.store.begin()
-    first.engine.trust.admitted()
+    first.engine.voting.admitted()
     first.store.commit()
     harness = EngineHarness(members, store=first.store.crashed())
     harness.connect(*members[1:], initialized=True)
@@ -220,7 +220,7 @@ def test_uninitialized_replica_votes_only_to_found_cluster() -> None:
     early.connect("c")
     assert grants_pre_vote(early, last=(1, 0))
     assert votes(early, last=(1, 0))
-    assert not early.engine.trust.initialized
+    assert not early.engine.voting.initialized
     early.engine.disconnected("c")
     assert votes(early, last=(1, 0), term=3), "it has promised, and remembers: it needs nobody's leave any more"
 
@@ -247,9 +247,9 @@ def test_founder_is_initialized_by_first_entry() -> None:
     harness = EngineHarness()
     harness.connect("b", "c")
     assert votes(harness, term=1, last=(1, 0))
-    assert not harness.engine.trust.initialized
+    assert not harness.engine.voting.initialized
     harness.tick(("b", harness.append(START, (1, ""), term=1)))
-    assert harness.engine.trust.initialized
+    assert harness.engine.voting.initialized
 
 
 def test_founder_is_initialized_by_snapshot() -> None:
@@ -261,7 +261,7 @@ def test_founder_is_initialized_by_snapshot() -> None:
     copy = source.store.start_snapshot()
     install(harness.store, snapshot_chunks(copy), copy.applied)
     again = EngineHarness(store=harness.store.crashed())
-    assert again.engine.trust.initialized
+    assert again.engine.voting.initialized
 
 
 def test_admitted_replica_waits_before_voting() -> None:
@@ -269,9 +269,9 @@ def test_admitted_replica_waits_before_voting() -> None:
     harness.connect("b", "c", initialized=True)
     harness.tick(("b", harness.append(START, (1, "x"), term=1)))
     harness.tick(("c", Admit(1)))
-    assert not harness.engine.trust.initialized, "only the leader can tell"
+    assert not harness.engine.voting.initialized, "only the leader can tell"
     harness.tick(("b", Admit(1)))
-    assert harness.engine.trust.initialized
+    assert harness.engine.voting.initialized
     harness.engine.disconnected("b")
     harness.wait(TUNING.election_max_s - 0.1)
     assert not votes(harness)
@@ -293,7 +293,7 @@ def test_admitted_replica_waits_before_voting() -> None:
 def test_replica_that_lost_acknowledged_entry_stops_voting(reminder: AckReminder, is_lost: bool) -> None:
     harness = settled()
     harness.tick(("b", reminder))
-    assert EngineHarness(store=harness.store.crashed()).engine.trust.is_lost is is_lost
+    assert EngineHarness(store=harness.store.crashed()).engine.voting.is_lost is is_lost
     assert votes(harness, term=3, forced=True) is not is_lost
 
 

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from tests.cluster.raft.exact import TUNING, ExactHarness, follower, leader, open_store, trusted_store
+from tests.cluster.raft.exact import TUNING, ExactHarness, eligible_store, follower, leader, open_store
 from tests.cluster.raft.harness import payload
 from trimaran.cluster.raft import messages
 from trimaran.cluster.raft.engine import SnapshotInstalledError
@@ -14,7 +14,7 @@ from trimaran.cluster.raft.entry_parts import EntryAssembler
 from trimaran.cluster.raft.host import HostStatus
 from trimaran.cluster.raft.journal import ConflictError
 from trimaran.cluster.raft.messages import AckReminder, Admit, AppendEntries, AppendResponse, EntryPart, SnapshotNeeded
-from trimaran.cluster.raft.trust import Trust, is_trusted, mark_lost
+from trimaran.cluster.raft.voting_eligibility import VotingEligibility, is_eligible, mark_lost
 
 HEARTBEAT = AppendEntries(1, 2, 1, [], 1, 0, 0.0)
 NEEDED = SnapshotNeeded(1, 9, 9, ["c", "b"])
@@ -83,7 +83,7 @@ def test_response_reports_the_clocks_and_the_disk(clock_ms, estimate_ms, slow_s)
 def test_conflict_in_the_contents_of_an_entry_excludes_the_leader_until_it_reconnects(fields):
     node = follower(contradicted=(report := Mock()))
     assert node.deliver(("b", replace(HEARTBEAT, **fields)), ("b", HEARTBEAT)) == []
-    assert (report.call_count, node.engine.core.leader, node.engine.trust.initialized_peers) == (1, None, {"c"})
+    assert (report.call_count, node.engine.core.leader, node.engine.voting.initialized_peers) == (1, None, {"c"})
     node.connect("b")
     assert response(node, prev_fingerprint=node.store.fingerprint(2)) == (True, 2, 0)
     assert response(node, term=2, prev_term=2, prev_fingerprint=b"other") == (False, 0, 0)
@@ -163,16 +163,16 @@ def test_snapshot_rejection_closes_the_copy_and_reaches_the_host():
 def test_admission_of_a_lost_replica_needs_the_current_term(term, is_admitted):
     node = follower()
     node.tick(("c", AckReminder(2, 3, 2)), ("c", Admit(term)))
-    assert is_trusted(node.store.crashed()) is is_admitted
+    assert is_eligible(node.store.crashed()) is is_admitted
 
 
 def test_admission_and_reminder_are_ignored_where_they_do_not_apply():
-    trusted, blank = follower(), ExactHarness()
-    trusted.deliver(("b", Admit(1)))
-    trusted.disconnect("b")
-    assert trusted.deliver(("c", messages.RequestVote(2, 2, 1, False))) == [("c", messages.Vote(2))]
+    eligible, blank = follower(), ExactHarness()
+    eligible.deliver(("b", Admit(1)))
+    eligible.disconnect("b")
+    assert eligible.deliver(("c", messages.RequestVote(2, 2, 1, False))) == [("c", messages.Vote(2))]
     blank.tick(("b", AckReminder(1, 3, 1)))
-    assert not blank.engine.trust.is_lost
+    assert not blank.engine.voting.is_lost
 
 
 @pytest.mark.parametrize("event", ["lost", "appended", "disconnected", "reset"])
@@ -180,19 +180,19 @@ def test_founding_is_ruled_out(event):
     store = open_store()
     if event == "reset":
         mark_lost(store)
-    trust = Trust(store, {"b"})
-    trust.connected("b", False)
+    voting = VotingEligibility(store, {"b"})
+    voting.connected("b", False)
     if event == "disconnected":
-        trust.disconnected("b")
+        voting.disconnected("b")
     elif event != "reset":
-        getattr(trust, event)()
-    assert (trust.may_vote(), trust.initialized) == (False, event in ("lost", "reset"))
+        getattr(voting, event)()
+    assert (voting.may_vote(), voting.initialized) == (False, event in ("lost", "reset"))
 
 
 def test_peer_that_reconnects_empty_is_no_longer_initialized():
     node = follower()
     node.connect("b")
-    assert node.engine.trust.initialized_peers == {"c"}
+    assert node.engine.voting.initialized_peers == {"c"}
 
 
 @pytest.mark.parametrize(
@@ -210,21 +210,21 @@ def test_cluster_id_is_adopted_once_and_kept(arrivals, cluster):
     assert node.engine.enrollment.is_blank
     node.tick(*arrivals)
     for engine in (node.engine, ExactHarness(store=node.store.crashed()).engine):
-        assert (engine.memberships.latest.cluster, engine.enrollment.is_blank, engine.trust.is_trusted) == (
+        assert (engine.memberships.latest.cluster, engine.enrollment.is_blank, engine.voting.is_eligible) == (
             cluster,
             False,
             cluster != "b",
         )
 
 
-def test_replica_with_trust_or_entries_is_not_blank():
+def test_replica_that_is_eligible_or_has_entries_is_not_blank():
     node = ExactHarness()
     node.tick(("b", node.append((1, 0), (1, "x"), term=1)))
-    assert node.engine.enrollment.is_blank is ExactHarness(store=trusted_store()).engine.enrollment.is_blank is False
+    assert node.engine.enrollment.is_blank is ExactHarness(store=eligible_store()).engine.enrollment.is_blank is False
 
 
 def test_data_id_is_drawn_once():
-    store = trusted_store()
+    store = eligible_store()
     assert stored_data_id(store) == ""
     assert ExactHarness(store=store).engine.enrollment.data_id == stored_data_id(store.crashed())
     assert len(stored_data_id(store)) == 16

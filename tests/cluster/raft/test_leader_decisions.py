@@ -67,7 +67,7 @@ def test_leader_that_steps_down_keeps_nothing_of_its_role():
     node = leader()
     engine = node.engine
     node.tick(propose=("x",))
-    assert ([engine.leader_role.match_index(name) for name in "abz"], engine.trust.initialized) == ([3, 2, None], True)
+    assert ([engine.leader_role.match_index(name) for name in "abz"], engine.voting.initialized) == ([3, 2, None], True)
     engine.leader_role.transfer()
     node.deliver(*node.acks("b"), *node.acks("c", term=2, match_index=9))
     assert [
@@ -80,12 +80,12 @@ def test_leader_that_steps_down_keeps_nothing_of_its_role():
         engine.leader_role.propose(b"\0")
 
 
-def test_untrusted_response_withdraws_the_earlier_ones():
+def test_ineligible_response_withdraws_the_earlier_ones():
     node = leader("ab")
     node.tick(propose=("x",))
     node.deliver(*node.acks("b"))
     node.wait(1)
-    node.deliver(*node.acks("b", trusted=False, wall_ms=7))
+    node.deliver(*node.acks("b", is_eligible=False, wall_ms=7))
     assert (node.engine.core.can_commit(), node.engine.has_quorum, node.engine.leader_role.confirmed_since()) == (
         False,
         False,
@@ -102,14 +102,16 @@ def test_untrusted_response_withdraws_the_earlier_ones():
 def test_admission_needs_the_whole_log_and_a_later_confirmation(held, committed, waited_s, admitted):
     node = leader()
     node.tick(propose=("x",))
-    node.tick(("c", node.ack(held, trusted=False)))
+    node.tick(("c", node.ack(held, is_eligible=False)))
     node.wait(waited_s)
     node.tick(("b", node.ack(committed)))
-    node.tick(("c", node.ack(held, trusted=False)))
+    node.tick(("c", node.ack(held, is_eligible=False)))
     assert node.recipients(Admit) == admitted
 
 
-@pytest.mark.parametrize("fields", [{}, {"term": 2}, {"ok": False}, {"trusted": False}, {"match_index": 3}], ids=str)
+@pytest.mark.parametrize(
+    "fields", [{}, {"term": 2}, {"ok": False}, {"is_eligible": False}, {"match_index": 3}], ids=str
+)
 def test_ack_needs_a_tick_unless_it_is_plain(fields):
     node = leader()
     assert node.engine.receive_now(*node.acks("b", **fields)[0]) is (not fields)
@@ -167,11 +169,11 @@ def test_removed_voter_neither_confirms_nor_commits():
     assert (node.engine.leader_role.confirmed_since(), node.engine.core.can_commit()) == (node.now_s - 0.5, False)
 
 
-@pytest.mark.parametrize("obstacle", ["", "other shard", "eight voters", "disconnected", "untrusted", "handover"])
+@pytest.mark.parametrize("obstacle", ["", "other shard", "eight voters", "disconnected", "ineligible", "handover"])
 def test_promotion_happens_unless_there_is_an_obstacle(obstacle):
     name = "z.1.2" if obstacle == "other shard" else "z"
     node = with_learner(name, "abcdefgh" if obstacle == "eight voters" else "abcdefg")
-    node.deliver(*node.acks([name]), *node.acks([name], trusted=obstacle != "untrusted"))
+    node.deliver(*node.acks([name]), *node.acks([name], is_eligible=obstacle != "ineligible"))
     if obstacle == "disconnected":
         node.disconnect(name)
     if obstacle == "handover":
@@ -225,9 +227,9 @@ def test_sole_voter_confirms_itself_and_never_hands_over():
     assert (node.engine.leader_role.may_propose, node.engine.leader_role.confirmed_since()) == (True, node.now_s)
 
 
-def test_handover_skips_an_untrusted_target_and_ends_after_the_timeout_and_allowance():
+def test_handover_skips_an_ineligible_target_and_ends_after_the_timeout_and_allowance():
     node = leader()
-    node.tick(*node.acks("c", trusted=False, commit_us=500_000))
+    node.tick(*node.acks("c", is_eligible=False, commit_us=500_000))
     node.engine.leader_role.transfer("c")
     for waited_s, has_ended in ((2, False), (MOMENT_S, True)):
         node.wait(waited_s)

@@ -235,7 +235,7 @@ def test_single_node_commits_once_durable() -> None:
     harness.tick()
     assert harness.applied == [(3, 1, "x")]
     assert harness.engine.leader_role.confirmed_since() == harness.now_s
-    assert harness.engine.trust.initialized
+    assert harness.engine.voting.initialized
 
 
 def test_response_from_other_term_is_ignored() -> None:
@@ -354,7 +354,7 @@ def test_leadership_is_not_confirmed_before_first_entry_of_term_is_applied() -> 
     harness.tick(("b", harness.append(START, (1, "x"), (1, "y"), term=1)))
     harness.engine.disconnected("b")
     harness.store.begin()
-    harness.engine.trust.admitted()
+    harness.engine.voting.admitted()
     harness.store.commit()
     harness.lead()
     harness.tick(("b", harness.ack(4)), ("c", harness.ack(4)))

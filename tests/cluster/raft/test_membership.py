@@ -55,7 +55,7 @@ def following(*memberships: Membership, commit: int = 1) -> EngineHarness:
     entries = [(1, encode_membership(membership)) for membership in memberships]
     harness.tick(("b", AppendEntries(1, 1, 0, entries, commit, 0, 0.0)))
     harness.store.begin()
-    harness.engine.trust.admitted()
+    harness.engine.voting.admitted()
     harness.store.commit()
     return harness
 
@@ -87,12 +87,12 @@ def test_reads_need_majority_of_current_voters() -> None:
     assert harness.engine.leader_role.confirmed_since() == before_s, "a and b are two of four"
 
 
-def test_untrusted_follower_does_not_confirm_leadership() -> None:
+def test_ineligible_follower_does_not_confirm_leadership() -> None:
     harness = leading()
     before_s = harness.now_s
     harness.wait(0.05)
     harness.tick(("b", harness.ack(harness.engine.journal.last_index)))
-    harness.tick(("b", harness.ack(0, trusted=False)))
+    harness.tick(("b", harness.ack(0, is_eligible=False)))
     assert harness.engine.leader_role.confirmed_since() == before_s
 
 
@@ -200,14 +200,14 @@ def test_learner_does_not_count_towards_quorum() -> None:
     assert not harness.engine.core.is_leader, "nor does it keep the leader in office"
 
 
-def test_learner_is_promoted_when_caught_up_and_trusted() -> None:
+def test_learner_is_promoted_when_caught_up_and_eligible() -> None:
     harness = leading()
     committed(harness, WITH_D)
     harness.connect("d")
     harness.tick(propose=("x",))
     harness.tick(*((n, harness.ack(4)) for n in "bc"), ("d", harness.ack(3)))
     assert harness.engine.memberships.latest == WITH_D, "it lacks the last entry"
-    harness.tick(("d", harness.ack(4, trusted=False)))
+    harness.tick(("d", harness.ack(4, is_eligible=False)))
     assert harness.engine.memberships.latest == WITH_D, "it has everything, but does not remember its promises"
     harness.tick(("d", harness.ack(4)))
     assert harness.engine.memberships.latest == FOUR
@@ -314,7 +314,7 @@ def test_removal_is_refused_without_remaining_majority(trouble: str) -> None:
     elif trouble == "silent":
         harness.wait(TUNING.election_min_s)
     else:
-        harness.tick(("b", harness.ack(2, trusted=False)))
+        harness.tick(("b", harness.ack(2, is_eligible=False)))
     harness.tick(("c", harness.ack(2)))
     with pytest.raises(ChangeRefusedError, match="would have no healthy majority, only a:"):
         change(harness, THREE.without("c"))
@@ -361,7 +361,7 @@ def two_leaders_change_the_membership(engine_class: Callable[..., Engine]) -> Wo
     world.start()
     world.run_until(
         lambda: all(
-            node.engine and node.engine.trust.initialized for node in world.nodes.values() if node.name in "abcd"
+            node.engine and node.engine.voting.initialized for node in world.nodes.values() if node.name in "abcd"
         )
     )
     assert world.leader is not None
@@ -374,7 +374,7 @@ def two_leaders_change_the_membership(engine_class: Callable[..., Engine]) -> Wo
                 engine.memberships.latest.with_learner(learner, learner)
             ),
         )
-    world.run_until(lambda: all(node.engine and node.engine.trust.initialized for node in world.nodes.values()))
+    world.run_until(lambda: all(node.engine and node.engine.voting.initialized for node in world.nodes.values()))
 
     world.lost = lambda source, target, message: (
         target == "d" and isinstance(message, AppendEntries) and bool(message.entries)
@@ -431,12 +431,12 @@ def test_vote_after_candidacy_expired_is_ignored() -> None:
 
 def test_admission_waits_for_earlier_candidacies() -> None:
     harness = leading()
-    harness.tick(("c", harness.ack(2, trusted=False)))
+    harness.tick(("c", harness.ack(2, is_eligible=False)))
     harness.wait(TUNING.candidacy_s - 0.01)
-    harness.tick(("b", harness.ack(2)), ("c", harness.ack(2, trusted=False)))
+    harness.tick(("b", harness.ack(2)), ("c", harness.ack(2, is_eligible=False)))
     assert harness.got(Admit) == []
     harness.wait(0.02)
-    harness.tick(("b", harness.ack(2)), ("c", harness.ack(2, trusted=False)))
+    harness.tick(("b", harness.ack(2)), ("c", harness.ack(2, is_eligible=False)))
     assert harness.got(Admit, "c"), "b has answered a message sent after they were"
 
 

@@ -85,7 +85,7 @@ class MembershipChaos:
         last = max(engine.journal.last_index for engine in engines if engine)
         return all(
             engine
-            and engine.trust.initialized
+            and engine.voting.initialized
             and engine.log.applied_index == last
             and not engine.memberships.latest.learners
             for engine in engines
@@ -192,7 +192,7 @@ class MembershipChaos:
 
         engines = [node.engine for node in self.world.nodes.values() if node.engine is not None]
         known = [
-            membership for engine in engines for membership in engine.memberships.known if engine.trust.initialized
+            membership for engine in engines for membership in engine.memberships.known if engine.voting.initialized
         ]
         members = {name for membership in known for name in membership.members}
         enough = all(len(membership.voters) >= 3 for membership in known)

@@ -18,8 +18,8 @@ from tests.cluster.raft.harness import EngineHarness
 from trimaran.cluster.raft.enrollment import REMOVED_META
 from trimaran.cluster.raft.journal import BrokenInvariantError, Journal
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
-from trimaran.cluster.raft.trust import mark_lost
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.raft.voting_eligibility import mark_lost
 from trimaran.storage.database.memory_store import MemoryStore
 
 

@@ -27,7 +27,7 @@ def grown(names: str = "abc", seed: int = 1, tuning: Tuning | None = None) -> tu
     world = World(names, seed, tuning)
     world.start()
     world.run_until(
-        lambda: all(node.engine is not None and node.engine.trust.initialized for node in world.nodes.values())
+        lambda: all(node.engine is not None and node.engine.voting.initialized for node in world.nodes.values())
     )
     assert world.leader is not None
     leader = world.leader.name
@@ -227,7 +227,7 @@ def test_founding_survives_crash_at_any_step() -> None:
         world.run(0.05)
         world.start("a")
         world.run_until(
-            lambda world=world: all(node.engine and node.engine.trust.initialized for node in world.nodes.values())
+            lambda world=world: all(node.engine and node.engine.voting.initialized for node in world.nodes.values())
         )
 
 
@@ -240,9 +240,9 @@ def test_wiped_replica_does_not_count_until_caught_up() -> None:
     label = world.propose(leader, 3)
     world.run(3.0)
     assert label not in world.acknowledged, "there is no majority that remembers"
-    assert not world.engine(wiped).trust.initialized
+    assert not world.engine(wiped).voting.initialized
     world.start(dead)
-    world.run_until(lambda: world.engine(wiped).trust.initialized)
+    world.run_until(lambda: world.engine(wiped).voting.initialized)
     assert world.leader is not None
     world.crash(dead)
     commit(world, world.leader.name, 4)
@@ -259,7 +259,7 @@ def test_wiped_replica_cannot_elect_candidate_without_its_acknowledged_entries()
     world.run(5.0)
     assert world.leader is None
     world.start(leader)
-    world.run_until(lambda: all(world.engine(name).trust.initialized for name in world.nodes))
+    world.run_until(lambda: all(world.engine(name).voting.initialized for name in world.nodes))
     world.run(0.5)
     world.check_all_caught_up()
 

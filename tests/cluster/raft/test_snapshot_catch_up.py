@@ -65,7 +65,7 @@ def wipe(ward: DiskCluster, name: str) -> None:
 
 def is_back(ward: DiskCluster, name: str) -> bool:
     engine = ward.replicas[name].engine
-    return engine.trust.is_trusted and engine.log.applied_index == ward.replicas[ward.leader].engine.log.applied_index
+    return engine.voting.is_eligible and engine.log.applied_index == ward.replicas[ward.leader].engine.log.applied_index
 
 
 def check_it_serves(ward: DiskCluster, name: str, count: int) -> None:
@@ -136,7 +136,7 @@ def test_snapshot_transfer_completes_under_traffic(ward: DiskCluster) -> None:
     wiped = next(name for name in ward.names if name != ward.leader)
     wipe(ward, wiped)
     sent, token = 60, 1000
-    while not ward.replicas[wiped].engine.trust.is_trusted:  # until it has all entries that existed when it connected
+    while not ward.replicas[wiped].engine.voting.is_eligible:  # until it has all entries that existed when it connected
         send(ward, sent)
         sent, token = sent + 3, token + 1
         received = ward.do(Receive("q", 2, 60_000, token))

@@ -113,7 +113,7 @@ def test_follower_without_space_keeps_store_and_approves_no_reset_until_majority
     ward.run_until(ward.is_back)
 
 
-def test_follower_that_gains_space_before_reset_stays_trusted_and_recovers(ward):
+def test_follower_that_gains_space_before_reset_stays_eligible_and_recovers(ward):
     ward.silent = {ward.leader}
     wait_for_request(ward)
     ward.capacity *= 10

@@ -77,7 +77,7 @@ def is_healthy(cluster: DiskCluster) -> bool:
     return (
         len(replicas) == len(cluster.names)
         and all(isinstance(replica, Replica) for replica in replicas)
-        and all(replica.engine.trust.is_trusted and not replica.report().scrub.ailing for replica in replicas)
+        and all(replica.engine.voting.is_eligible and not replica.report().scrub.ailing for replica in replicas)
         and len({replica.engine.log.applied_index for replica in replicas}) == 1
         and any(replica.report().serving for replica in replicas)
         and len(cluster.digests()) == 1

@@ -17,7 +17,7 @@ from trimaran.cluster.raft.log import Log
 from trimaran.cluster.raft.membership import Membership, configured
 from trimaran.cluster.raft.pysyncobj_adapter import RaftCore
 from trimaran.cluster.raft.snapshot_receiver import SnapshotReceiver
-from trimaran.cluster.raft.trust import Trust
+from trimaran.cluster.raft.voting_eligibility import VotingEligibility
 from trimaran.storage.database.memory_store import MemoryStore
 
 ABC = configured("abc", "id")
@@ -83,7 +83,7 @@ def follower(*known: Membership, name: str = "a", **changes: object) -> Fake:
     engine.core = part(RaftCore, is_leader=False, leader="b", current_term=3)
     engine.journal = part(Journal, first_index=5, last_index=9, durable_index=9, appended_bytes=0)
     engine.log = part(Log, commit_index=9, applied_index=9, is_indexing=False, has_applied_fence=False)
-    engine.trust = part(Trust, is_trusted=True, initialized=True, is_lost=False, initialized_peers=set())
+    engine.voting = part(VotingEligibility, is_eligible=True, initialized=True, is_lost=False, initialized_peers=set())
     engine.enrollment = part(Enrollment, data_id="data-a", is_removed=False, is_blank=False)
     engine.snapshot_receiver = part(SnapshotReceiver, is_active=False, needs_old_space=False, error=None)
     engine.leader_role = part(LeaderRole)

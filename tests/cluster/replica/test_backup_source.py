@@ -15,7 +15,7 @@ from trimaran.cluster.network.wire import (
     BackupLogResponse,
     BackupSnapshotRequest,
 )
-from trimaran.cluster.raft.clock import ClusterClock, Resumption
+from trimaran.cluster.raft.clock import ClockEpoch, ClusterClock
 from trimaran.cluster.raft.messages import SnapshotChunk, SnapshotRequest
 from trimaran.cluster.raft.snapshot_sender import SnapshotSender
 from trimaran.cluster.raft.tuning import Tuning
@@ -37,7 +37,7 @@ def source(monkeypatch):
     engine = follower(is_leader=True, appended_bytes=0, confirmed_since=99, entry=lambda at: LogEntry(at, at, PAYLOAD))
     store = open_state({keys.SHARD_MAP_KEY: ShardMap(shards={2: DataShard({})})})
     tuning = Tuning(backup_tick_bytes=3 * COST, backup_log_bytes=16 * 2048)
-    clock = Fake(ClusterClock, now_ms=700, anchored=True, resumption=Resumption())
+    clock = Fake(ClusterClock, now_ms=700, is_known=True, epoch=ClockEpoch())
     source = BackupSource(store, engine, clock, tuning, lambda: 100, 0)
     source.engine, source.sender, source.responses = engine, sender, []
     return source
@@ -68,9 +68,9 @@ def test_backup_gets_only_applied_entries_that_continue_its_log(source, after, s
     assert ask(source, BackupLogRequest(1, after, size, None, expected)) == [response]
 
 
-@pytest.mark.parametrize("missing", ["is_leader", "has_applied_own_term", "anchored"])
+@pytest.mark.parametrize("missing", ["is_leader", "has_applied_own_term", "is_known"])
 def test_backup_is_current_only_from_an_established_leader(source, missing):
-    holders = {"is_leader": source.engine.core, "has_applied_own_term": source.engine, "anchored": source._clock}
+    holders = {"is_leader": source.engine.core, "has_applied_own_term": source.engine, "is_known": source._clock}
     setattr(holders[missing], missing, False)
     assert not ask(source, BackupLogRequest(1, 9, 1, None))[0].is_current
 

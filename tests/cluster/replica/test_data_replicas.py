@@ -13,7 +13,7 @@ from trimaran.cluster.forced_recoveries import TERM_GAP
 from trimaran.cluster.raft.enrollment import ADOPTED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, configured, encode_membership
-from trimaran.cluster.raft.trust import is_trusted
+from trimaran.cluster.raft.voting_eligibility import is_eligible
 from trimaran.cluster.replica import recovery
 from trimaran.cluster.replica.identity import Identity, claim_directory
 from trimaran.cluster.replica.known_damage.lost_writes import read_lost_writes
@@ -139,7 +139,7 @@ def test_only_an_intact_copy_that_ends_at_the_fence_founds_the_shard(tmp_path, e
     assert prepare_store(old, NAME, "id", COPYING.shard_map), "a copy survives a restart before the decision"
     old.has_lost_data, founds = is_lost, entries == 1 and not is_lost
     store = assigned(tmp_path, FOUNDED).open_store([MemoryStore(), old].pop).crashed()
-    assert (folder.exists(), is_trusted(store), has_never_had_members(folder.parent)) == (founds, founds, not founds)
+    assert (folder.exists(), is_eligible(store), has_never_had_members(folder.parent)) == (founds, founds, not founds)
     if founds:
         assert (summarize(store, ABC)[:4], store.committed_index, is_copy(store)) == ((CHILD, 6, 4, 4), 2, False)
         assert store.get_entry(4).payload == encode_entry(0, [encode_item(0, 0, EndSplit(1, 1, ()))])

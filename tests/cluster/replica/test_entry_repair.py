@@ -194,7 +194,7 @@ def test_state_resync_transfers_no_bodies_and_keeps_the_vote(cluster: DiskCluste
     cluster.scrub_now()
     while not cluster.lifecycles[wrong].counters.repairs:
         replica = cluster.lifecycles[wrong].replica
-        assert isinstance(replica, RepairStub) or replica.engine.trust.is_trusted
+        assert isinstance(replica, RepairStub) or replica.engine.voting.is_eligible
         assert cluster.now_s < 1060.0
         cluster.run(0.02)
     wait_for_repairs(cluster, wrong)
@@ -250,7 +250,7 @@ def test_missing_state_marks_the_replica_lost_but_keeps_its_bodies(
     cluster.start(wrong)
     assert isinstance(cluster.replicas[wrong], RepairStub)
     cluster.run_until(lambda: not isinstance(cluster.replicas[wrong], RepairStub))
-    assert cluster.replicas[wrong].engine.trust.is_lost
+    assert cluster.replicas[wrong].engine.voting.is_lost
     wait_for_repairs(cluster, wrong)
     assert damages(cluster)[wrong] == (1, 1)
     assert cluster.given_bytes < BODY_BYTES
@@ -286,6 +286,6 @@ def test_torn_acknowledged_last_frame_is_detected_by_the_leader(cluster: DiskClu
     store = cluster.lifecycles[wrong].store
     assert store is not None
     assert (store.was_torn, store.has_lost_data) == (True, False)
-    cluster.run_until(lambda: cluster.replicas[wrong].engine.trust.is_lost, 1.0)
+    cluster.run_until(lambda: cluster.replicas[wrong].engine.voting.is_lost, 1.0)
     wait_for_repairs(cluster, wrong)
     assert damages(cluster)[wrong] == (1, 1)

@@ -33,7 +33,7 @@ def health_of(engine, cause=None, connected="bc"):
     healthy=({}, None, True),
     damaged=({}, "bad", False),
     polling_for_space=({"needs_old_space": True}, None, False),
-    untrusted=({"is_trusted": False}, None, False),
+    ineligible=({"is_eligible": False}, None, False),
     leaderless=({"leader": None}, None, False),
     log_of_an_old_term=({"has_applied_own_term": False}, None, False),
     entry_not_durable=({"durable_index": 8}, None, False),
@@ -130,7 +130,11 @@ def test_stub_accepts_no_work_but_reports_its_damage_and_its_peers():
     assert not any(
         [stub.receive_now("b", Admit(1)), stub.requests.submit("g", b""), stub.requests.change_members("g", None)]
     )
-    assert (stub.engine.trust.initialized, stub.engine.enrollment.is_removed, stub.requests.due_s) == (True, False, inf)
+    assert (stub.engine.voting.initialized, stub.engine.enrollment.is_removed, stub.requests.due_s) == (
+        True,
+        False,
+        inf,
+    )
     for node in "bc":
         stub.connected(node, True)
     stub.disconnected("b")
@@ -143,8 +147,8 @@ def test_stub_accepts_no_work_but_reports_its_damage_and_its_peers():
     assert stub.measure(ProcessMetrics(), "b").peers == {name: PeerMetrics(name == "b") for name in "bcd"}
 
 
-UNTRUSTED = {"is_trusted": False}
-LOST = UNTRUSTED | {"is_lost": True, "last_index": 1}
+INELIGIBLE = {"is_eligible": False}
+LOST = INELIGIBLE | {"is_lost": True, "last_index": 1}
 
 
 @table(
@@ -157,9 +161,9 @@ LOST = UNTRUSTED | {"is_lost": True, "last_index": 1}
     reset=(LOST, "reset after damage and is catching up", "empty"),
     new_data_replica=(LOST | {"name": "a.1.1", "leader": None}, "started empty and is waiting", "empty"),
     lost_entries=(LOST | {"last_index": 2}, "or has lost entries", "partial"),
-    wiped=(UNTRUSTED | {"leader": None, "initialized_peers": ["b"]}, "keep the data of b", "partial"),
-    founder=(UNTRUSTED | {"leader": None, "last_index": 1}, "^no leader", "new"),
-    not_admitted=(UNTRUSTED | {"initialized_peers": ["b"]}, "cannot vote", "partial"),
+    wiped=(INELIGIBLE | {"leader": None, "initialized_peers": ["b"]}, "keep the data of b", "partial"),
+    founder=(INELIGIBLE | {"leader": None, "last_index": 1}, "^no leader", "new"),
+    not_admitted=(INELIGIBLE | {"initialized_peers": ["b"]}, "cannot vote", "partial"),
     snapshot=({"is_active": True}, "from a snapshot", "behind"),
     far_behind=({"applied_index": 8}, "catching up$", "behind"),
     behind_a_former_leader=({"applied_index": 8, "leader": None}, "^no leader", "intact"),

@@ -186,7 +186,7 @@ NOT_TO_A_LEADER: dict[str, tuple[Callable[[EngineHarness], object], str, Callabl
     "of a later term": (lambda harness: None, "b", lambda answer: but(answer, term=answer.term + 1)),
     "of an earlier term": (lambda harness: None, "b", lambda answer: but(answer, term=answer.term - 1)),
     "that refuses": (lambda harness: None, "b", lambda answer: but(answer, ok=False)),
-    "of one whose word does not count": (lambda harness: None, "b", lambda answer: but(answer, trusted=False)),
+    "of one whose word does not count": (lambda harness: None, "b", lambda answer: but(answer, is_eligible=False)),
     "about more than there is": (lambda harness: None, "b", lambda answer: but(answer, match_index=9)),
     "of one who lacks more": (send_more_than_fits, "b", lambda answer: answer),
     "while handing over": (lambda harness: harness.engine.leader_role.transfer("c"), "b", lambda answer: answer),
@@ -210,7 +210,7 @@ def test_responses_that_let_a_leader_start_serving_get_a_tick() -> None:
     """The leader starts serving on these responses, and the gateways must get a report of that."""
     harness = leading("ab")
     forgetful, remembers = (
-        harness.ack(harness.engine.journal.last_index, trusted=False),
+        harness.ack(harness.engine.journal.last_index, is_eligible=False),
         harness.ack(harness.engine.journal.last_index),
     )
     harness.tick(("b", forgetful))
@@ -353,9 +353,9 @@ def test_ticks_continue_until_the_clock_is_anchored() -> None:
     cluster = LazyCluster()
     leader, name, beat = idle(cluster)
     follower = cluster.replicas[name]
-    follower.parts.clock.anchored = False
+    follower.parts.clock.is_known = False
     assert not follower.receive_now(leader, beat)
-    follower.parts.clock.anchored = True
+    follower.parts.clock.is_known = True
     assert follower.receive_now(leader, beat)
 
 

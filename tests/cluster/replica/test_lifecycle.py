@@ -196,9 +196,9 @@ def test_loss_and_readmission_are_each_counted_once(node, name, lost, counts):
     life = node.start(name=name)
     with capture_logs() as logs:
         for flag in lost:
-            life.replica.engine.trust.is_lost = flag == "1"
+            life.replica.engine.voting.is_lost = flag == "1"
             node.tick()
-            assert not (life.replica.engine.trust.is_lost and life.counters.repairs)
+            assert not (life.replica.engine.voting.is_lost and life.counters.repairs)
     assert (life.counters.damages, life.counters.repairs, len(logs)) == (*counts, sum(counts))
 
 
@@ -250,7 +250,7 @@ def test_reset_of_an_unopenable_store_tries_to_keep_the_log(node, errors, moves)
     assert (node.moves, life.replica.engine.memberships.latest) == (moves, later)
 
 
-@table("is_lost", trusted=False, lost=True)
+@table("is_lost", is_eligible=False, lost=True)
 def test_scrub_finding_is_repaired_and_followed_by_a_check_of_the_log(node, is_lost):
     node.engine = {"is_lost": is_lost}
     life = node.start(members=Membership("id", {"b": ""}, {"a": "", "c": ""}))

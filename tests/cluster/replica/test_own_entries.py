@@ -104,7 +104,7 @@ def test_cluster_time_resumes_where_a_majority_of_voters_has_arrived(reported, e
     machine = Machine()
     for node, now_ms in ("learner", 0), ("b", expected_ms):
         machine.on_response(
-            node, SimpleNamespace(clock_ms=reported[0], estimate_ms=reported[1], wall_ms=reported[2], resumption=None)
+            node, SimpleNamespace(clock_ms=reported[0], estimate_ms=reported[1], wall_ms=reported[2], epoch=None)
         )
         machine.resume()
         assert (machine.clock.now_ms(), bool(machine.store.meta("clock"))) == (now_ms, bool(now_ms))

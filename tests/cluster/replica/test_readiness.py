@@ -32,7 +32,7 @@ def test_readiness_fails_until_a_wiped_replica_counts_towards_the_quorum() -> No
     replica, seen = cluster.replicas[wiped], set()
     for _ in range(300):
         cluster.run(STEP_S)
-        seen.add((replica.report().not_ready_reason is None, replica.engine.trust.is_trusted))
+        seen.add((replica.report().not_ready_reason is None, replica.engine.voting.is_eligible))
     assert (True, True) in seen, "it becomes fit"
     assert (False, False) in seen, "it was not at first"
     assert (True, False) not in seen, "it said it was fit while its word did not count"
@@ -46,7 +46,7 @@ def test_readiness_reports_why_a_snapshot_transfer_fails(monkeypatch: pytest.Mon
         if replica.engine.core.leader is not None:
             break
         cluster.run(STEP_S)
-    assert not replica.engine.trust.is_trusted
+    assert not replica.engine.voting.is_eligible
     assert replica.report().not_ready_reason == "there is no room"
 
 

@@ -10,7 +10,7 @@ from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership, configured, encode_membership
 from trimaran.cluster.raft.messages import AppendEntries, RequestVote
-from trimaran.cluster.raft.trust import mark_lost
+from trimaran.cluster.raft.voting_eligibility import mark_lost
 from trimaran.cluster.replica.recovery import NotRecoverableError, recover, summarize
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.queues import PutQueue
@@ -32,7 +32,7 @@ def survivor(
     harness.tick(("b", AppendEntries(4, 1, 0, entries or [(4, payload(text)) for text in TEXTS], commit, 0, 0.0)))
     if initialized:
         harness.store.begin()
-        harness.engine.trust.admitted()
+        harness.engine.voting.admitted()
         harness.store.commit()
     return harness.store.crashed()
 

@@ -130,7 +130,7 @@ def test_reset_replica_remembers_the_members(tmp_path: Path, is_readable: bool) 
     cluster.run_until(aside.exists)
     for _ in range(2):
         engine = cluster.replicas[wrong].engine
-        assert engine.trust.is_lost
+        assert engine.voting.is_lost
         assert engine.memberships.latest.members == cluster.replicas[cluster.leader].engine.memberships.latest.members
         assert engine.memberships.latest.cluster == "c"
         cluster.stop(wrong)
@@ -227,12 +227,12 @@ def test_replica_with_lost_entries_rejoins_the_quorum_after_catching_up(
     with monkeypatch.context() as patch:
         patch.setattr(cluster, "open_store", open_lossy)
         cluster.start(wrong)
-    assert cluster.replicas[wrong].engine.trust.is_lost
+    assert cluster.replicas[wrong].engine.voting.is_lost
     cluster.run_until(lambda: is_healthy(cluster))
     assert damages(cluster)[wrong] == (1, 1)
     cluster.stop(wrong)
     cluster.start(wrong)
-    assert not cluster.replicas[wrong].engine.trust.is_lost
+    assert not cluster.replicas[wrong].engine.voting.is_lost
 
 
 def test_reset_is_not_approved_while_two_replicas_are_damaged(cluster: DiskCluster) -> None:
@@ -270,12 +270,12 @@ def test_reset_is_never_approved_by_a_damaged_replica(cluster: DiskCluster) -> N
 def test_reset_repairs_two_replicas_damaged_one_after_the_other(cluster: DiskCluster) -> None:
     wrong = [name for name in cluster.names if name != cluster.leader]
     cluster.replicas[wrong[0]].parts.scrub.damage = "found first"
-    cluster.run_until(lambda: cluster.replicas[wrong[0]].engine.trust.is_lost)
+    cluster.run_until(lambda: cluster.replicas[wrong[0]].engine.voting.is_lost)
     cluster.replicas[wrong[1]].parts.scrub.damage = "found while the other had not come back"
     away = set()
     while not is_healthy(cluster):
         cluster.run(0.02)
-        away.add(frozenset(name for name in cluster.names if not cluster.replicas[name].engine.trust.is_trusted))
+        away.add(frozenset(name for name in cluster.names if not cluster.replicas[name].engine.voting.is_eligible))
     assert max(map(len, away)) == 1
     assert {name for name in cluster.names if damages(cluster)[name] == (1, 1)} == set(wrong)
     check_nothing_is_lost(cluster)
@@ -361,10 +361,10 @@ def test_crash_during_a_reset_leaves_the_replica_lost_or_damaged(cluster: DiskCl
     if moment == "before anything":
         assert replica.parts.health.cause is not None
     elif moment != "it knows that it is lost":
-        assert replica.engine.trust.is_lost
+        assert replica.engine.voting.is_lost
     if replica.parts.health.cause is None:
         cluster.run(3.0)
-        assert not replica.engine.trust.is_trusted, "nobody can vouch for it yet"
+        assert not replica.engine.voting.is_eligible, "nobody can vouch for it yet"
     cluster.start(away)
     cluster.run_until(lambda: is_healthy(cluster))
     check_nothing_is_lost(cluster)
@@ -379,7 +379,7 @@ def test_cluster_does_not_restart_empty_after_all_replicas_were_reset(cluster: D
     cluster.start()
     cluster.run(20.0)
     assert all(
-        replica.engine.trust.is_lost and replica.engine.core.leader is None for replica in cluster.replicas.values()
+        replica.engine.voting.is_lost and replica.engine.core.leader is None for replica in cluster.replicas.values()
     )
 
 
@@ -391,7 +391,7 @@ def test_empty_replica_founds_no_cluster_next_to_a_lost_one(cluster: DiskCluster
     cluster.start()
     cluster.run(20.0)
     assert all(replica.engine.core.leader is None for replica in cluster.replicas.values())
-    assert not any(replica.engine.trust.may_vote() for replica in cluster.replicas.values())
+    assert not any(replica.engine.voting.may_vote() for replica in cluster.replicas.values())
 
 
 def test_reset_approval_needs_a_healthy_peer_with_all_committed_entries() -> None:
@@ -410,9 +410,9 @@ def test_reset_approval_needs_a_healthy_peer_with_all_committed_entries() -> Non
 
     assert is_reset_approved(replica.engine.journal.durable_index)
     assert not is_reset_approved(replica.engine.journal.durable_index + 1)
-    replica.engine.trust._value = None
+    replica.engine.voting._value = None
     assert not is_reset_approved(0), "the word of an unborn replica does not count"
-    replica.engine.trust._value = b"1"
+    replica.engine.voting._value = b"1"
     assert is_reset_approved(0)
     cluster.block(cluster.leader)
     cluster.run(0.1)

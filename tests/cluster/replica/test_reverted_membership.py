@@ -48,7 +48,7 @@ def check_membership(cluster, name, expected):
     cluster.do(PutQueue("later", QueueSettings()))
     index = cluster.replicas[cluster.leader].engine.log.commit_index
     cluster.run_until(
-        lambda: (engine := cluster.replicas[name].engine).trust.is_trusted and engine.log.applied_index >= index
+        lambda: (engine := cluster.replicas[name].engine).voting.is_eligible and engine.log.applied_index >= index
     )
     assert cluster.replicas[name].engine.memberships.latest == expected
     assert read_members(cluster.path(name)) == expected

@@ -166,7 +166,7 @@ def test_lost_writes_are_reported_until_the_operator_deletes_their_file(tmp_path
 @table(
     "stored, engine, expected",
     applied=(None, follower(GROWN), GROWN),
-    untrusted=(None, follower(GROWN, is_trusted=False), None),
+    ineligible=(None, follower(GROWN, is_eligible=False), None),
     pending=(None, follower(ALONE, ABC, GROWN), ABC),
     file_newer_than_the_log=(GROWN, follower(ABC, GROWN.with_voter("d")), GROWN),
     change_of_the_only_voter=(None, follower(ALONE, GROWN), GROWN),
@@ -207,7 +207,7 @@ def test_members_of_the_parent_shard_are_forgotten_after_a_split(tmp_path):
     assert read_members(tmp_path) == CHILD
 
 
-@table("name, is_trusted", lost=("a", False), data_replica=("a.1.1", True))
-def test_founders_are_restored_only_from_a_complete_log_of_shard_0(tmp_path, name, is_trusted):
-    engine = follower(GROWN, is_trusted=is_trusted, is_changed=False)
+@table("name, is_eligible", lost=("a", False), data_replica=("a.1.1", True))
+def test_founders_are_restored_only_from_a_complete_log_of_shard_0(tmp_path, name, is_eligible):
+    engine = follower(GROWN, is_eligible=is_eligible, is_changed=False)
     assert not RememberedMembers(name, ABC, tmp_path).restore_founders(Fake(Replica, engine=engine))

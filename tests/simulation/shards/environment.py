@@ -32,8 +32,8 @@ from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.raft.enrollment import stored_data_id
 from trimaran.cluster.raft.membership import MEMBERSHIP_KIND
 from trimaran.cluster.raft.names import node_of, shard_of
-from trimaran.cluster.raft.trust import mark_initialized
 from trimaran.cluster.raft.tuning import Tuning
+from trimaran.cluster.raft.voting_eligibility import mark_initialized
 from trimaran.cluster.replica import parts, replica
 from trimaran.cluster.replica.shards import assignment, founding
 from trimaran.cluster.replica.shards.layout import Layout

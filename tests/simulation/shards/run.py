@@ -194,7 +194,7 @@ class Run:
         process = self.world.processes.get(name)
         if process is None or (replica := process.replica) is None:
             return "is not running"
-        if (trouble := replica.report().not_ready_reason) is not None or not replica.engine.trust.is_trusted:
+        if (trouble := replica.report().not_ready_reason) is not None or not replica.engine.voting.is_eligible:
             return f"is not ready: {trouble}"
         membership, placement = replica.engine.memberships.latest, read_placement(replica.parts.store)
         if not membership.members.keys() == membership.voters.keys() == set(names):

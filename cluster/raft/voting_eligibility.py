@@ -5,13 +5,13 @@ counted immediately, a second leader could be elected in a term in which it had 
 without an entry that it had acknowledged. Yet in a new cluster all replicas are equally empty, and they must be able to
 elect a first leader. The rules are:
 
-  * An *uninitialized* replica, whose store is empty, is not *trusted*: it neither votes nor campaigns, and its
+  * An *uninitialized* replica, whose store is empty, is not *eligible* to vote: it neither votes nor campaigns, and its
     acknowledgements do not count. There is one exception. It may vote while every other member is connected to it
-    and none of them is initialized. That vote makes it a *founder* in the same transaction. A founder is trusted,
+    and none of them is initialized. That vote makes it a *founder* in the same transaction. A founder is eligible,
     because from then on it remembers its votes and acknowledgements. It becomes *initialized* when it holds the
     first entry from a leader. The very first election therefore needs all members, and no later one does.
-  * Any other uninitialized replica, whether wiped or newly added, becomes initialized and trusted when a leader
-    *admits* it. Let t be the time of the first response in which the replica told that leader it is untrusted. The
+  * Any other uninitialized replica, whether wiped or newly added, becomes initialized and eligible when a leader
+    *admits* it. Let t be the time of the first response in which the replica told that leader it is ineligible. The
     leader admits it when
 
     (1) a majority of the voters, not counting the replica, has responded to a message sent at least one round of a
@@ -38,15 +38,15 @@ Second, the entries that W had acknowledged, by the leader that received the ack
   * Leaders of terms below T that committed an entry with it: one of the voters that elected L held the entry (that
     voter can be W only if it still had it), so the entry is in L's log.
   * L itself: any entry that L commits with W's forgotten acknowledgement is covered by (2), because W's next
-    response says that it is untrusted.
+    response says that it is ineligible.
 
-Why a new cluster is never founded while data exists. Data is acknowledged once a majority holds it, and a trusted
+Why a new cluster is never founded while data exists. Data is acknowledged once a majority holds it, and an eligible
 replica that holds an entry is initialized. Wiped replicas are assumed to be a minority. So among the nodes in an empty
 replica's configuration there is one that was not wiped, and that was initialized before the wiped ones returned. The
 empty replica may vote only when all of those nodes are connected, and then it learns that the cluster exists. Requiring
 only a majority of them would not suffice: it could consist of a wiped replica and one that never took part, while the
 third is down. Nor is founding ever needed once there has been a leader, because a majority voted for that leader and
-remains trusted.
+remains eligible.
 
 With membership changes, this requires one thing of the operator, which `trimaran cluster remove` points out: an empty
 replica must not be started with a configuration that lists only nodes that were removed and wiped. A configuration that
@@ -55,7 +55,7 @@ reason: it lists the members and itself, and founds no cluster as long as one of
 
 A single-node cluster founds itself immediately.
 
-A replica whose damaged store was reset (`cluster.replica.reset`) is *lost*. It is untrusted like an uninitialized
+A replica whose damaged store was reset (`cluster.replica.reset`) is *lost*. It is ineligible like an uninitialized
 replica, but has a record that its cluster was founded. So it never founds a cluster, and no other replica does while it
 is present. If all replicas lose their stores, they wait for an operator (`cluster.replica.recovery`) instead of
 starting an empty cluster.
@@ -82,18 +82,18 @@ def mark_lost(store: Store) -> None:
     store.set_meta("born", _LOST)
 
 
-def is_trusted(store: Store) -> bool:
-    """Return whether the store records its replica as trusted."""
+def is_eligible(store: Store) -> bool:
+    """Return whether the store records its replica as eligible."""
     return store.meta("born") in (_FOUNDER, _INITIALIZED)
 
 
 def mark_initialized(store: Store) -> None:
-    """Mark the store as initialized and trusted, on an operator's authority. Requires an open transaction."""
+    """Mark the store as initialized and eligible, on an operator's authority. Requires an open transaction."""
     store.set_meta("born", _INITIALIZED)
 
 
-class Trust:
-    """Tracks whether this replica is trusted, and which connected peers are initialized.
+class VotingEligibility:
+    """Tracks whether this replica is eligible to vote, and which connected peers are initialized.
 
     Changes of this replica's status require an open transaction.
     """
@@ -122,13 +122,13 @@ class Trust:
         return self._value == _LOST
 
     @property
-    def is_trusted(self) -> bool:
-        """Whether this replica remembers all its votes and acknowledgements."""
+    def is_eligible(self) -> bool:
+        """Whether this replica remembers all its votes and acknowledgements, and so counts towards a majority."""
         return self._value in (_FOUNDER, _INITIALIZED)
 
     def may_vote(self) -> bool:
-        """Return whether this replica may vote or campaign now."""
-        if self.is_trusted:
+        """Return whether this replica may vote or campaign now: it is eligible, or it is founding a new cluster."""
+        if self.is_eligible:
             return True
         return not self._is_founded and self._others <= self._uninitialized_peers
 
@@ -136,7 +136,10 @@ class Trust:
         """Record whether a newly connected peer is initialized."""
         self._is_founded |= initialized
         self.disconnected(node)
-        (self.initialized_peers if initialized else self._uninitialized_peers).add(node)
+        if initialized:
+            self.initialized_peers.add(node)
+        else:
+            self._uninitialized_peers.add(node)
 
     def disconnected(self, node: str) -> None:
         """Forget a disconnected peer."""
@@ -160,7 +163,7 @@ class Trust:
         self._set(_LOST)
 
     def admitted(self) -> None:
-        """Become initialized and trusted, because the leader has admitted this replica."""
+        """Become initialized and eligible, because the leader has admitted this replica."""
         self._set(_INITIALIZED)
 
     def _set(self, value: bytes) -> None:
