@@ -9,13 +9,15 @@ from cyclopts import Parameter, validators
 
 from trimaran.api.responses import AuditedChangeOut, AuditOut, DetailOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import print_json, print_stderr, print_table
+from trimaran.cli.terminal.output import print_table
+from trimaran.cli.terminal.runner import Result, runner
 
 PAGE_MAX = 1000
 
 
+@runner
 def audit(
+    client: Client,
     *,
     max_: Annotated[
         int, Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Maximum entries.")
@@ -27,9 +29,7 @@ def audit(
     outcome: Annotated[
         Literal["done", "refused", "unknown"] | None, Parameter(help="Only entries with this result.")
     ] = None,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Show the audit log: administrative changes and attempts without the right, newest first.
 
     Each node logs the requests that it served, and all reachable nodes are queried. Message traffic is not logged.
@@ -42,18 +42,13 @@ def audit(
     """
     given = {"contains": contains, "key": key, "action": action, "resource": resource, "outcome": outcome}
     filters = {name: text for name, text in given.items() if text}
-    response = _read(Client(url), filters, max_)
-    if json:
-        print_json(response)
-    else:
-        empty = "No entry matches." if filters else "The audit log is empty."
-        print_table(
-            ("time", "access key", "source", "action", "result", "details"), map(_row, response["changes"]), empty=empty
-        )
-    for name in response["silent"]:
-        print_stderr(f"trimaran: {name} did not respond, so its entries are missing")
+    response = _read(client, filters, max_)
+    warnings = [f"trimaran: {name} did not respond, so its entries are missing" for name in response["silent"]]
     if filters and any("outcome" not in change for change in response["changes"]):
-        print_stderr("trimaran: the entries are not filtered, because this node runs an older release; upgrade it")
+        warnings.append("trimaran: the entries are not filtered, because this node runs an older release; upgrade it")
+    columns = ("time", "access key", "source", "action", "result", "details")
+    empty = "No entry matches." if filters else "The audit log is empty."
+    return Result(response, lambda: print_table(columns, map(_row, response["changes"]), empty=empty), warnings)
 
 
 def _read(client: Client, filters: dict[str, str], count: int) -> AuditOut:

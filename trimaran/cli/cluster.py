@@ -14,10 +14,10 @@ from trimaran.cli.resync import resync
 from trimaran.cli.shards.change import move_replicas
 from trimaran.cli.shards.command import drain
 from trimaran.cli.terminal.client import Client, Refused, Unavailable
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.output import CommandError, Exit, print_line, print_stderr, print_table
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.replicas import is_ready, replicas_by_shard
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.upgrade import may_stop, upgrade
 
 IN_SYNC = "in sync"
@@ -52,7 +52,8 @@ cluster.command(forget_backups)
 
 @cluster.default
 @cluster.command
-def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def status(client: Client) -> Result:
     """Show the members and the leader, as seen by the node that responds.
 
     ```
@@ -62,37 +63,42 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: a node is unreachable, there is no leader, or there is a warning.
     """
-    response = Client(url).request("GET", "/v1/cluster", returns=Status)
-    nodes = response["nodes"]
+    response = client.request("GET", "/v1/cluster", returns=Status)
+    is_reachable = all(node["reachable"] for node in response["nodes"])
+    has_leaders = all(shard["leader"] for shard in response["shards"])
+    is_healthy = is_reachable and has_leaders and not response.get("warnings")
+    code = Exit.DONE if is_healthy else Exit.FAILED
+    return Result(response, lambda: _print_status(response), _status_warnings(response), code)
+
+
+def _print_status(response: Status) -> None:
     shards = response["shards"]
-    if json:
-        print_json(response)
-    else:
-        print_line(f"cluster {response['cluster']}, as {response['node']} sees it")
-        rows = ([n["name"], n["address"], n["role"], n["reachable"], _log_state(response, n)] for n in nodes)
-        print_table(("node", "address", "role", "reachable", "log"), rows)
-        columns = ("shard", "leader", "term", "commit_index", "applied_index")
-        rows = ([shard.get(column) for column in columns] for shard in shards)
-        print_table(columns, rows, numbers=("shard", *columns[2:]))
-        if len(shards) > 1:
-            print_line("The roles and logs are those of shard 0. For the data shards' replicas, run: trimaran shards")
-    for warning in response.get("warnings", ()):
-        print_stderr(f"trimaran: {warning}")
-    for shard in shards:
+    print_line(f"cluster {response['cluster']}, as {response['node']} sees it")
+    rows = ([n["name"], n["address"], n["role"], n["reachable"], _log_state(response, n)] for n in response["nodes"])
+    print_table(("node", "address", "role", "reachable", "log"), rows)
+    columns = ("shard", "leader", "term", "commit_index", "applied_index")
+    rows = ([shard.get(column) for column in columns] for shard in shards)
+    print_table(columns, rows, numbers=("shard", *columns[2:]))
+    if len(shards) > 1:
+        print_line("The roles and logs are those of shard 0. For the data shards' replicas, run: trimaran shards")
+
+
+def _status_warnings(response: Status) -> list[str]:
+    """Return the node's own warnings, and the reason for each missing leader and each unreachable node."""
+    warnings = [f"trimaran: {warning}" for warning in response.get("warnings", ())]
+    for shard in response["shards"]:
         if shard["leader"] is None and shard["trouble"]:
             about = f"{response['node']}, about shard {shard['shard']}" if shard["shard"] else response["node"]
-            print_stderr(f"trimaran: {about}: {shard['trouble']}")
-    for node in nodes:
+            warnings.append(f"trimaran: {about}: {shard['trouble']}")
+    for node in response["nodes"]:
         if not node["reachable"] and node["trouble"]:
-            print_stderr(f"trimaran: {node['name']} cannot be reached: {node['trouble']}")
-    is_healthy = all(node["reachable"] for node in nodes) and all(shard["leader"] for shard in shards)
-    return Exit.DONE if is_healthy and not response.get("warnings") else Exit.FAILED
+            warnings.append(f"trimaran: {node['name']} cannot be reached: {node['trouble']}")
+    return warnings
 
 
 @cluster.command
-def add(
-    name: Name, address: Address, /, *, timeout_s: Timeout = 3600, url: Url = DEFAULT_URL, json: Json = False
-) -> None:
+@runner
+def add(client: Client, name: Name, address: Address, /, *, timeout_s: Timeout = 3600) -> Result:
     """Add a node, and wait until it has caught up and votes.
 
     Start the node before or after this command, with --peers listing itself and the current members. It joins as a
@@ -104,31 +110,32 @@ def add(
     trimaran cluster add n4 10.0.0.4:7800
     ```
     """
-    client = Client(url)
     response = _add(client, name, address, timeout_s)
     if any(node["name"] == name and node["role"] == "voter" for node in response["nodes"]):
-        _done(client, json, f"{name} is a member and votes")
+        text = f"{name} is a member and votes"
     else:
-        _done(client, json, f"{name} is a member. It stays a learner of shard 0, which has {VOTERS_MAX} voters already")
-    if len(response["nodes"]) > REPLICAS and not json:
-        print_line("Once all new nodes are added, spread the queues over them with: trimaran shards balance")
+        text = f"{name} is a member. It stays a learner of shard 0, which has {VOTERS_MAX} voters already"
+    if len(response["nodes"]) > REPLICAS:
+        text += "\nOnce all new nodes are added, spread the queues over them with: trimaran shards balance"
+    return _changed(client, text)
 
 
 @cluster.command
-def move(name: Name, address: Address, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def move(client: Client, name: Name, address: Address, /) -> Result:
     """Change a member's address.
 
     ```
     trimaran cluster move n2 10.0.1.2:7800
     ```
     """
-    client = Client(url)
     client.request("PATCH", _path(name), {"address": address})
-    _done(client, json, f"{name} is at {address}")
+    return _changed(client, f"{name} is at {address}")
 
 
 @cluster.command
-def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def remove(client: Client, name: Name, /) -> Result:
     """Remove a member permanently, even the leader. Its name cannot be used again.
 
     This fails if the remaining nodes would have no quorum. For example, a healthy node of three cannot be removed while
@@ -139,7 +146,6 @@ def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None
     trimaran cluster remove n3
     ```
     """
-    client = Client(url)
     try:
         client.request("DELETE", _path(name))
     except Refused as refused:
@@ -147,20 +153,20 @@ def remove(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None
             raise
         remedy = f"Move them away first: trimaran cluster drain {name}"
         raise Refused(refused.status, refused.problem | {"remedy": remedy}) from None
-    _done(client, json, _removed(name))
+    return _changed(client, _removed(name))
 
 
 @cluster.command
+@runner
 def replace(
+    client: Client,
     old: Annotated[str, Parameter(help="The member to remove.")],
     new: Annotated[str, Parameter(help="The node to add. It needs a new name.")],
     address: Address,
     /,
     *,
     timeout_s: Timeout = 3600,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Add a node, wait until it votes, and remove another. If interrupted, run it again to resume.
 
     The new node takes over the old one's replicas of data shards.
@@ -169,7 +175,6 @@ def replace(
     trimaran cluster replace n2 n5 10.0.0.5:7800
     ```
     """
-    client = Client(url)
     names = {node["name"] for node in client.request("GET", "/v1/cluster", returns=Status)["nodes"]}
     if old not in names and new not in names:
         raise CommandError(f"{old} is not a member: the members are {', '.join(sorted(names))}")
@@ -178,7 +183,7 @@ def replace(
         move_replicas(client, old, new)
     print_stderr(f"{new} has caught up: removing {old}")
     client.request("DELETE", _path(old))
-    _done(client, json, f"{new} has replaced {old}. {_removed(old)}")
+    return _changed(client, f"{new} has replaced {old}. {_removed(old)}")
 
 
 def _add(client: Client, name: str, address: str, timeout_s: int) -> Status:
@@ -253,8 +258,9 @@ def _removed(name: str) -> str:
     )
 
 
-def _done(client: Client, json: bool, text: str) -> None:
-    print_json(client.request("GET", "/v1/cluster")) if json else print_line(text)
+def _changed(client: Client, text: str) -> Result:
+    """Return the result of a membership change. Its document is the cluster's status, which only --json requests."""
+    return Result(lambda: client.request("GET", "/v1/cluster"), text)
 
 
 def _path(name: str) -> str:

@@ -10,15 +10,17 @@ from cyclopts import Parameter
 from trimaran.api.responses import FoundMessageOut, SearchOut
 from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.messages import describe_call
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import TSV, Exit, print_json, print_line, print_table, printable
+from trimaran.cli.terminal.output import TSV, Exit, print_line, print_table, printable
+from trimaran.cli.terminal.runner import Result, runner
 
 MATCHES_MAX = 100
 """A content search stops after this many matches, since a common word could match the whole queue."""
 _CONTENT_COLUMNS = ["message_id", "state", "excerpt"]
 
 
+@runner
 def find(
+    client: Client,
     text: Annotated[
         str, Parameter(help="A message's id, key or webhook id, QUEUE/ID, a consumer, or part of a queue's name.")
     ],
@@ -26,9 +28,7 @@ def find(
     *,
     queue: Annotated[str | None, Parameter(help="Search bodies, keys and attributes in this queue instead.")] = None,
     after: Annotated[int, Parameter(help="With --queue: only messages with higher ids.")] = 0,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Search all queues for a message, a queue, a producer or a consumer.
 
     ```
@@ -40,19 +40,19 @@ def find(
     Exit code 1: nothing was found.
     """
     if queue is not None:
-        return _find_content(Client(url), queue, text, after, json=json)
-    found = Client(url).request("GET", f"/v1/search?{urlencode({'text': text})}", returns=SearchOut)
-    if json:
-        print_json(found)
-    elif not any(found.values()):
-        print_line(f"no match for {printable(text)}")
-    else:
-        if found["messages"]:
-            _print_messages(found["messages"], ["queue", "message_id", "state", "by", "timestamp"])
-        for kind in ("queues", "producers", "consumers"):
-            if found[kind]:
-                print_line(f"{kind}: {', '.join(map(printable, found[kind]))}")
-    return Exit.DONE if any(found.values()) else Exit.FAILED
+        return _find_content(client, queue, text, after)
+    found = client.request("GET", f"/v1/search?{urlencode({'text': text})}", returns=SearchOut)
+    if not any(found.values()):
+        return Result(found, f"no match for {printable(text)}", code=Exit.FAILED)
+    return Result(found, lambda: _print_matches(found))
+
+
+def _print_matches(found: SearchOut) -> None:
+    if found["messages"]:
+        _print_messages(found["messages"], ["queue", "message_id", "state", "by", "timestamp"])
+    for kind in ("queues", "producers", "consumers"):
+        if found[kind]:
+            print_line(f"{kind}: {', '.join(map(printable, found[kind]))}")
 
 
 def _print_messages(messages: list[FoundMessageOut], columns: list[str]) -> None:
@@ -63,7 +63,7 @@ def _print_messages(messages: list[FoundMessageOut], columns: list[str]) -> None
     print_table(columns, ([row[column] for column in columns] for row in rows), numbers=("message_id",))
 
 
-def _find_content(client: Client, queue: str, text: str, after: int, *, json: bool) -> int:
+def _find_content(client: Client, queue: str, text: str, after: int) -> Result:
     messages: list[FoundMessageOut] = []
     while True:
         params = {"text": text, "queue": queue, "after": after}
@@ -72,12 +72,13 @@ def _find_content(client: Client, queue: str, text: str, after: int, *, json: bo
         if "after" not in found or len(messages) >= MATCHES_MAX:
             break
         after = found["after"]
-    if json:
-        print_json(found | {"messages": messages})
-    elif messages:
+    document = found | {"messages": messages}
+    if not messages:
+        return Result(document, f"no message in {queue} contains {printable(text)}", code=Exit.FAILED)
+
+    def print_text() -> None:
         _print_messages([each | {"excerpt": printable(each["excerpt"])} for each in messages], _CONTENT_COLUMNS)
         if "after" in found:
             print_line(f"there may be more: --after {found['after']}")
-    else:
-        print_line(f"no message in {queue} contains {printable(text)}")
-    return Exit.DONE if messages else Exit.FAILED
+
+    return Result(document, print_text)

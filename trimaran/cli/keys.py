@@ -6,6 +6,7 @@ import os
 import socket
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import zip_longest
 from pathlib import Path
@@ -17,21 +18,22 @@ from trimaran.api.input.container import in_container
 from trimaran.api.input.grants import join_grants, read_grant, read_trust, split_grants, trust_text
 from trimaran.api.input.key_descriptions import WITHOUT_KEYS, describe_key, trust_warnings
 from trimaran.api.responses import CreatedKeyOut, EditedKeyOut, GrantOut, KeyOut, KeysOut, RotationOut
-from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.options import Json
 from trimaran.cli.terminal.output import (
     TSV,
     CommandError,
+    Exit,
     UsageError,
     as_usage_error,
-    print_json,
     print_line,
     print_stderr,
     print_table,
     printable,
 )
 from trimaran.cli.terminal.prompt import SkipWait, wait_for_cancel
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.saved_key import VARIABLE, check_can_save, save
 
 Key = Annotated[str, Parameter(help="The key's id.")]
@@ -68,27 +70,32 @@ keys = App(
 
 @keys.default
 @keys.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def list_(client: Client) -> Result:
     """List all keys with their last use, in UTC and to the minute. Secrets are not shown.
 
     ```
     trimaran keys list
     ```
     """
-    response = Client(url).request("GET", "/v1/keys", returns=KeysOut)
-    if json:
-        print_json(response)
-    elif not (response["keys"] or TSV.get()):
+    response = client.request("GET", "/v1/keys", returns=KeysOut)
+    return Result(response, lambda: _print_list(response))
+
+
+def _print_list(response: KeysOut) -> None:
+    if not (response["keys"] or TSV.get()):
         print_line("There are no keys yet: programs on a node's own machine have full access, and all others none.")
         print_line(f"Create the first: trimaran keys create --role admin{'' if in_container() else ' --save'}")
-    else:
-        _print_keys(response["keys"])
-        for name in response.get("silent", ()):
-            print_stderr(f"trimaran: {name} is unreachable or not upgraded, so uses there may be missing")
+        return
+    _print_keys(response["keys"])
+    for name in response.get("silent", ()):
+        print_stderr(f"trimaran: {name} is unreachable or not upgraded, so uses there may be missing")
 
 
 @keys.command
+@runner
 def create(
+    connect: Connect,
     *,
     role: Annotated[
         tuple[Role, ...], Parameter(help="The key's role; repeatable. monitor and viewer are read-only.")
@@ -110,9 +117,8 @@ def create(
     note: Annotated[str, Parameter(help="A description of the key's purpose.")] = "",
     save_: Save = False,
     force: Force = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+    json: bool,
+) -> Exit:
     """Create a key. Its secret is shown only once, and never if the key has a trust.
 
     ```
@@ -139,27 +145,33 @@ def create(
         params["trusts"] = trusts
     if save_:
         check_can_save(force=force)
-    created = Client(url).request("POST", "/v1/keys", params, returns=CreatedKeyOut)
+    created = connect().request("POST", "/v1/keys", params, returns=CreatedKeyOut)
     _deliver(created, _in_words(created), save_, force, json)
-    _explain(created, json)
+    if not json:
+        _explain(created)
+    for warning in _trust_warnings(created):
+        print_stderr(warning)
+    return Exit.DONE
 
 
 @keys.command
-def show(key: Key, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, key: Key, /) -> Result:
     """Show one key, without its secret.
 
     ```
     trimaran keys show TRIABCDEFGHIJKLMNOPQ
     ```
     """
-    response = Client(url).request("GET", path_of("key", key), returns=KeyOut)
-    print_json(response) if json else _print_keys([response])
-    _explain(response, json)
+    response = client.request("GET", path_of("key", key), returns=KeyOut)
+    return _key_result(response)
 
 
 @keys.command(name="edit", show=False)  # its former name
 @keys.command(name="set")
+@runner
 def edit(
+    connect: Connect,
     key: Key,
     /,
     *,
@@ -168,9 +180,7 @@ def edit(
     add_trust: Annotated[tuple[str, ...], Parameter(help="A trust that admits more holders; repeatable.")] = (),
     remove_trust: Annotated[tuple[str, ...], Parameter(help="A trust to remove, as listed; repeatable.")] = (),
     note: Annotated[str | None, Parameter(help="A new description of the key's purpose.")] = None,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Change a key's grants, trusts or note in one step, on all nodes. Its id and its secret stay.
 
     It names the subscriptions, schedules and push targets that still use a removed right.
@@ -184,7 +194,7 @@ def edit(
     with as_usage_error():
         added, removed = (split_grants(map(read_grant, each)) for each in (add_grant, remove_grant))
         new_trusts = [read_trust(each) for each in add_trust]
-    client = Client(url)
+    client = connect()
     old = client.request("GET", path_of("key", key), returns=KeyOut)
     if "revision" not in set(old):
         raise CommandError("this node's release cannot edit keys: upgrade the cluster first")
@@ -200,14 +210,12 @@ def edit(
         if not params["grants"]:
             raise CommandError("a key needs a grant: add another, or revoke the key")
     edited = client.request("PATCH", path_of("key", key), params, returns=EditedKeyOut)
-    print_json(edited) if json else _print_keys([edited])
-    _explain(edited, json)
-    for warning in edited.get("warnings", ()):
-        print_stderr(f"warning: {printable(warning)}")
+    return _key_result(edited, edited.get("warnings", ()))
 
 
 @keys.command
-def revoke(key: Key, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def revoke(client: Client, key: Key, /, *, yes: SkipWait = False) -> Result:
     """Revoke a key on all nodes. Requests that were already accepted still complete.
 
     Revoking the last key turns authentication off. In a terminal, the command then waits five seconds, so that you
@@ -217,7 +225,6 @@ def revoke(key: Key, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, json: 
     trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
     ```
     """
-    client = Client(url)
     path = path_of("key", key)
     is_last = False
     with suppress(Refused):  # the revocation gets the same refusal, and the audit log records that one
@@ -225,9 +232,8 @@ def revoke(key: Key, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, json: 
     if is_last:
         wait_for_cancel(f"This is the last key. Without it, authentication is off: {WITHOUT_KEYS}", yes=yes)
     client.request("DELETE", path)
-    print_json({"id": key, "revoked": True}) if json else print_line(f"key {printable(key)} is revoked")
-    if is_last:
-        print_stderr(f"warning: that was the last key, so authentication is now off: {WITHOUT_KEYS}")
+    warnings = [f"warning: that was the last key, so authentication is now off: {WITHOUT_KEYS}"] if is_last else []
+    return Result({"id": key, "revoked": True}, f"key {printable(key)} is revoked", warnings)
 
 
 @keys.command
@@ -310,14 +316,14 @@ def seal_key(file: Annotated[UserPath, Parameter(help="The file to create.")], /
 
 
 @keys.command(name="rotate-signing-key")
+@runner
 def rotate_signing_key(
+    client: Client,
     *,
     drop_old: Annotated[
         bool, Parameter(help="Stop serving the earlier certificates now. Use it after a leak.")
     ] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Replace the key that signs SNS notifications. The old certificate is served for another 24 hours.
 
     ```
@@ -325,12 +331,10 @@ def rotate_signing_key(
     trimaran keys rotate-signing-key --drop-old
     ```
     """
-    response = Client(url).request("POST", "/v1/cluster/signing-key", {"drop_old": drop_old}, returns=RotationOut)
-    if json:
-        print_json(response)
-    else:
-        print_line(f"rotated the signing key: its certificate is at {printable(response['certificate_path'])}")
-        print_line("Earlier certificates are no longer served." if drop_old else "The old one is served for 24 hours.")
+    response = client.request("POST", "/v1/cluster/signing-key", {"drop_old": drop_old}, returns=RotationOut)
+    rotated = f"rotated the signing key: its certificate is at {printable(response['certificate_path'])}"
+    earlier = "Earlier certificates are no longer served." if drop_old else "The old one is served for 24 hours."
+    return Result(response, f"{rotated}\n{earlier}")
 
 
 def _node_of(data: Path) -> str:
@@ -363,7 +367,7 @@ def _is_running(data: Path) -> bool:
 
 def _deliver(created: _NewKey, grants: str, save_: bool, force: bool, json: bool) -> None:
     """Print a new key, and only then save it: if saving fails, the secret is not lost."""
-    print_json(created) if json else _print_created(created, grants)
+    Result(created, lambda: _print_created(created, grants)).show(json=json)
     if save_:
         path = save(created["id"], created["secret"], force=force)
         if not json:
@@ -390,13 +394,25 @@ def _print_keys(found: list[KeyOut]) -> None:
     print_table(columns, rows)
 
 
-def _explain(key: KeyOut, json: bool) -> None:
-    """Describe a key on standard error, because scripts read the standard output."""
-    trusts = key.get("trusts", [])
-    for sentence in () if json else describe_key(_grants(key), trusts):
+def _key_result(key: KeyOut, node_warnings: Sequence[str] = ()) -> Result:
+    """Return the result of a command that shows one key."""
+
+    def print_text() -> None:
+        _print_keys([key])
+        _explain(key)
+
+    warnings = _trust_warnings(key) + [f"warning: {printable(each)}" for each in node_warnings]
+    return Result(key, print_text, warnings)
+
+
+def _explain(key: KeyOut) -> None:
+    """Describe a key's rights in sentences. They go to standard error, because scripts read the standard output."""
+    for sentence in describe_key(_grants(key), key.get("trusts", [])):
         print_stderr(printable(sentence))
-    for warning in trust_warnings(trusts):
-        print_stderr(f"warning: {printable(warning)}")
+
+
+def _trust_warnings(key: KeyOut) -> list[str]:
+    return [f"warning: {printable(each)}" for each in trust_warnings(key.get("trusts", []))]
 
 
 def _grants(key: KeyOut) -> list[GrantOut]:

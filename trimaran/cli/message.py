@@ -30,11 +30,12 @@ from trimaran.cli.message_filters import (
     read_filters,
 )
 from trimaran.cli.redrive import require_task_filter
-from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.messages import describe_call, read_attribute, show_message
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
@@ -57,7 +58,9 @@ message = App(
 
 
 @message.command(name="list")
+@runner
 def list_(
+    connect: Connect,
     queue: Queue,
     /,
     *,
@@ -69,9 +72,8 @@ def list_(
         int,
         Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Maximum number of messages."),
     ] = 20,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+    json: bool,
+) -> Exit:
     """List messages, ordered by id. With --state, leased and delayed ones are ordered by their due time.
 
     ```
@@ -85,7 +87,7 @@ def list_(
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if filters and (after or key is not None):
         raise UsageError("--task and --state cannot be combined with --key or --after")
-    client = Client(url)
+    client = connect()
     if task is not None or state in ("retrying", "scheduled"):
         filters |= _scope(client, state, json=json)
     listed = _browse(client, queue, filters) if filters else _by_id(client, queue, key, after, max_)
@@ -103,6 +105,7 @@ def list_(
     elif found >= max_ and not json:
         more = "raise" if filters else f"trimaran message list {printable(queue)} --after {each['message_id']}, or"
         print_line(f"There may be more: {more} --max")
+    return Exit.DONE
 
 
 def _scope(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
@@ -143,20 +146,23 @@ def _browse(client: Client, queue: str, filters: dict[str, str]) -> Iterator[Lis
 
 @message.command(name="get", show=False)  # its former name
 @message.command
-def show(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Show one message, in any state.
 
     ```
     trimaran message show orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id), returns=ListedOut)
-    print_json(response) if json else _show(response)
+    response = client.request("GET", _path(queue, message_id), returns=ListedOut)
+    return Result(response, lambda: _show(response))
 
 
 @message.command(name="change", show=False)  # its former name
 @message.command(name="set")
+@runner
 def set_(
+    connect: Connect,
     queue: Queue,
     message_id: Id,
     /,
@@ -170,9 +176,7 @@ def set_(
     attribute: Annotated[
         tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE; repeatable. Replaces all its attributes.")
     ] = (),
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Change a message that is not leased. Options that you omit are kept.
 
     ```
@@ -186,14 +190,16 @@ def set_(
         params["attributes"] = dict(read_attribute(text) for text in attribute)
     if not params:
         raise UsageError("nothing to change: give --delay, --at, --ttl, --priority or --attribute")
-    Client(url).request("PATCH", _path(queue, message_id), params)
+    connect().request("PATCH", _path(queue, message_id), params)
     done = {"queue": queue, "message_id": message_id, "changed": True}
-    print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is changed")
+    return Result(done, f"message {message_id} of {printable(queue)} is changed")
 
 
 @message.command(name="cancel", show=False)  # its former name
 @message.command
+@runner
 def delete(
+    connect: Connect,
     queue: Queue,
     message_id: OptionalId = None,
     /,
@@ -202,9 +208,7 @@ def delete(
     task: Task = None,
     dry_run: DryRun = False,
     yes: Yes = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Delete one message, or all that match, in any state. The receipt of a leased message becomes stale.
 
     ```
@@ -214,15 +218,16 @@ def delete(
     """
     filters = read_filters(message_id, state, task, dry_run=dry_run)
     if message_id is None:
-        return change_matching(Client(url), queue, "delete", filters, dry_run=dry_run, yes=yes, json=json)
-    Client(url).request("DELETE", _path(queue, message_id))
+        return change_matching(connect(), queue, "delete", filters, dry_run=dry_run, yes=yes)
+    connect().request("DELETE", _path(queue, message_id))
     done = {"queue": queue, "message_id": message_id, "cancelled": True}
-    print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is cancelled")
-    return Exit.DONE
+    return Result(done, f"message {message_id} of {printable(queue)} is cancelled")
 
 
 @message.command
+@runner
 def retry(
+    connect: Connect,
     queue: Queue,
     message_id: OptionalId = None,
     /,
@@ -231,9 +236,7 @@ def retry(
     task: Task = None,
     dry_run: DryRun = False,
     yes: Yes = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Retry one message now, or all that match.
 
     A message that waits for a retry is delivered now. A dead letter returns to its source queue, with its attempts
@@ -245,15 +248,12 @@ def retry(
     ```
     """
     filters = read_filters(message_id, state, task, dry_run=dry_run)
-    client = Client(url)
+    client = connect()
     if message_id is None:
-        return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes, json=json)
+        return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes)
     response = _retry(client, queue, message_id)
     where = f"message {response['message_id']} of {printable(response['queue'])}"
-    print_json(response) if json else print_line(
-        f"retried message {message_id} of {printable(queue)}: it is now {where}"
-    )
-    return Exit.DONE
+    return Result(response, f"retried message {message_id} of {printable(queue)}: it is now {where}")
 
 
 def _retry(client: Client, queue: str, message_id: int) -> RetriedOut:
@@ -269,33 +269,33 @@ def _retry(client: Client, queue: str, message_id: int) -> RetriedOut:
 
 
 @message.command
-def release(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def release(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Take a leased message from its consumer, and deliver it again. The consumer may still be working on it.
 
     ```
     trimaran message release orders 7
     ```
     """
-    client = Client(url)
     found = client.request("GET", _path(queue, message_id), returns=ListedOut)
     lease = {"last_delivered": found.get("last_delivered", found["timestamp"])}
     client.request("POST", _path(queue, message_id, "release"), lease)
-    print_json({"queue": queue, "message_id": message_id, "released": True}) if json else print_line(
-        f"message {message_id} of {printable(queue)} is released. Restart its former holder, which may receive it again"
-    )
+    done = {"queue": queue, "message_id": message_id, "released": True}
+    advice = "Restart its former holder, which may receive it again"
+    return Result(done, f"message {message_id} of {printable(queue)} is released. {advice}")
 
 
 @message.command(name="await")
+@runner
 def await_(
+    connect: Connect,
     queue: Queue,
     message_id: Annotated[int | None, Parameter(help="The message's id.")] = None,
     /,
     *,
     key: Annotated[str | None, Parameter(help="Wait for the latest message with this key.")] = None,
     wait: Annotated[Duration, Parameter(alias="-w", help="The longest time to wait: 20s, 5m.")] = 0,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Wait until a message is acked, dead-lettered or removed, and show the result.
 
     ```
@@ -307,7 +307,7 @@ def await_(
     """
     if (message_id is None) == (key is None):
         raise UsageError("give either the message's id or --key")
-    client = Client(url)
+    client = connect()
     left_ms = wait
     while True:
         params: dict[str, Any] = {"message_id": message_id} if message_id is not None else {"key": key}
@@ -319,30 +319,32 @@ def await_(
         has_ended = result["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:
             break
-    if json:
-        print_json(result)
-        return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
+    return Result(result, lambda: _print_completion(result), code=Exit.DONE if has_ended else Exit.NOTHING_RECEIVED)
+
+
+def _print_completion(result: CompletionOut) -> None:
     final = result.get("fate") or FinalStateOut(event=result["state"])
     reason = result.get("reason") or final.get("reason", "")
     why = f": {printable(reason)}" if reason else ""
-    print_line(f"message {message_id} is {final['event']}{why}")
+    print_line(f"message {result['message_id']} is {final['event']}{why}")
     if "note" in result:
         print_line(f"  {printable(result['note'])}")
-    return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
 
 
 @message.command
-def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def history(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Show a message's history. The queue's history_ms decides how long it is kept.
 
     ```
     trimaran message history orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
-    if json:
-        print_json(response)
-        return
+    response = client.request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
+    return Result(response, lambda: _print_history(response))
+
+
+def _print_history(response: HistoryOut) -> None:
     print_line(f"{response['timestamp']}  sent")
     if response["forgotten"]:
         print_line(f"{response['forgotten']} older events were discarded")
@@ -366,17 +368,19 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
 
 
 @message.command
-def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def why(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Explain why a message is not being delivered now.
 
     ```
     trimaran message why orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
-    if json:
-        print_json(response)
-        return
+    response = client.request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
+    return Result(response, lambda: _print_reasons(message_id, response))
+
+
+def _print_reasons(message_id: int, response: ReasonsOut) -> None:
     print_line(f"message {message_id} is {response['state']}")
     for reason in current_reasons(response["reasons"]):
         until = f", until {reason['until']}" if "until" in reason else ""

@@ -10,8 +10,9 @@ from cyclopts import Parameter
 
 from trimaran.api.responses import MatchingOut, QueueOut, Status
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import confirm
+from trimaran.cli.terminal.runner import Result
 from trimaran.storage.levels import LEVEL_MIN, TASK_LISTS_LEVEL
 
 State = Annotated[
@@ -42,8 +43,8 @@ def read_filters(message_id: int | None, state: str | None, task: str | None, *,
 
 
 def change_matching(
-    client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool, json: bool
-) -> int:
+    client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool
+) -> Result:
     """Retry or delete all messages that match. Without `yes`, count them and ask first."""
     if not has_task_lists(client):
         raise CommandError(f"selecting messages to {action} {NEEDS_UPGRADE}")
@@ -68,15 +69,16 @@ def change_matching(
         if done and not dry_run:
             print_stderr(f"{_PARTICIPLES[action]} at least {_describe(done, queue)}. Repeat the command for the rest")
         raise
-    if json:
-        print_json({"queue": queue, "dry_run": dry_run, "messages": done, "failed": failed})
-    else:
-        print_line(f"{f'would {action}' if dry_run else _PARTICIPLES[action]} {_describe(done, queue)}")
-    if not (done or failed or json) and (target := _dead_letter_queue(client, queue)):
-        print_stderr(f"The dead letters of {printable(queue)} are in {printable(target)}")
-    for cause, count in failed.most_common():
-        print_stderr(f"trimaran: {count:,} failed: {printable(cause)}")
-    return Exit.FAILED if failed else Exit.DONE
+
+    def print_text() -> None:
+        verb = f"would {action}" if dry_run else _PARTICIPLES[action]
+        print_line(f"{verb} {_describe(done, queue)}")
+        if not (done or failed) and (target := _dead_letter_queue(client, queue)):
+            print_stderr(f"The dead letters of {printable(queue)} are in {printable(target)}")
+
+    document = {"queue": queue, "dry_run": dry_run, "messages": done, "failed": failed}
+    warnings = [f"trimaran: {count:,} failed: {printable(cause)}" for cause, count in failed.most_common()]
+    return Result(document, print_text, warnings, Exit.FAILED if failed else Exit.DONE)
 
 
 def _dead_letter_queue(client: Client, queue: str) -> str:

@@ -12,11 +12,11 @@ from cyclopts import Parameter, validators
 from trimaran.api.input.text import nonblank_lines
 from trimaran.api.responses import DeliveredOut, ReceivedOut, ResultsOut, SentOut
 from trimaran.cli.terminal.body_file import BodyFile
-from trimaran.cli.terminal.client import Client, path_of
+from trimaran.cli.terminal.client import Client, Connect, path_of
 from trimaran.cli.terminal.file_sender import RETRY_TIMEOUT_S, FileSender
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_text
 from trimaran.cli.terminal.messages import as_message, describe_sent, read_attribute, read_body, show_message
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     CommandError,
     Exit,
@@ -27,6 +27,7 @@ from trimaran.cli.terminal.output import (
     print_stderr,
     printable,
 )
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import flush_output, has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
@@ -40,7 +41,9 @@ Receipts = Annotated[
 ]
 
 
+@runner
 def send(
+    connect: Connect,
     queue: Queue,
     body: Annotated[
         str | None, Parameter(allow_leading_hyphen=True, help="The body; - reads it from standard input.")
@@ -67,9 +70,8 @@ def send(
     key: Annotated[str | None, Parameter(help="Your own identifier, for finding the message.")] = None,
     unique: Annotated[bool, Parameter(help="Skip it if a message with the same key is pending.")] = False,
     dedup_id: Annotated[str | None, Parameter(help="Skip it if this id was sent within the dedup window.")] = None,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+    json: bool,
+) -> Result | Exit:
     """Send a message, or a file of them. The options apply to every message.
 
     When it returns, the messages are on the disks of a majority of the replicas. A file is checked before any of it is
@@ -105,14 +107,16 @@ def send(
     }
     options = {name: value for name, value in given.items() if value is not None}
     if file is not None:
-        FileSender(url, queue, BodyFile(file, encoding, from_line or 1), options, json=json).run()
-        return
+        FileSender(connect, queue, BodyFile(file, encoding, from_line or 1), options, json=json).run()
+        return Exit.DONE
     request = {"messages": [as_message(read_body(body or "")) | options]}
-    (sent,) = Client(url).post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
-    print_json(sent) if json else print_line(describe_sent(sent, queue))
+    (sent,) = connect().post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
+    return Result(sent, describe_sent(sent, queue))
 
 
+@runner
 def receive(
+    connect: Connect,
     queue: Queue,
     /,
     *,
@@ -130,9 +134,8 @@ def receive(
     ack: Annotated[bool, Parameter(help="Ack the messages after printing them.")] = False,
     follow: Annotated[bool, Parameter(alias="-f", help="Keep receiving, --max at a time, until interrupted.")] = False,
     body: Annotated[bool, Parameter(help="Print only bodies; with --max or --follow, a newline after each.")] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+    json: bool,
+) -> Exit:
     """Receive and lease messages. A message that is not acked is delivered again when its lease expires.
 
     ```
@@ -145,10 +148,12 @@ def receive(
 
     With --json, one line for each message. Exit code 3: nothing was received.
     """
-    if (body and json) or (follow and wait):
-        raise UsageError("give either --body or --json" if body and json else "give either --follow or --wait")
+    if body and json:
+        raise UsageError("give either --body or --json")
+    if follow and wait:
+        raise UsageError("give either --follow or --wait")
     params: dict[str, Any] = {}
-    client = Client(url, retry_timeout_s=RETRY_TIMEOUT_S if follow else 0)
+    client = connect(retry_timeout_s=RETRY_TIMEOUT_S if follow else 0)
     if lease is not None:
         params["lease_ms"] = lease
     if consumer:
@@ -167,12 +172,15 @@ def receive(
         for message in messages:
             if body:
                 _print_body(message, b"\n" if follow or max_ > 1 else b"")
+            elif json:
+                print_json(message)
             else:
-                print_json(message) if json else _show(message, with_receipt=not ack)
+                _show(message, with_receipt=not ack)
         receipts = [message["receipt"] for message in messages if ack]
         if receipts and not flush_output():  # an ack deletes the message, so make sure that it was printed first
             raise CommandError(f"messages not printed, and so not acked: {len(receipts):,}. Their leases will expire")
-        if (code := _settle(client, queue, "ack", receipts, json=False, quiet=True)) or not follow:
+        code = _settle(client, queue, "ack", receipts, json=False, quiet=True)
+        if code != Exit.DONE or not follow:
             return code
     return Exit.DONE
 
@@ -191,7 +199,8 @@ def _lease(
             return messages, response
 
 
-def ack(queue: Queue, receipts: Receipts, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def ack(client: Client, queue: Queue, receipts: Receipts, /, *, json: bool) -> Exit:
     """Ack messages, which removes them from the queue.
 
     ```
@@ -201,10 +210,12 @@ def ack(queue: Queue, receipts: Receipts, /, *, url: Url = DEFAULT_URL, json: Js
 
     With --json, one line for each receipt. Exit code 1: a receipt was stale or invalid.
     """
-    return _settle(Client(url), queue, "ack", _read_receipts(receipts, "acked"), json=json)
+    return _settle(client, queue, "ack", _read_receipts(receipts, "acked"), json=json)
 
 
+@runner
 def nack(
+    client: Client,
     queue: Queue,
     receipts: Receipts,
     /,
@@ -214,9 +225,8 @@ def nack(
     ] = None,
     reason: Annotated[str, Parameter(help="The reason. It is recorded if the message is dead-lettered.")] = "",
     dead_letter: Annotated[bool, Parameter(help="Dead-letter them now, even if attempts remain.")] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+    json: bool,
+) -> Exit:
     """Nack messages, so that they are delivered again.
 
     ```
@@ -226,18 +236,19 @@ def nack(
     With --json, one line for each receipt. Exit code 1: a receipt was stale or invalid.
     """
     more = {"reason": reason, "give_up": dead_letter} | ({} if delay is None else {"delay_ms": delay})
-    return _settle(Client(url), queue, "nack", _read_receipts(receipts, "nacked"), more, json=json)
+    return _settle(client, queue, "nack", _read_receipts(receipts, "nacked"), more, json=json)
 
 
+@runner
 def extend(
+    client: Client,
     queue: Queue,
     receipts: Receipts,
     /,
     *,
     lease: Annotated[Duration, Parameter(help="The new lease duration, from now: 30s, 5m.")],
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+    json: bool,
+) -> Exit:
     """Extend the leases of messages.
 
     ```
@@ -247,7 +258,7 @@ def extend(
     With --json, one line for each receipt. Exit code 1: a receipt was stale or invalid.
     """
     more = {"lease_ms": lease}
-    return _settle(Client(url), queue, "extend", _read_receipts(receipts, "extended"), more, json=json)
+    return _settle(client, queue, "extend", _read_receipts(receipts, "extended"), more, json=json)
 
 
 def _read_receipts(receipts: tuple[str, ...], done: str) -> Iterable[str]:
@@ -268,7 +279,7 @@ def _settle(
     *,
     json: bool,
     quiet: bool = False,
-) -> int:
+) -> Exit:
     done = f"{verb}ed"
     receipts = list(receipts)
     settled = 0

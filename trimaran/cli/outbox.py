@@ -14,8 +14,15 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 from cyclopts import App, Parameter, validators
 
 from trimaran.cli.terminal.options import Json
-from trimaran.cli.terminal.output import CommandError, UsageError, as_usage_error, print_json, print_line, print_table
+from trimaran.cli.terminal.output import (
+    CommandError,
+    UsageError,
+    as_usage_error,
+    print_line,
+    print_table,
+)
 from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
 from trimaran.outbox import metrics
@@ -106,7 +113,8 @@ async def _run_relay(running: Relay, watcher: Watcher, address: tuple[str, int] 
 
 
 @outbox.command
-def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None, json: Json = False) -> None:
+@runner
+def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None) -> Result:
     """Show each destination's backlog and lag, and the oldest 100 parked rows.
 
     It also names outbox tables in other schemas or with row-level security, and with --django the project's other
@@ -125,11 +133,17 @@ def status(*, database: DatabaseUrl = None, django: Django = False, using: Using
     counted = [{"alias": alias} | _with_store(each, _count_rows) for alias, each in opened.others.items()]
     others = [each for each in counted if each["rows"] != 0]
     tables = _with_store(opened.database, _unreachable_tables)
-    if json:
-        own = {"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]}
-        own |= {"unreachable_tables": tables} if tables else {}
-        print_json(own | {"other_databases": others} if django else own)
-        return
+    document = {"destinations": [each._asdict() for each in backlogs], "parked": [row._asdict() for row in parked]}
+    if tables:
+        document["unreachable_tables"] = tables
+    if django:
+        document["other_databases"] = others
+    return Result(document, lambda: _print_status(backlogs, parked, others, tables))
+
+
+def _print_status(
+    backlogs: list[Backlog], parked: list[ParkedRow], others: list[dict[str, Any]], tables: list[dict[str, Any]]
+) -> None:
     if tables and not backlogs:
         print_line("No rows are visible to this connection.")
     elif not backlogs:
@@ -217,7 +231,7 @@ def _chosen(ids: tuple[int, ...], is_all: bool) -> tuple[int, ...] | None:
 
 
 def _report(action: str, ids: tuple[int, ...], changed: list[int], as_json: bool) -> None:
-    print_json({action: changed}) if as_json else print_line(f"Rows {action}: {len(changed):,}")
+    Result({action: changed}, f"Rows {action}: {len(changed):,}").show(json=as_json)
     if others := sorted(set(ids) - set(changed)):
         listed = ", ".join(map(str, others))
         raise CommandError(

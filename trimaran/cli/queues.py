@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import json as json_module
+import json
 from difflib import get_close_matches
 from typing import Annotated, Any, cast
 
@@ -10,19 +10,18 @@ from cyclopts import App, Parameter
 
 from trimaran.api.input.queue_settings import NotAnIntegerError, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
-from trimaran.cli.terminal.client import Client, Refused, path_of
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     CommandError,
     UsageError,
     print_fields,
-    print_json,
-    print_line,
     print_stderr,
     print_table,
     printable,
 )
 from trimaran.cli.terminal.prompt import SkipWait, can_cancel, wait_for_cancel
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.settings import QueueSettings
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -43,7 +42,8 @@ queues = App(
 
 @queues.default
 @queues.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def list_(client: Client) -> Result:
     """List all queues with their counts.
 
     ```
@@ -51,20 +51,23 @@ def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     trimaran queues list --json | jq -r '.queues[].queue'
     ```
     """
-    found = Client(url).pages("/v1/queues", "queue", returns=QueueOut)
-    if json:
-        print_json({"queues": found})
-    else:
-        columns = ("queue", "ready", "leased", "delayed", "dead", "bytes", "oldest")
-        rows = ([queue.get(column) for column in columns] for queue in found)
-        empty = "There are no queues yet. Create one: trimaran queues create NAME"
-        print_table(columns, rows, numbers=columns[1:-1], empty=empty)
-        if paused := [queue["queue"] for queue in found if queue["settings"].get("paused")]:
-            print_stderr(f"paused: {printable(', '.join(paused))}")
+    found = client.pages("/v1/queues", "queue", returns=QueueOut)
+    return Result({"queues": found}, lambda: _print_queues(found))
+
+
+def _print_queues(found: list[QueueOut]) -> None:
+    columns = ("queue", "ready", "leased", "delayed", "dead", "bytes", "oldest")
+    rows = ([queue.get(column) for column in columns] for queue in found)
+    empty = "There are no queues yet. Create one: trimaran queues create NAME"
+    print_table(columns, rows, numbers=columns[1:-1], empty=empty)
+    if paused := [queue["queue"] for queue in found if queue["settings"].get("paused")]:
+        print_stderr(f"paused: {printable(', '.join(paused))}")
 
 
 @queues.command
+@runner
 def create(
+    connect: Connect,
     queue: Queue,
     /,
     *,
@@ -77,9 +80,7 @@ def create(
         tuple[str, ...], Parameter(name="--set", help="SETTING=VALUE, for any setting: 30s, 10MiB, true, or JSON.")
     ] = (),
     yes: SkipWait = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Create a queue. If it exists, only the settings named by --set are changed.
 
     ```
@@ -93,7 +94,7 @@ def create(
     given = {"lease_ms": lease, "retention_ms": retention, "delete_unused_after_ms": delete_unused_after}
     settings: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
     settings |= dict(_setting(text) for text in set_)
-    client = Client(url)
+    client = connect()
     try:
         response = client.request("PUT", path_of("queue", queue), settings, returns=QueuePutOut, only_new=True)
     except Refused as refused:
@@ -101,8 +102,7 @@ def create(
             raise
         may_change = all(value is None for value in given.values())
         response = _update_existing(client, queue, settings, may_change=may_change, yes=yes)
-    print_json(response) if json else print_line(f"queue {printable(queue)} is ready")
-    _warn(response)
+    return Result(response, f"queue {printable(queue)} is ready", _warnings(response))
 
 
 def _update_existing(
@@ -114,7 +114,7 @@ def _update_existing(
     if not differing:
         return cast("QueuePutOut", {**existing, "changed": False})
     if not may_change:
-        wanted = " ".join(f"{name}={json_module.dumps(settings[name])}" for name in differing)
+        wanted = " ".join(f"{name}={json.dumps(settings[name])}" for name in differing)
         raise CommandError(
             f"queue {printable(queue)} exists, with other settings: nothing was changed\n"
             f"Change them with: trimaran queues set {printable(queue)} {printable(wanted)}"
@@ -126,15 +126,15 @@ def _update_existing(
 
 
 @queues.command(name="set")
+@runner
 def set_settings(
+    client: Client,
     queue: Queue,
     settings: Annotated[tuple[str, ...], Parameter(help="SETTING=VALUE, such as 30s, 10MiB, true, or JSON.")],
     /,
     *,
     yes: SkipWait = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Change some settings of a queue, and keep the others.
 
     If that drops messages, the command waits five seconds in a terminal, so that you can cancel it.
@@ -144,65 +144,67 @@ def set_settings(
     trimaran queues set orders lease=1m dead_letter_queue=dead
     ```
     """
-    response = _change(Client(url), queue, dict(_setting(text) for text in settings), yes=yes)
-    if json:
-        print_json(response)
-    else:
-        print_line(f"queue {printable(queue)} {'is changed' if response['changed'] else 'already had these settings'}")
-    _warn(response)
+    response = _change(client, queue, dict(_setting(text) for text in settings), yes=yes)
+    state = "is changed" if response["changed"] else "already had these settings"
+    return Result(response, f"queue {printable(queue)} {state}", _warnings(response))
 
 
 @queues.command
-def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, queue: Queue, /) -> Result:
     """Show one queue's counts and settings.
 
     ```
     trimaran queues show orders
     ```
     """
-    response = Client(url).request("GET", path_of("queue", queue), returns=QueueOut)
-    print_json(response) if json else print_fields(response)
+    response = client.request("GET", path_of("queue", queue), returns=QueueOut)
+    return Result(response, lambda: print_fields(response))
 
 
 @queues.command
-def pause(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def pause(client: Client, queue: Queue, /) -> Result:
     """Stop delivering a queue's messages. Sends are still accepted, and leased messages can still be acked.
 
     ```
     trimaran queues pause orders
     ```
     """
-    response = Client(url).request("POST", path_of("queue", queue, "pause"), {}, returns=QueuePutOut)
-    print_json(response) if json else print_line(f"queue {printable(queue)} is paused")
+    response = client.request("POST", path_of("queue", queue, "pause"), {}, returns=QueuePutOut)
+    return Result(response, f"queue {printable(queue)} is paused")
 
 
 @queues.command
-def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def resume(client: Client, queue: Queue, /) -> Result:
     """Resume the deliveries of a paused queue.
 
     ```
     trimaran queues resume orders
     ```
     """
-    response = Client(url).request("POST", path_of("queue", queue, "resume"), {}, returns=QueuePutOut)
+    response = client.request("POST", path_of("queue", queue, "resume"), {}, returns=QueuePutOut)
     state = "is resumed" if response["changed"] else "was not paused"
-    print_json(response) if json else print_line(f"queue {printable(queue)} {state}")
+    return Result(response, f"queue {printable(queue)} {state}")
 
 
 @queues.command
-def retry_now(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def retry_now(client: Client, queue: Queue, /) -> Result:
     """End the delay of all messages that wait for a retry, as after a repair. Delayed sends keep their time.
 
     ```
     trimaran queues retry-now orders
     ```
     """
-    response = Client(url).request("POST", path_of("queue", queue, "retry-now"), {}, returns=RetriedNowOut)
-    print_json(response) if json else print_line(f"messages of {printable(queue)} retried: {response['retried']:,}")
+    response = client.request("POST", path_of("queue", queue, "retry-now"), {}, returns=RetriedNowOut)
+    return Result(response, f"messages of {printable(queue)} retried: {response['retried']:,}")
 
 
 @queues.command
-def purge(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def purge(connect: Connect, queue: Queue, /, *, yes: Confirmed = False) -> Result:
     """Delete all messages in a queue, including leased ones.
 
     ```
@@ -210,12 +212,13 @@ def purge(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, js
     ```
     """
     _confirm(yes, f"every message of {queue} will be lost")
-    response = Client(url).request("POST", path_of("queue", queue, "purge"), {}, returns=PurgedOut)
-    print_json(response) if json else print_line(f"queue {printable(queue)} is empty")
+    response = connect().request("POST", path_of("queue", queue, "purge"), {}, returns=PurgedOut)
+    return Result(response, f"queue {printable(queue)} is empty")
 
 
 @queues.command
-def delete(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def delete(connect: Connect, queue: Queue, /, *, yes: Confirmed = False) -> Result:
     """Delete a queue and every message in it.
 
     ```
@@ -223,8 +226,8 @@ def delete(queue: Queue, /, *, yes: Confirmed = False, url: Url = DEFAULT_URL, j
     ```
     """
     _confirm(yes, f"{queue} and every message in it will be lost")
-    Client(url).request("DELETE", path_of("queue", queue))
-    print_json({"queue": queue, "deleted": True}) if json else print_line(f"queue {printable(queue)} is deleted")
+    connect().request("DELETE", path_of("queue", queue))
+    return Result({"queue": queue, "deleted": True}, f"queue {printable(queue)} is deleted")
 
 
 def _setting(text: str) -> tuple[str, Any]:
@@ -262,7 +265,6 @@ def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) 
     return client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
 
 
-def _warn(response: QueuePutOut) -> None:
-    """Print the node's warnings about a queue's settings."""
-    for warning in response.get("warnings", ()):
-        print_stderr(f"trimaran: {printable(warning)}")
+def _warnings(response: QueuePutOut) -> list[str]:
+    """Return the node's warnings about a queue's settings."""
+    return [f"trimaran: {printable(warning)}" for warning in response.get("warnings", ())]

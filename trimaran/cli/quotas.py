@@ -8,9 +8,9 @@ from cyclopts import App, Parameter
 
 from trimaran.api.input.values import parse_size
 from trimaran.api.responses import QuotaOut, QuotaPutOut, QuotasOut
-from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import as_usage_error, print_json, print_line, print_table
+from trimaran.cli.terminal.client import Client, Connect, path_of
+from trimaran.cli.terminal.output import as_usage_error, print_table
+from trimaran.cli.terminal.runner import Result, runner
 
 Pattern = Annotated[str, Parameter(help="A name pattern with * wildcards, or an access key's id.")]
 _COLUMNS = ("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s")
@@ -30,22 +30,23 @@ quotas = App(
 
 @quotas.default
 @quotas.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def list_(client: Client) -> Result:
     """List all quotas and their usage.
 
     ```
     trimaran quotas list
     ```
     """
-    response = Client(url).request("GET", "/v1/quotas", returns=QuotasOut)
-    if json:
-        print_json(response)
-    else:
-        rows = [[each["pattern"], *(_cell(each, column) for column in _COLUMNS)] for each in response["quotas"]]
-        empty = "There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100"
-        print_table(
-            ["pattern", *("registrations" if each == "parties" else each for each in _COLUMNS)], rows, empty=empty
-        )
+    response = client.request("GET", "/v1/quotas", returns=QuotasOut)
+    return Result(response, lambda: _print_quotas(response["quotas"]))
+
+
+def _print_quotas(found: list[QuotaOut]) -> None:
+    headings = ["registrations" if column == "parties" else column for column in _COLUMNS]
+    rows = [[each["pattern"], *(_cell(each, column) for column in _COLUMNS)] for each in found]
+    empty = "There are no quotas. Set one: trimaran quotas set 'shop-*' --queues 100"
+    print_table(["pattern", *headings], rows, empty=empty)
 
 
 def _cell(result: QuotaOut, column: str) -> str:
@@ -57,7 +58,9 @@ def _cell(result: QuotaOut, column: str) -> str:
 
 
 @quotas.command(name="set")
+@runner
 def set_(
+    connect: Connect,
     pattern: Pattern,
     /,
     *,
@@ -67,9 +70,7 @@ def set_(
     registrations: Annotated[int, Parameter(help="Maximum number of registered producers and consumers.")] = 0,
     stored_bytes: Annotated[str, Parameter(help="Maximum size of all messages, such as 10GiB.")] = "0",
     requests_per_s: Annotated[int, Parameter(help="Maximum requests per second, over all nodes.")] = 0,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Create or replace a quota. Limits that you omit do not apply.
 
     ```
@@ -80,19 +81,20 @@ def set_(
     with as_usage_error("--stored-bytes"):
         size = parse_size(stored_bytes)
     limits = (queues, topics, schedules, registrations, size, requests_per_s)
-    response = Client(url).request(
+    response = connect().request(
         "PUT", path_of("quota", pattern), dict(zip(_COLUMNS, limits, strict=True)), returns=QuotaPutOut
     )
-    print_json(response) if json else print_line(f"{pattern} has a quota")
+    return Result(response, f"{pattern} has a quota")
 
 
 @quotas.command
-def delete(pattern: Pattern, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def delete(client: Client, pattern: Pattern, /) -> Result:
     """Delete a quota.
 
     ```
     trimaran quotas delete 'shop-*'
     ```
     """
-    Client(url).request("DELETE", path_of("quota", pattern))
-    print_json({"pattern": pattern, "deleted": True}) if json else print_line(f"{pattern} has no quota")
+    client.request("DELETE", path_of("quota", pattern))
+    return Result({"pattern": pattern, "deleted": True}, f"{pattern} has no quota")

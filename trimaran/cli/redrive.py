@@ -8,15 +8,13 @@ from typing import Annotated, Any, Final, Literal
 from cyclopts import App, Parameter, validators
 
 from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut, Status
-from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.client import Client, Connect, path_of
 from trimaran.cli.terminal.output import (
     TSV,
     CommandError,
     Exit,
     UsageError,
     json_option,
-    print_json,
     print_line,
     print_stderr,
     print_table,
@@ -24,6 +22,7 @@ from trimaran.cli.terminal.output import (
 )
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import is_interactive
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 
 TASK_PAGES_MAX = 10
@@ -55,14 +54,14 @@ redrive = App(
 
 
 @redrive.command
-def reasons(queue: Queue, /, *, group_by: GroupBy = None, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def reasons(client: Client, queue: Queue, /, *, group_by: GroupBy = None, json: bool) -> Result:
     """Count a queue's dead letters by task and type of error, or by reason, most frequent first.
 
     ```
     trimaran redrive reasons orders-dead --group-by task
     ```
     """
-    client = Client(url)
     by = group_by or ("task" if is_interactive() and not json else "reason")
     if by == "task" and (level := _level(client)) < TASK_VIEWS_LEVEL:
         by = "reason_type" if level >= REASON_TYPE_LEVEL else "reason"
@@ -83,20 +82,34 @@ def reasons(queue: Queue, /, *, group_by: GroupBy = None, url: Url = DEFAULT_URL
             print_stderr("warning: later messages are not counted. To count all, use --group-by reason_type")
             break
     by_count = sorted(groups.values(), key=lambda group: -group["count"])
-    if json:
-        print_json({"groups": by_count, **({"complete": response["complete"]} if group_by else {})})
-    elif not by_count and not TSV.get():
+    document: dict[str, object] = {"groups": by_count}
+    if group_by:
+        document["complete"] = response["complete"]
+    return Result(document, lambda: _print_groups(client, queue, by, by_count))
+
+
+def _print_groups(client: Client, queue: str, by: str, groups: list[DeadGroupOut]) -> None:
+    if not groups and not TSV.get():
         print_line(f"queue {printable(queue)} has no dead letters")
         _suggest_other_places(client, queue)
-    else:
-        columns = {"count": "count", "queue": "queue"} | ({"task": "task"} if by == "task" else {})
-        columns |= {"reason": "reason", "latest": "last_given_up"} | ({} if by == "reason" else {"last id": "last_id"})
-        rows = (group | {"last_id": str(group["last_id"])} for group in map(dict[str, object], by_count))
-        print_table(list(columns), ([row[field] for field in columns.values()] for row in rows), numbers=("count",))
+        return
+    fields_by_heading = {"count": "count", "queue": "queue"}
+    if by == "task":
+        fields_by_heading["task"] = "task"
+    fields_by_heading |= {"reason": "reason", "latest": "last_given_up"}
+    if by != "reason":
+        fields_by_heading["last id"] = "last_id"
+    rows = []
+    for group in groups:
+        values: dict[str, object] = {**group, "last_id": str(group["last_id"])}  # an id has no thousands separators
+        rows.append([values[field] for field in fields_by_heading.values()])
+    print_table(list(fields_by_heading), rows, numbers=("count",))
 
 
 @redrive.command
+@runner
 def start(
+    connect: Connect,
     queue: Queue,
     /,
     *,
@@ -117,9 +130,7 @@ def start(
         Parameter(validator=validators.Number(gte=0), help="The highest id to move, as named by --dry-run."),
     ] = None,
     wait: Wait = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Move dead letters back to their source queues, or to another queue.
 
     ```
@@ -145,69 +156,64 @@ def start(
     params |= {"to": to} if to is not None else {}
     params |= {"last_id": last_id} if last_id is not None else {}
     params |= _rate(per_second)
-    client = Client(url)
+    client = connect()
     if task is not None:
         require_task_filter(client)
     if reason:
         _warn_of_partial_reason(client, queue, reason)
     if dry_run:
-        _preview(client, queue, params, json=json)
-        return Exit.DONE
-    return _run(client, "POST", path_of("queue", queue, "redrive"), params, wait=wait, json=json)
+        return _preview(client, queue, params)
+    return _run(client, "POST", path_of("queue", queue, "redrive"), params, wait=wait)
 
 
 @redrive.command(name="list")
-def list_(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def list_(client: Client, queue: Queue, /) -> Result:
     """List a queue's latest redrive tasks, newest first.
 
     ```
     trimaran redrive list orders-dead
     ```
     """
-    response = Client(url).request("GET", path_of("queue", queue, "redrive"), returns=RedrivesOut)
-    if json:
-        print_json(response)
-    else:
-        columns: Final = ("task", "state", "moved", "looked", "messages", "started")
-        rows = ([task[column] for column in columns] for task in response["tasks"])
-        headings = ("task", "state", "moved", "scanned", "messages", "started")
-        empty = f"queue {printable(queue)} was never redriven"
-        print_table(headings, rows, numbers=("task", "moved", "scanned", "messages"), empty=empty)
+    response = client.request("GET", path_of("queue", queue, "redrive"), returns=RedrivesOut)
+    return Result(response, lambda: _print_tasks(queue, response["tasks"]))
+
+
+def _print_tasks(queue: str, tasks: list[RedriveOut]) -> None:
+    columns: Final = ("task", "state", "moved", "looked", "messages", "started")
+    rows = ([task[column] for column in columns] for task in tasks)
+    headings = ("task", "state", "moved", "scanned", "messages", "started")
+    empty = f"queue {printable(queue)} was never redriven"
+    print_table(headings, rows, numbers=("task", "moved", "scanned", "messages"), empty=empty)
 
 
 @redrive.command
-def show(queue: Queue, task: Task, /, *, wait: Wait = False, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def show(client: Client, queue: Queue, task: Task, /, *, wait: Wait = False) -> Result:
     """Show a task's progress or result.
 
     ```
     trimaran redrive show orders-dead 1 --wait
     ```
     """
-    return _run(Client(url), "GET", path_of("queue", queue, "redrive", str(task)), wait=wait, json=json)
+    return _run(client, "GET", path_of("queue", queue, "redrive", str(task)), wait=wait)
 
 
 @redrive.command
-def cancel(queue: Queue, task: Task, /, *, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def cancel(client: Client, queue: Queue, task: Task, /) -> Result:
     """Cancel a task. Messages that it has moved stay moved.
 
     ```
     trimaran redrive cancel orders-dead 1
     ```
     """
-    return _run(Client(url), "DELETE", path_of("queue", queue, "redrive", str(task)), wait=False, json=json)
+    return _run(client, "DELETE", path_of("queue", queue, "redrive", str(task)), wait=False)
 
 
 @redrive.command
-def undo(
-    queue: Queue,
-    task: Task,
-    /,
-    *,
-    per_second: PerSecond = None,
-    wait: Wait = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+@runner
+def undo(connect: Connect, queue: Queue, task: Task, /, *, per_second: PerSecond = None, wait: Wait = False) -> Result:
     """Move a task's messages back, except those that have been received since.
 
     ```
@@ -215,7 +221,7 @@ def undo(
     ```
     """
     path = path_of("queue", queue, "redrive", str(task), "undo")
-    return _run(Client(url), "POST", path, _rate(per_second), wait=wait, json=json)
+    return _run(connect(), "POST", path, _rate(per_second), wait=wait)
 
 
 def _level(client: Client) -> int:
@@ -264,7 +270,7 @@ def _filter(text: str | None, dead: dict[str, Any]) -> dict[str, Any]:
     return wanted | ({"dead": simple} if simple else {})
 
 
-def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) -> None:
+def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
     destinations: dict[str, int] = {}
     held = 0
     after = 0
@@ -279,9 +285,11 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
         if response["complete"]:
             break
         print_stderr(f"scanned up to message {after:,}")
-    if json:
-        print_json({"destinations": destinations, "held": held, "last_id": after})
-        return
+    document = {"destinations": destinations, "held": held, "last_id": after}
+    return Result(document, lambda: _print_preview(destinations, held, last_id=after))
+
+
+def _print_preview(destinations: dict[str, int], held: int, last_id: int) -> None:
     for name, count in sorted(destinations.items()):
         print_line(f"{count:,} would move to {printable(name)}")
     if not destinations:
@@ -289,23 +297,24 @@ def _preview(client: Client, queue: str, params: dict[str, Any], *, json: bool) 
     if held:
         print_line(f"{held:,} are leased, and would stay")
     if destinations:
-        print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {after}")
+        print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {last_id}")
 
 
-def _run(client: Client, method: str, path: str, params: object = None, *, wait: bool, json: bool) -> int:
+def _run(client: Client, method: str, path: str, params: object = None, *, wait: bool) -> Result:
     task = client.request(method, path, params, returns=RedriveOut)
     if wait:
         task = _wait(client, task)
-    if json:
-        print_json(task)
-    else:
-        what = f"undo of task {task['undoes']}" if "undoes" in task else "redrive"
-        print_line(f"task {task['task']}, {what}: {task['state']}, {task['moved']:,} moved, {task['looked']:,} scanned")
-        if "cause" in task:
-            cause = task["cause"]
-            which = f": {printable(cause['queue'])}" if "queue" in cause else ""
-            print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
-    return Exit.FAILED if wait and task["state"] != "done" else Exit.DONE
+    has_failed = wait and task["state"] != "done"
+    return Result(task, lambda: _print_task(task), code=Exit.FAILED if has_failed else Exit.DONE)
+
+
+def _print_task(task: RedriveOut) -> None:
+    what = f"undo of task {task['undoes']}" if "undoes" in task else "redrive"
+    print_line(f"task {task['task']}, {what}: {task['state']}, {task['moved']:,} moved, {task['looked']:,} scanned")
+    if "cause" in task:
+        cause = task["cause"]
+        which = f": {printable(cause['queue'])}" if "queue" in cause else ""
+        print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
 
 
 def _wait(client: Client, task: RedriveOut) -> RedriveOut:

@@ -12,8 +12,8 @@ from trimaran.api.gateway.workers import Worker, group_by_worker
 from trimaran.api.responses import LiveConsumerOut, LiveConsumersOut, RegistrationOut, RegistrationPutOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import describe_call
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import TSV, print_json, print_line, print_stderr, print_table, printable
+from trimaran.cli.terminal.output import TSV, print_line, print_stderr, print_table, printable
+from trimaran.cli.terminal.runner import Result, runner
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
 Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
@@ -36,34 +36,22 @@ def _commands(kind: str) -> App:
     """,
     )
 
-    def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
-        found = Client(url).pages(f"/v1/{kind}s", "id", returns=RegistrationOut)
-        if json:
-            print_json({f"{kind}s": found})
-            return
-        columns = ["id", "name", "type", "registered", "seen", *(["waiting"] if kind == "consumer" else [])]
-        empty = f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID"
-        if kind == "consumer":
-            empty += f"\n{LIVE_ADVICE}"
-        print_table(
-            columns, ([each.get(name) for name in columns] for each in found), numbers=("waiting",), empty=empty
-        )
-        if kind == "consumer" and found and sys.stderr.isatty():
-            print_stderr(LIVE_ADVICE)
+    @runner
+    def list_(client: Client) -> Result:
+        found = client.pages(f"/v1/{kind}s", "id", returns=RegistrationOut)
+        return Result({f"{kind}s": found}, lambda: _print_registrations(kind, found))
 
-    def register(
-        client_id: Id, /, *, name: Name = "", type_: Type = "", url: Url = DEFAULT_URL, json: Json = False
-    ) -> None:
-        response = Client(url).request(
+    @runner
+    def register(client: Client, client_id: Id, /, *, name: Name = "", type_: Type = "") -> Result:
+        response = client.request(
             "PUT", path_of(kind, client_id), {"name": name, "type": type_}, returns=RegistrationPutOut
         )
-        print_json(response) if json else print_line(f"{kind} {printable(client_id)} is registered")
+        return Result(response, f"{kind} {printable(client_id)} is registered")
 
-    def unregister(client_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
-        Client(url).request("DELETE", path_of(kind, client_id))
-        print_json({"id": client_id, "deleted": True}) if json else print_line(
-            f"{kind} {printable(client_id)} is unregistered"
-        )
+    @runner
+    def unregister(client: Client, client_id: Id, /) -> Result:
+        client.request("DELETE", path_of(kind, client_id))
+        return Result({"id": client_id, "deleted": True}, f"{kind} {printable(client_id)} is unregistered")
 
     list_.__doc__ = f"List registered {kind}s, and when each was last seen."
     register.__doc__ = f"Register a {kind}, or change its name and type."
@@ -76,23 +64,34 @@ def _commands(kind: str) -> App:
     return app
 
 
+def _print_registrations(kind: str, found: list[RegistrationOut]) -> None:
+    columns = ["id", "name", "type", "registered", "seen"]
+    empty = f"No {kind} is registered, and registration is optional. Register one: trimaran {kind}s register ID"
+    if kind == "consumer":
+        columns.append("waiting")
+        empty += f"\n{LIVE_ADVICE}"
+    print_table(columns, ([each.get(name) for name in columns] for each in found), numbers=("waiting",), empty=empty)
+    if kind == "consumer" and found and sys.stderr.isatty():
+        print_stderr(LIVE_ADVICE)
+
+
 producers = _commands("producer")
 consumers = _commands("consumer")
 
 
 @consumers.command
-def live(
-    queue: Annotated[str, Parameter(help="Only this queue.")] = "", /, *, url: Url = DEFAULT_URL, json: Json = False
-) -> None:
+@runner
+def live(client: Client, queue: Annotated[str, Parameter(help="Only this queue.")] = "", /) -> Result:
     """List the running workers, with their queues and the tasks that they hold.
 
     With --json and --tsv, there is an entry for each queue and process.
     """
     path = f"/v1/live-consumers?{urlencode({'queue': queue})}" if queue else "/v1/live-consumers"
-    found = Client(url).request("GET", path, returns=LiveConsumersOut)
-    if json:
-        print_json(found)
-        return
+    found = client.request("GET", path, returns=LiveConsumersOut)
+    return Result(found, lambda: _print_live(found))
+
+
+def _print_live(found: LiveConsumersOut) -> None:
     if TSV.get():
         _print_rows(found["consumers"])
     elif found["consumers"]:

@@ -7,24 +7,24 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trimaran.api.responses import NodeStatus, ResyncOut, Status
-from trimaran.cli.scrub import scrub
+from trimaran.cli.scrub import run_scrub
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import CommandError, printable
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import leader_of, replicas_by_shard
+from trimaran.cli.terminal.runner import Result, runner
 
 
+@runner
 def resync(
+    client: Client,
     *,
     source: Annotated[str, Parameter(name="--from", help="The node whose state is kept. Default: the leader.")] = "",
     shard: Annotated[int, Parameter(help="The shard whose replicas differ, as trimaran doctor names it.")] = 0,
     yes: Yes = False,
     timeout_s: Annotated[int, Parameter(help="Seconds to wait. The resync continues after that.")] = 3600,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Keep one node's state and copy it to all others, when `trimaran doctor` reports that the states differ.
 
     By default the leader's state is kept, which is the one that clients see now. The cluster keeps serving. The command
@@ -36,7 +36,6 @@ def resync(
     trimaran cluster resync --shard 2
     ```
     """
-    client = Client(url)
     before = client.request("GET", "/v1/cluster", returns=Status)
     if shard not in (shards := replicas_by_shard(before)):
         raise CommandError(f"there is no shard {shard}: name one of {', '.join(map(str, shards))}")
@@ -48,7 +47,7 @@ def resync(
     body = {"source": source} | ({"shard": shard} if shard else {})
     nodes = client.request("POST", "/v1/cluster/resync", body, returns=ResyncOut)["nodes"]
     _wait_for_repairs(client, shard, {name: _repairs(shards[shard]).get(name, 0) for name in nodes}, timeout_s)
-    return scrub(timeout_s=timeout_s, url=url, json=json)
+    return run_scrub(client, timeout_s)
 
 
 def _repairs(replicas: list[NodeStatus]) -> dict[str, int]:

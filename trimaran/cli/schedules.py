@@ -7,17 +7,16 @@ from typing import Annotated, Any, Literal
 from cyclopts import App, Parameter
 
 from trimaran.api.responses import ScheduleOut, SchedulePutOut
-from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.client import Client, Connect, path_of
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     UsageError,
     print_fields,
-    print_json,
-    print_line,
     print_stderr,
     print_table,
     printable,
 )
+from trimaran.cli.terminal.runner import Result, runner
 
 Name = Annotated[str, Parameter(help="The schedule.")]
 
@@ -36,27 +35,31 @@ schedules = App(
 
 @schedules.default
 @schedules.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def list_(client: Client) -> Result:
     """List all schedules, with their next occurrences.
 
     ```
     trimaran schedules list
     ```
     """
-    found = Client(url).pages("/v1/schedules", "schedule", returns=ScheduleOut)
-    if json:
-        print_json({"schedules": found})
-    else:
-        columns = ("schedule", "when", "to", "next", "sent", "last error")
-        empty = "There are no schedules yet. Create one: trimaran schedules set NAME QUEUE BODY --cron '0 9 * * *'"
-        print_table(columns, (_row(schedule) for schedule in found), numbers=("sent",), empty=empty)
-        if skips := [f"{each['schedule']} ({each['skipped']:,})" for each in found if each["skipped"]]:
-            print_stderr(f"runs skipped: {printable(', '.join(skips))}")
+    found = client.pages("/v1/schedules", "schedule", returns=ScheduleOut)
+    return Result({"schedules": found}, lambda: _print_schedules(found))
+
+
+def _print_schedules(found: list[ScheduleOut]) -> None:
+    columns = ("schedule", "when", "to", "next", "sent", "last error")
+    empty = "There are no schedules yet. Create one: trimaran schedules set NAME QUEUE BODY --cron '0 9 * * *'"
+    print_table(columns, (_row(schedule) for schedule in found), numbers=("sent",), empty=empty)
+    if skips := [f"{each['schedule']} ({each['skipped']:,})" for each in found if each["skipped"]]:
+        print_stderr(f"runs skipped: {printable(', '.join(skips))}")
 
 
 @schedules.command(name="put", show=False)  # its former name
 @schedules.command(name="set")
+@runner
 def set_(
+    connect: Connect,
     name: Name,
     queue: Annotated[str, Parameter(help="The queue to send to; omit it with --topic.")],
     body: Annotated[str | None, Parameter(help="The message.")] = None,
@@ -75,9 +78,7 @@ def set_(
     catch_up: Annotated[
         Literal["none", "one", "all"], Parameter(help="Which occurrences to send after an outage or a pause.")
     ] = "one",
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Create or replace a schedule.
 
     ```
@@ -97,70 +98,72 @@ def set_(
     given = target | {"routing_key": routing_key, "cron": cron, "time_zone": time_zone, "every_ms": every}
     params: dict[str, Any] = {field: value for field, value in given.items() if value is not None}
     params |= {"message": {"body": body}, "overlap": overlap, "catch_up": catch_up}
-    _print_next(Client(url).request("PUT", path_of("schedule", name), params, returns=SchedulePutOut), json=json)
+    response = connect().request("PUT", path_of("schedule", name), params, returns=SchedulePutOut)
+    return Result(response, _describe_next(response))
 
 
 @schedules.command
-def show(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, name: Name, /) -> Result:
     """Show a schedule's settings, next occurrences and status.
 
     ```
     trimaran schedules show digest
     ```
     """
-    response = Client(url).request("GET", path_of("schedule", name), returns=ScheduleOut)
-    print_json(response) if json else print_fields(response)
+    response = client.request("GET", path_of("schedule", name), returns=ScheduleOut)
+    return Result(response, lambda: print_fields(response))
 
 
 @schedules.command
-def pause(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def pause(client: Client, name: Name, /) -> Result:
     """Pause a schedule.
 
     ```
     trimaran schedules pause digest
     ```
     """
-    _set_paused(name, True, url, json=json)
+    return _set_paused(client, name, paused=True)
 
 
 @schedules.command
-def resume(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def resume(client: Client, name: Name, /) -> Result:
     """Resume a paused schedule. Its catch_up setting decides which missed occurrences are sent.
 
     ```
     trimaran schedules resume digest
     ```
     """
-    _set_paused(name, False, url, json=json)
+    return _set_paused(client, name, paused=False)
 
 
 @schedules.command
-def delete(name: Name, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def delete(client: Client, name: Name, /) -> Result:
     """Delete a schedule. Messages that it has sent stay.
 
     ```
     trimaran schedules delete digest
     ```
     """
-    Client(url).request("DELETE", path_of("schedule", name))
-    print_json({"schedule": name, "deleted": True}) if json else print_line(f"schedule {printable(name)} is deleted")
+    client.request("DELETE", path_of("schedule", name))
+    return Result({"schedule": name, "deleted": True}, f"schedule {printable(name)} is deleted")
 
 
-def _set_paused(name: str, paused: bool, url: str, *, json: bool) -> None:
-    client = Client(url)
+def _set_paused(client: Client, name: str, *, paused: bool) -> Result:
     client.request("PATCH", path_of("schedule", name), {"paused": paused})
-    _print_next(client.request("GET", path_of("schedule", name), returns=ScheduleOut), json=json)
+    response = client.request("GET", path_of("schedule", name), returns=ScheduleOut)
+    return Result(response, _describe_next(response))
 
 
-def _print_next(response: SchedulePutOut | ScheduleOut, *, json: bool) -> None:
+def _describe_next(response: SchedulePutOut | ScheduleOut) -> str:
     name = printable(response["schedule"])
     times = response["next"]
-    if json:
-        print_json(response)
-    elif times:
-        print_line(f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no later time'}")
-    else:
-        print_line(f"schedule {name} sends nothing until it is resumed")
+    if not times:
+        return f"schedule {name} sends nothing until it is resumed"
+    return f"schedule {name} sends next at {times[0]}, then at {', '.join(times[1:3]) or 'no later time'}"
 
 
 def _row(schedule: ScheduleOut) -> list[Any]:

@@ -11,10 +11,10 @@ from cyclopts import Parameter
 
 from trimaran.api.responses import NodeStatus, ScrubStartedOut, Status
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_stderr, print_table
+from trimaran.cli.terminal.output import CommandError, Exit, print_table
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.replicas import in_shard, replicas_by_shard
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cluster.raft.names import node_of
 
 REPEAT_S = 10.0
@@ -26,12 +26,12 @@ _Replicas = dict[tuple[int, str], NodeStatus]
 """The status of each replica, by shard and node."""
 
 
+@runner
 def scrub(
+    client: Client,
     *,
     timeout_s: Annotated[int, Parameter(help="Seconds to wait. The scrub continues after a timeout.")] = 3600,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Verify all stored data in every shard and on every node, compare the nodes, and wait for the result.
 
     Nodes also do this automatically, every --scrub-interval-ms. A node that finds damage repairs it from the others.
@@ -44,21 +44,20 @@ def scrub(
 
     Exit code 1: damage is not repaired yet, or a node or a shard is unreachable.
     """
-    client = Client(url)
+    return run_scrub(client, timeout_s)
+
+
+def run_scrub(client: Client, timeout_s: int) -> Result:
+    """Start a scrub, wait until it has finished, and report the damage that remains."""
     before = client.request("GET", "/v1/cluster", returns=Status)
     started = client.request("POST", "/v1/cluster/scrub", returns=ScrubStartedOut)
     requested_ms = {0: started["asked_ms"]} | {each["shard"]: each["asked_ms"] for each in started.get("shards", ())}
     response = _wait(client, requested_ms, before, timeout_s)
     replicas = _replicas(response)
-    if json:
-        print_json(response)
-    else:
-        _print_results(replicas)
     found = {in_shard(shard, cause) for (shard, _), replica in replicas.items() for cause in _problems(shard, replica)}
     found |= {f"shard {each['shard']} was not verified: {each['cause']}" for each in started.get("failures", ())}
-    for cause in sorted(found):
-        print_stderr(f"trimaran: {cause}")
-    return Exit.FAILED if found else Exit.DONE
+    warnings = [f"trimaran: {cause}" for cause in sorted(found)]
+    return Result(response, lambda: _print_results(replicas), warnings, Exit.FAILED if found else Exit.DONE)
 
 
 def _replicas(cluster: Status) -> _Replicas:

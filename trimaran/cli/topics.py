@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import json as json_module
+import json
 from typing import Annotated, Any, Final, Literal
 from urllib.parse import quote
 
@@ -18,19 +18,18 @@ from trimaran.api.responses import (
     TopicOut,
     TopicPutOut,
 )
-from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
     UsageError,
     json_option,
-    print_json,
     print_line,
     print_stderr,
     print_table,
     printable,
 )
 from trimaran.cli.terminal.prompt import SkipWait, wait_for_cancel
+from trimaran.cli.terminal.runner import Result, runner
 
 Topic = Annotated[str, Parameter(help="The topic.")]
 Subscription = Annotated[str, Parameter(help="The subscription.")]
@@ -52,59 +51,59 @@ topics = App(
 
 @topics.default
 @topics.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def list_(client: Client) -> Result:
     """List all topics.
 
     ```
     trimaran topics list
     ```
     """
-    found = Client(url).pages("/v1/topics", "topic", returns=TopicOut)
-    if json:
-        print_json({"topics": found})
-    else:
-        columns: Final = ("topic", "fifo", "subscriptions", "published")
-        rows = ([topic[column] for column in columns] for topic in found)
-        empty = "There are no topics yet. Create one: trimaran topics create NAME"
-        print_table(columns, rows, numbers=("subscriptions", "published"), empty=empty)
+    found = client.pages("/v1/topics", "topic", returns=TopicOut)
+    return Result({"topics": found}, lambda: _print_topics(found))
+
+
+def _print_topics(found: list[TopicOut]) -> None:
+    columns: Final = ("topic", "fifo", "subscriptions", "published")
+    rows = ([topic[column] for column in columns] for topic in found)
+    empty = "There are no topics yet. Create one: trimaran topics create NAME"
+    print_table(columns, rows, numbers=("subscriptions", "published"), empty=empty)
 
 
 @topics.command
+@runner
 def create(
+    client: Client,
     topic: Topic,
     /,
     *,
     fifo: Annotated[bool, Parameter(help="Create a FIFO topic, whose messages have groups.")] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Create a topic, unless it exists.
 
     ```
     trimaran topics create orders
     ```
     """
-    response = Client(url).request("PUT", path_of("topic", topic), {"fifo": fifo}, returns=TopicPutOut)
+    response = client.request("PUT", path_of("topic", topic), {"fifo": fifo}, returns=TopicPutOut)
     done = "is created" if response["changed"] else "already exists"
-    print_json(response) if json else print_line(f"topic {printable(topic)} {done}")
+    return Result(response, f"topic {printable(topic)} {done}")
 
 
 @topics.command
-def show(topic: Topic, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, topic: Topic, /) -> Result:
     """Show a topic's subscriptions.
 
     ```
     trimaran topics show orders
     ```
     """
-    client = Client(url)
     shown = client.request("GET", path_of("topic", topic), returns=TopicOut)
     found = client.pages(path_of("topic", topic, "subscriptions"), "subscription", returns=SubscriptionOut)
-    if json:
-        print_json({**shown, "subscriptions": found})
-    else:
-        empty = f"topic {printable(topic)} has no subscriptions: published messages are discarded"
-        print_table(("subscription", "queue", "pattern", "filter", "on"), map(_row, found), empty=empty)
+    columns = ("subscription", "queue", "pattern", "filter", "on")
+    empty = f"topic {printable(topic)} has no subscriptions: published messages are discarded"
+    return Result({**shown, "subscriptions": found}, lambda: print_table(columns, map(_row, found), empty=empty))
 
 
 def _row(subscription: SubscriptionOut) -> list[object]:
@@ -113,13 +112,14 @@ def _row(subscription: SubscriptionOut) -> list[object]:
         subscription["subscription"],
         subscription["queue"] + ("" if subscription["queue_exists"] else " (missing)"),
         subscription["pattern"],
-        None if filter_ is None else json_module.dumps(filter_, ensure_ascii=False),
+        None if filter_ is None else json.dumps(filter_, ensure_ascii=False),
         None if filter_ is None else subscription["filter_on"],
     ]
 
 
 @topics.command
-def delete(topic: Topic, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def delete(client: Client, topic: Topic, /, *, yes: SkipWait = False) -> Result:
     """Delete a topic and its subscriptions. Messages in queues stay.
 
     If it has subscriptions, the command waits five seconds in a terminal, so that you can cancel it.
@@ -128,7 +128,6 @@ def delete(topic: Topic, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, js
     trimaran topics delete orders
     ```
     """
-    client = Client(url)
     try:
         count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
     except Refused as refused:  # with the remedy for a deletion
@@ -139,11 +138,13 @@ def delete(topic: Topic, /, *, yes: SkipWait = False, url: Url = DEFAULT_URL, js
     client.request("DELETE", path_of("topic", topic))
     if count:
         print_stderr(f"warning: its subscriptions ({count:,}) are deleted too, so their queues get no more from it")
-    print_json({"topic": topic, "deleted": True}) if json else print_line(f"topic {printable(topic)} is deleted")
+    return Result({"topic": topic, "deleted": True}, f"topic {printable(topic)} is deleted")
 
 
 @topics.command
+@runner
 def subscribe(
+    connect: Connect,
     topic: Topic,
     subscription: Subscription,
     queue: Annotated[str, Parameter(help="The queue to send to.")],
@@ -152,9 +153,7 @@ def subscribe(
     pattern: Annotated[str, Parameter(help="Routing keys to match: * matches one word, # any number.")] = "#",
     filter_: Annotated[str | None, Parameter(name="--filter", help="A JSON filter that messages must match.")] = None,
     filter_on: Annotated[Literal["attributes", "body"], Parameter(help="The part to filter on.")] = "attributes",
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Subscribe a queue to a topic. An existing subscription of this name is replaced.
 
     ```
@@ -166,30 +165,29 @@ def subscribe(
     params: dict[str, Any] = {"queue": queue, "pattern": pattern, "filter_on": filter_on}
     if filter_ is not None:
         params["filter"] = json_option("--filter", filter_)
-    response = Client(url).request("PUT", _path(topic, subscription), params, returns=SubscriptionPutOut)
-    if json:
-        print_json(response)
-    else:
-        print_line(f"queue {printable(queue)} is subscribed to {printable(topic)} as {printable(subscription)}")
+    response = connect().request("PUT", _path(topic, subscription), params, returns=SubscriptionPutOut)
+    text = f"queue {printable(queue)} is subscribed to {printable(topic)} as {printable(subscription)}"
+    return Result(response, text)
 
 
 @topics.command
-def unsubscribe(topic: Topic, subscription: Subscription, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def unsubscribe(client: Client, topic: Topic, subscription: Subscription, /) -> Result:
     """Delete a subscription. Messages in its queue stay.
 
     ```
     trimaran topics unsubscribe orders audit
     ```
     """
-    Client(url).request("DELETE", _path(topic, subscription))
-    if json:
-        print_json({"topic": topic, "subscription": subscription, "deleted": True})
-    else:
-        print_line(f"subscription {printable(subscription)} of topic {printable(topic)} is deleted")
+    client.request("DELETE", _path(topic, subscription))
+    done = {"topic": topic, "subscription": subscription, "deleted": True}
+    return Result(done, f"subscription {printable(subscription)} of topic {printable(topic)} is deleted")
 
 
 @topics.command
+@runner
 def publish(
+    connect: Connect,
     topic: Topic,
     body: Annotated[str, Parameter(allow_leading_hyphen=True, help="The body; - reads it from standard input.")],
     /,
@@ -198,9 +196,7 @@ def publish(
     attribute: Annotated[tuple[str, ...], Parameter(alias="-a", help="An attribute as NAME=VALUE; repeatable.")] = (),
     group: Annotated[str | None, Parameter(help="The message's group.")] = None,
     dry_run: Annotated[bool, Parameter(help="Show which subscriptions match, and publish nothing.")] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Publish a message atomically to the queues of all matching subscriptions.
 
     ```
@@ -214,30 +210,28 @@ def publish(
     path = path_of("topic", topic, "messages")
     batch = {"messages": [message]}
     if dry_run:
-        verdicts = Client(url).request("POST", f"{path}?dry_run=true", batch, returns=DryRunOut)
-        print_json(verdicts) if json else _print_verdicts(verdicts["messages"][0])
-    else:
-        published = Client(url).request("POST", path, batch, returns=PublishedOut)
-        print_json(published) if json else _print_routes(published["messages"][0])
+        verdicts = connect().request("POST", f"{path}?dry_run=true", batch, returns=DryRunOut)
+        return Result(verdicts, lambda: _print_verdicts(verdicts["messages"][0]))
+    published = connect().request("POST", path, batch, returns=PublishedOut)
+    return Result(published, lambda: _print_routes(published["messages"][0]))
 
 
 @topics.command
+@runner
 def where(
+    client: Client,
     topic: Topic,
     message: Annotated[int, Parameter(validator=validators.Number(gte=1), help="The message's id in the topic.")],
     /,
-    *,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Show which queues a message was sent to. This is kept for a day.
 
     ```
     trimaran topics where orders 17
     ```
     """
-    response = Client(url).request("GET", path_of("topic", topic, "messages", str(message)), returns=RoutedOut)
-    print_json(response) if json else _print_routes(response)
+    response = client.request("GET", path_of("topic", topic, "messages", str(message)), returns=RoutedOut)
+    return Result(response, lambda: _print_routes(response))
 
 
 def _print_routes(result: RoutedOut) -> None:

@@ -9,21 +9,20 @@ from cyclopts import Parameter
 
 from trimaran.api.input.json_errors import syntax_error
 from trimaran.api.responses import CommittedOut
-from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.client import Connect
 from trimaran.cli.terminal.files import UserPath, file_name, read_text
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import UsageError, print_json, print_line, printable
+from trimaran.cli.terminal.output import UsageError, print_line, printable
+from trimaran.cli.terminal.runner import Result, runner
 
 
+@runner
 def transaction(
+    connect: Connect,
     file: Annotated[
         UserPath, Parameter(allow_leading_hyphen=True, help="The transaction, as JSON; - is standard input.")
     ],
     /,
-    *,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Ack, nack, extend and send in one atomic transaction.
 
     ```
@@ -42,10 +41,11 @@ def transaction(
         raise UsageError(f"{file_name(file)} is not JSON: {cause}") from None
     except RecursionError:
         raise UsageError(f"{file_name(file)} is nested too deeply: use fewer levels of objects and arrays") from None
-    response = Client(url).request("POST", "/v1/transactions", steps, returns=CommittedOut)
-    if json:
-        print_json(response)
-        return
+    response = connect().request("POST", "/v1/transactions", steps, returns=CommittedOut)
+    return Result(response, lambda: _print_committed(response))
+
+
+def _print_committed(response: CommittedOut) -> None:
     for name in ("acked", "nacked", "extended"):
         if response[name]:
             print_line(f"{name} {response[name]:,}")

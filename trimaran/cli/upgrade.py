@@ -15,11 +15,10 @@ from cyclopts import App, Parameter
 from trimaran.api.responses import LevelOut, NodeStatus, ProblemsOut, Status
 from trimaran.cli.setup.encryption import read_key_status
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     CommandError,
     Exit,
-    print_json,
     print_line,
     print_stderr,
     print_table,
@@ -28,6 +27,7 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
 
 REPORT_LAG_MS = 1000
@@ -72,7 +72,9 @@ upgrade = App(
 )
 
 
+@runner
 def may_stop(
+    client: Client,
     node: Annotated[str, Parameter(help="The name of the node that you want to stop.")],
     /,
     *,
@@ -80,9 +82,7 @@ def may_stop(
     ignore_missing_key: Annotated[
         bool, Parameter(help="Agree although the node has a key or a certificate only in memory.")
     ] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Check that the cluster keeps serving if a node stops now.
 
     It does if the other voters are a majority that is reachable and ready, and that has every log entry which the
@@ -95,14 +95,12 @@ def may_stop(
 
     Exit code 1: the node must not stop; the reasons are printed.
     """
-    reasons = _wait_until_safe(Client(url), node, max(wait, REPORT_LAG_MS) / 1000, ignore_missing_key)
-    if json:
-        print_json({"node": node, "may_stop": not reasons, "reasons": reasons})
-    elif reasons:
-        print_stderr(printable(f"trimaran: {node} must not stop now: {'; '.join(reasons)}"))
-    else:
-        print_line(printable(f"{node} may stop"))
-    return Exit.FAILED if reasons else Exit.DONE
+    reasons = _wait_until_safe(client, node, max(wait, REPORT_LAG_MS) / 1000, ignore_missing_key)
+    document = {"node": node, "may_stop": not reasons, "reasons": reasons}
+    if not reasons:
+        return Result(document, printable(f"{node} may stop"))
+    refusal = printable(f"trimaran: {node} must not stop now: {'; '.join(reasons)}")
+    return Result(document, lambda: print_stderr(refusal), code=Exit.FAILED)
 
 
 def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: bool) -> list[str]:
@@ -219,21 +217,22 @@ def _not_ready_reason(node: NodeStatus, needed_index: int) -> str | None:
 
 
 @upgrade.default
-def status(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def status(client: Client) -> Result:
     """Show each node's release, the cluster's level, and the next step of an upgrade.
 
     ```
     trimaran cluster upgrade --json | jq .level
     ```
     """
-    client = Client(url)
     found = _read_upgrade(client)
+    return Result(found, lambda: _print_upgrade(client, found))
+
+
+def _print_upgrade(client: Client, found: _Upgrade) -> None:
     level = found["level"]
     possible = found["possible_level"]
     nodes = found["nodes"]
-    if json:
-        print_json(found)
-        return
     print_line(f"level {level}" + (f"; all nodes support level {possible}" if possible > level else ""))
     print_table(("node", "release", "highest level"), ([n["name"], n["release"], n["level_max"]] for n in nodes))
     if not found["is_complete_view"]:
@@ -259,7 +258,8 @@ def _describe_rollback(client: Client, level: int) -> str:
 
 
 @upgrade.command
-def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def finish(client: Client, *, yes: Yes = False) -> Result:
     """Finish an upgrade: raise the cluster to the highest level that all nodes support.
 
     This turns on the new release's rules and features. Afterwards no node can go back to an older release.
@@ -270,7 +270,6 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> N
 
     Exit code 1: a node is unreachable, or still runs an older release.
     """
-    client = Client(url)
     found = _read_upgrade(client)
     level = found["level"]
     possible = found["possible_level"]
@@ -281,7 +280,7 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> N
     if possible > level:
         confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
         level = client.request("PUT", "/v1/cluster/level", {"level": possible}, returns=LevelOut)["level"]
-    print_json({"level": level}) if json else print_line(f"level {level}")
+    return Result({"level": level}, f"level {level}")
 
 
 _OLD_NODE_ANSWERED = (

@@ -8,17 +8,15 @@ from urllib.parse import quote
 from cyclopts import App, Parameter
 
 from trimaran.api.responses import FailedStepOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut, WorkflowSummaryOut
-from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
+from trimaran.cli.terminal.client import Client, Connect, path_of
 from trimaran.cli.terminal.output import (
     UsageError,
     print_fields,
-    print_json,
-    print_line,
     print_stderr,
     print_table,
 )
 from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.runner import Result, runner
 
 PAGE = 100
 """The number of workflows that one request fetches."""
@@ -39,15 +37,15 @@ workflows = App(
 
 
 @workflows.command(name="list")
+@runner
 def list_(
+    connect: Connect,
     queue: Annotated[str, Parameter(help="The queue that they belong to: usually that of their last step.")],
     /,
     *,
     status: Annotated[Status, Parameter(help="List only the workflows with this status.")] = "any",
     limit: Annotated[int, Parameter(help="Maximum number of workflows.")] = 100,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """List a queue's workflows, newest first.
 
     ```
@@ -56,7 +54,7 @@ def list_(
     """
     if limit < 1:
         raise UsageError("--limit must be at least 1")
-    client = Client(url)
+    client = connect()
     path = f"{path_of('queue', queue, 'workflows')}?status={status}"
     found = list[WorkflowSummaryOut]()
     start = ""
@@ -66,13 +64,15 @@ def list_(
         if "next" not in page or len(found) >= limit:
             break
         start = f"&start={page['next']}"
-    if json:
-        print_json({**page, "workflows": found})
-    else:
-        empty = f"No {'' if status == 'any' else f'{status} '}workflows belong to {queue}."
+
+    def print_text() -> None:
+        which = "workflows" if status == "any" else f"{status} workflows"
+        empty = f"No {which} belong to {queue}."
         print_table(("workflow", "name", "status", "succeeded", "created"), map(_workflow_row, found), empty=empty)
         if "next" in page:
             print_stderr("There are more: raise --limit.")
+
+    return Result({**page, "workflows": found}, print_text)
 
 
 def _workflow_row(found: WorkflowSummaryOut) -> tuple[object, ...]:
@@ -81,17 +81,19 @@ def _workflow_row(found: WorkflowSummaryOut) -> tuple[object, ...]:
 
 
 @workflows.command
-def show(workflow: Workflow, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, workflow: Workflow, /) -> Result:
     """Show a workflow's progress and its failed steps. `trimaran message retry` retries a dead step.
 
     ```
     trimaran workflows show w7:images
     ```
     """
-    found = Client(url).request("GET", _path(workflow), returns=WorkflowOut)
-    if json:
-        print_json(found)
-        return
+    found = client.request("GET", _path(workflow), returns=WorkflowOut)
+    return Result(found, lambda: _print_workflow(found))
+
+
+def _print_workflow(found: WorkflowOut) -> None:
     print_fields({name: value for name, value in found.items() if name != "failures"})
     if found["failures"]:
         print_table(("node", "failed step", "state", "queue", "message", "reason"), map(_step_row, found["failures"]))
@@ -103,36 +105,36 @@ def _step_row(step: FailedStepOut) -> tuple[object, ...]:
 
 
 @workflows.command
-def steps(workflow: Workflow, /, *, start: Start = 0, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def steps(client: Client, workflow: Workflow, /, *, start: Start = 0) -> Result:
     """List a page of a workflow's steps, with their states and their messages.
 
     ```
     trimaran workflows steps w7:images
     ```
     """
-    page = Client(url).request("GET", f"{_path(workflow)}/steps?start={start}", returns=WorkflowStepsOut)
+    page = client.request("GET", f"{_path(workflow)}/steps?start={start}", returns=WorkflowStepsOut)
     fields = ("node", "name", "state", "queue", "message_id")
     rows = ([str(step.get(field, "-")) for field in fields] for step in page["steps"])
-    print_json(page) if json else print_table(("node", "task", "state", "queue", "message"), rows)
-    if "next" in page:
-        print_stderr(f"There are more: use --start {page['next']}.")
+    warnings = [f"There are more: use --start {page['next']}."] if "next" in page else []
+    return Result(page, lambda: print_table(("node", "task", "state", "queue", "message"), rows), warnings)
 
 
 @workflows.command
-def cancel(workflow: Workflow, /, *, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def cancel(client: Client, workflow: Workflow, /, *, yes: Yes = False) -> Result:
     """Cancel a workflow, and remove its remaining steps from all queues.
 
     ```
     trimaran workflows cancel w7:images --yes
     ```
     """
-    client = Client(url)
     path = _path(workflow)
     confirm("This removes the workflow's remaining steps, and cannot be undone.", yes=yes)
     client.request("POST", f"{path}/cancel")
     found = client.request("GET", path, returns=WorkflowOut)
     outcome = "is cancelled" if found["status"] == "cancelled" else f"had already ended: {found['status']}"
-    print_json(found) if json else print_line(f"workflow {workflow} {outcome}")
+    return Result(found, f"workflow {workflow} {outcome}")
 
 
 def _path(workflow: str) -> str:

@@ -9,9 +9,9 @@ from typing import Final
 from trimaran.api.console.display.formatting import span
 from trimaran.api.responses import BackupStatusOut, QueueOut, ScheduleOut
 from trimaran.cli.terminal.client import Client
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.output import print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
+from trimaran.cli.terminal.runner import Result, runner
 
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
@@ -19,7 +19,8 @@ STATES: Final = ("ready", "leased", "delayed", "dead")
 """The states in which a message's retention may have ended since the restore point. A delay may have ended first."""
 
 
-def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def resume(client: Client, *, yes: Yes = False) -> Result:
     """Start a cluster that is paused after a restore.
 
     It first shows the queues in which messages are past their retention. To keep those messages, raise the queue's
@@ -30,7 +31,6 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> N
     trimaran cluster resume --yes
     ```
     """
-    client = Client(url)
     status = client.request("GET", "/v1/cluster/backup", returns=BackupStatusOut)
     if status["paused"]:
         now = datetime.now(UTC)
@@ -39,10 +39,8 @@ def resume(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> N
             print_stderr(line)
         confirm("The cluster will accept sends and deliver its messages.", yes=yes)
         client.request("POST", "/v1/cluster/resume", {})
-    if json:
-        print_json({"resumed": status["paused"]})
-    else:
-        print_line("the cluster is resumed" if status["paused"] else "the cluster is not paused")
+    text = "the cluster is resumed" if status["paused"] else "the cluster is not paused"
+    return Result({"resumed": status["paused"]}, text)
 
 
 def _consequences(client: Client, restored_to: datetime, now: datetime) -> Iterator[str]:
@@ -79,7 +77,8 @@ def _has_expired(queue: QueueOut, restored_to: datetime, now: datetime) -> bool:
     return _retained(queue) > 0 and oldest + timedelta(milliseconds=queue["settings"]["retention_ms"]) < now
 
 
-def forget_backups(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def forget_backups(client: Client) -> Result:
     """Stop expecting backups, after they were turned off on purpose. No stored backup is deleted.
 
     This clears the problem backup-overdue and its alert.
@@ -88,5 +87,5 @@ def forget_backups(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
     trimaran cluster forget-backups
     ```
     """
-    Client(url).request("DELETE", "/v1/cluster/backup")
-    print_json({"forgotten": True}) if json else print_line("no further backup is expected")
+    client.request("DELETE", "/v1/cluster/backup")
+    return Result({"forgotten": True}, "no further backup is expected")

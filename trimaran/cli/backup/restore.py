@@ -39,8 +39,8 @@ from trimaran.cli.backup.options import (
 )
 from trimaran.cli.backup.ports import ShardPorts, check_own_ports, offered_ports
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.options import Json
-from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_line, print_stderr
+from trimaran.cli.terminal.output import CommandError, UsageError, print_line, print_stderr
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cluster.backup import restore as restoring
 from trimaran.cluster.backup.catalog import Catalog, Point
 from trimaran.cluster.backup.file_errors import temporary_file_errors
@@ -56,6 +56,7 @@ from trimaran.storage.records import AccessKey
 _RESTORE_ID = re.compile(r"([0-9]{1,10})-([0-9]{1,15})-[0-9a-f]{16}")
 
 
+@runner
 def restore(
     destination: Location,
     /,
@@ -81,8 +82,7 @@ def restore(
     unencrypted: Annotated[
         bool, Parameter(help="Restore without a storage key, although the original cluster required encryption.")
     ] = False,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Restore a backup into an empty data directory, as a node of a new cluster that starts paused.
 
     The new cluster consists of the peers in the node's settings. If those lack the node's name, give it with --node.
@@ -126,29 +126,41 @@ def restore(
             restoration, settings.data, settings.node, settings.store_bytes_max, ProgressLines(), keys=keys
         )
     _check_seal_key(seal_key(settings), access_keys)
-    point = restoration.point
-    others = sorted(peers.keys() - {settings.node})
-    if json:
-        facts = {"point": point.number, "restored_to": timestamp(point.at_ms), "cluster": restoration.cluster}
-        shards = [{"shard": shard, "ports": ports} for shard, ports in restoration.places.items()]
-        print_json(facts | {"node": settings.node, "restore_id": restoration.restore_id, "data_shards": shards})
-        return
-    print_line(
-        f"Restored point {point.number} of {timestamp(point.at_ms)} as node {settings.node} of the new cluster "
-        f"{restoration.cluster}."
-    )
-    for shard, places in restoration.places.items():
-        print_line(f"Shard {shard} is on {', '.join(f'{name} (port {port})' for name, port in places.items())}.")
-    if others and restore_id is None:
-        own_name = " that node's --node, and" if node else ""
+    document = {
+        "point": restoration.point.number,
+        "restored_to": timestamp(restoration.point.at_ms),
+        "cluster": restoration.cluster,
+        "node": settings.node,
+        "restore_id": restoration.restore_id,
+        "data_shards": [{"shard": shard, "ports": ports} for shard, ports in restoration.places.items()],
+    }
+
+    def print_text() -> None:
+        point = restoration.point
+        others = sorted(peers.keys() - {settings.node})
         print_line(
-            f"On {', '.join(others)}, run the same command with{own_name}: --restore-id {restoration.restore_id}"
+            f"Restored point {point.number} of {timestamp(point.at_ms)} as node {settings.node} of the new cluster "
+            f"{restoration.cluster}."
         )
-    print_line("Messages sent after that time are missing. Messages acked after it will be delivered again.")
-    if not without_keys:
-        print_line("Access keys are as they were then, and need the same seal key.")
-    nodes = "nodes" if others else f"node with --raft {settings.raft}" if restoration.places else "node"
-    print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume")
+        for shard, places in restoration.places.items():
+            print_line(f"Shard {shard} is on {', '.join(f'{name} (port {port})' for name, port in places.items())}.")
+        if others and restore_id is None:
+            own_name = " that node's --node, and" if node else ""
+            print_line(
+                f"On {', '.join(others)}, run the same command with{own_name}: --restore-id {restoration.restore_id}"
+            )
+        print_line("Messages sent after that time are missing. Messages acked after it will be delivered again.")
+        if not without_keys:
+            print_line("Access keys are as they were then, and need the same seal key.")
+        if others:
+            nodes = "nodes"
+        elif restoration.places:
+            nodes = f"node with --raft {settings.raft}"
+        else:
+            nodes = "node"
+        print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume")
+
+    return Result(document, print_text)
 
 
 def _read_storage_keys(path: Path | None) -> list[StorageKey]:

@@ -16,16 +16,15 @@ from cyclopts import Parameter, validators
 from trimaran.cli.loadgen.failover import Failover, FailoverError, Fault, Findings
 from trimaran.cli.local_cluster import LocalNode, local_cluster, taken_port, wait_until_ready
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.options import Json
 from trimaran.cli.terminal.output import (
     CommandError,
     Exit,
     UsageError,
-    print_json,
     print_line,
     print_stderr,
     print_table,
 )
+from trimaran.cli.terminal.runner import Result, runner
 
 NODES = 3
 CASES: dict[Fault | None, tuple[str, str]] = {
@@ -37,6 +36,7 @@ CASES: dict[Fault | None, tuple[str, str]] = {
 """For a planned stop and each fault: its description, and the target in ms until writes are acknowledged again."""
 
 
+@runner
 def failover(
     *,
     rounds: Annotated[
@@ -55,8 +55,7 @@ def failover(
         UserPath | None, Parameter(help="Data directory, on the disk to measure. Default: a temporary one.")
     ] = None,
     http_port: Annotated[int, Parameter(help="HTTP port of the first node; the others follow.")] = 17_700,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Start three nodes on this machine, kill the leader under load, and measure the failover time.
 
     Sends with and without Idempotency-Key, receives, acks, long polls and reads run through the other two nodes
@@ -86,12 +85,9 @@ def failover(
                 found = _run(Path(directory), http_port, rounds, benchmark)
     except FailoverError as error:
         raise CommandError(str(error)) from error
-    if json:
-        spreads = {name: found.spread(name) for name in ("first_ms", "every_ms", "gap_ms", "usual_gap_ms")}
-        print_json(msgspec.to_builtins({"findings": found, "timeline": found.timeline(), **spreads}))
-    else:
-        show(found)
-    return Exit.DONE if found.is_clean else Exit.FAILED
+    spreads = {name: found.spread(name) for name in ("first_ms", "every_ms", "gap_ms", "usual_gap_ms")}
+    document = msgspec.to_builtins({"findings": found, "timeline": found.timeline(), **spreads})
+    return Result(document, lambda: show(found), code=Exit.DONE if found.is_clean else Exit.FAILED)
 
 
 def _run(data: Path, http_port: int, rounds: int, benchmark: Callable[[list[LocalNode]], Failover]) -> Findings:

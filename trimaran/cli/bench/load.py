@@ -13,8 +13,8 @@ from trimaran.cli.bench.failover import failover
 from trimaran.cli.bench.sqs import sqs
 from trimaran.cli.loadgen.load import NUMBER_BYTES, Bench, BenchError, Format, LoadPlan, LoadResult, Progress, Verdict
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
-from trimaran.cli.terminal.output import CommandError, Exit, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.output import CommandError, Exit, print_line, print_stderr, print_table
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 _batch = validators.Number(gte=1, lte=BATCH_MESSAGES_MAX)
@@ -27,7 +27,9 @@ bench.command(sqs)
 
 
 @bench.default
+@runner
 def load(
+    client: Client,
     *,
     messages: Annotated[int, Parameter(alias="-n", validator=_positive, help="Messages per workload.")] = 50_000,
     batch: Annotated[int, Parameter(alias="-b", validator=_batch, help="Messages in one send.")] = 1,
@@ -44,9 +46,8 @@ def load(
     ] = "all",
     format_: Annotated[Format, Parameter(name="--format", help="Request encoding.")] = "msgpack",
     seed: Annotated[int, Parameter(help="Seed for the random bodies.")] = 1,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+    json: bool,
+) -> Result:
     """Measure a running cluster, and check that no message is lost, duplicated or corrupted.
 
     The benchmark uses a temporary queue. With several URLs, the connections are spread over them.
@@ -59,7 +60,6 @@ def load(
 
     Exit code 1: the check failed, or a request was rejected.
     """
-    client = Client(url)
     queue = f"bench-{secrets.token_hex(4)}"
     plan = LoadPlan(
         urls=client.urls,
@@ -83,11 +83,8 @@ def load(
         # A node may have closed the connection while it was idle, so use a new one.
         client.close()
         client.request("DELETE", path_of("queue", queue))
-    if json:
-        print_json(msgspec.to_builtins({"plan": plan, "results": results, "check": verdict}))
-    else:
-        show(plan, results, verdict)
-    return Exit.DONE if verdict.is_clean else Exit.FAILED
+    document = msgspec.to_builtins({"plan": plan, "results": results, "check": verdict})
+    return Result(document, lambda: show(plan, results, verdict), code=Exit.DONE if verdict.is_clean else Exit.FAILED)
 
 
 def run(

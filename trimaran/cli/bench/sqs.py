@@ -18,15 +18,14 @@ from trimaran.cli.loadgen.connection import Connection
 from trimaran.cli.loadgen.load import BenchError
 from trimaran.cli.loadgen.sqs import BATCH, WORKLOADS, Api, Figure, Native, Sqs, compare
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import (
     CommandError,
     UsageError,
-    print_json,
     print_line,
     print_stderr,
     print_table,
 )
+from trimaran.cli.terminal.runner import Result, runner
 
 MOTO_DIVISOR = 20
 """Moto gets this many times fewer messages than the others, because it is that much slower."""
@@ -35,7 +34,9 @@ MOTO_STARTS_S = 30.0
 _positive = validators.Number(gte=1)
 
 
+@runner
 def sqs(
+    client: Client,
     *,
     messages: Annotated[int, Parameter(alias="-n", validator=_positive, help="Messages per round.")] = 4000,
     rounds: Annotated[int, Parameter(validator=_positive, help="Number of rounds. The APIs alternate.")] = 3,
@@ -44,9 +45,8 @@ def sqs(
         int, Parameter(alias="-c", validator=validators.Number(gte=1, lte=10_000), help="Concurrent requests.")
     ] = 64,
     moto: Annotated[bool, Parameter(help="Start moto's server as well, and measure it in the same run.")] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+    json: bool,
+) -> Result:
     """Compare the SQS API with the native API on a running cluster, with single messages and batches of ten.
 
     The cluster must have no access keys. For --moto, put `moto_server` on the PATH, for example with `pipx install
@@ -59,7 +59,6 @@ def sqs(
 
     Exit code 1: a request was rejected, or a message was lost or duplicated. Duplicates from moto are tolerated.
     """
-    client = Client(url)
     queue = f"bench-{secrets.token_hex(4)}"
     if moto and shutil.which("moto_server") is None:
         raise UsageError("moto_server is not on the path: pipx install 'moto[server]'")
@@ -74,10 +73,7 @@ def sqs(
         client.request("DELETE", path_of("queue", queue))
     if failure is not None:
         raise CommandError(str(failure))
-    if json:
-        print_json({"figures": msgspec.to_builtins(figures)})
-    else:
-        _show(figures, connections, body_bytes)
+    return Result({"figures": msgspec.to_builtins(figures)}, lambda: _show(figures, connections, body_bytes))
 
 
 def _run(

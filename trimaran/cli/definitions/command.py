@@ -17,7 +17,7 @@ from trimaran.cli.definitions.export import exported, omissions
 from trimaran.cli.definitions.losses import messages
 from trimaran.cli.definitions.plan import NO_FLAGS, Flags, Plan
 from trimaran.cli.definitions.reader import ERRORS_SHOWN_MAX, DefinitionsFile
-from trimaran.cli.definitions.report import print_plan
+from trimaran.cli.definitions.report import describe_plan
 from trimaran.cli.definitions.resources import Fields, IneffectiveError
 from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
@@ -26,6 +26,7 @@ from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive, wait_for_cancel
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.roles import is_pattern
 
 File = Annotated[UserPath, Parameter(allow_leading_hyphen=True, help="The TOML file; - for standard input.")]
@@ -68,7 +69,8 @@ def export(
         print_stderr(f"warning: {refusal}{dotted(error.path)}: {error}")
 
 
-def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL) -> Result:
     """Check a file, and show the changes that `apply` would make. Exits with 5 if there are any, and 2 for a bad file.
 
     ```
@@ -79,8 +81,7 @@ def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL, json
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
         plan = Plan(client, definitions, flags, read_only=True)
-    print_plan(plan, json=json)
-    return Exit.DIFFERENT if plan.changes else Exit.DONE
+    return describe_plan(plan)._replace(code=Exit.DIFFERENT if plan.changes else Exit.DONE)
 
 
 def apply(
@@ -108,7 +109,7 @@ def apply(
         asks = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
         if not (asks or yes):
             plan.keep_resources_in_use()
-        print_plan(plan, json=json)
+        describe_plan(plan).show(json=json)
         sys.stdout.flush()
         reasons = plan.consequences
         if count := len(plan.unowned_deletions):

@@ -1,4 +1,4 @@
-"""Prints a plan, as text or JSON."""
+"""Describes a plan, as text and as JSON."""
 
 from __future__ import annotations
 
@@ -11,15 +11,24 @@ from trimaran.cli.definitions.push import has_placeholder, unset_variables
 from trimaran.cli.definitions.resources import Resource
 from trimaran.cli.definitions.topics import is_tag
 from trimaran.cli.definitions.writer import dotted
-from trimaran.cli.terminal.output import print_json, print_line, print_stderr
+from trimaran.cli.terminal.output import print_line
+from trimaran.cli.terminal.runner import Result
 
 NAMES_SHOWN_MAX = 5
 
 
-def print_plan(plan: Plan, *, json: bool) -> None:
-    """Print the changes to standard output, and the differences that they leave to standard error."""
-    _print_as_json(plan) if json else _print_as_text(plan)
+def describe_plan(plan: Plan) -> Result:
+    """Describe the changes. The warnings name the differences that remain between the file and the cluster."""
+    warnings = [f"warning: {warning}" for warning in plan.file.located(plan.warnings)]
+    warnings += [_note(label, names) for label, names in _notes(plan).items() if names]
+    return Result(_document(plan), lambda: _print_as_text(plan), warnings)
+
+
+def _notes(plan: Plan) -> dict[str, Collection[str]]:
+    """Return the label of each note below the plan, with the names to which the note applies."""
     defined = plan.defined
+    unowned = [each.resource for each in plan.unowned_deletions]
+    adopted = filter(plan.scope.is_of_program, defined)
     paused = [each for each in defined if "paused" in plan.final[each] and "paused" not in defined[each]]
     unordered = [
         each
@@ -27,30 +36,23 @@ def print_plan(plan: Plan, *, json: bool) -> None:
         if each.kind == "queue" and each.name.endswith(".fifo") and "fifo" not in plan.final[each]
     ]
     targets = {each: fields for each, fields in defined.items() if each.kind == "push"}
-    for warning in plan.file.located(plan.warnings):
-        print_stderr(f"warning: {warning}")
-    _note(
-        "To delete, although this file has not applied them", _tables(each.resource for each in plan.unowned_deletions)
-    )
-    adopted = filter(plan.scope.is_of_program, plan.defined)
-    _note("Made by programs. Once this file has applied them, it can prune them", _tables(adopted))
-    _note("Not in the file, and kept without --yes because others may use them", _tables(plan.unconfirmed))
-    _note("Not in the file, and kept without --prune", _tables(plan.extra))
-    _note("Not in the file, and kept for programs or other files", _tables(plan.foreign))
-    _note("Not in the file, and kept because programs have set them", _program_settings(plan))
-    _note("Owned by another file, which can prune them. Move them here with --take-over", _tables(plan.shared))
-    _note("Skipped until their topics and queues exist", _tables(plan.skipped))
-    _note("Not compared, because this access key cannot read them", plan.not_compared)
-    _note("Paused, which only paused = false ends", _tables(paused))
-    _note("Without fifo = true, although SQS clients expect order from the name", _tables(unordered))
-    _note(
-        "Not set in the environment, so the current values are kept",
-        {name for each in targets.values() for name in unset_variables(each)},
-    )
-    _note(
-        'Sent as written, with the $. To use a variable, write { env = "NAME" }',
-        _tables(each for each in targets if has_placeholder(targets[each])),
-    )
+    unset = {name for fields in targets.values() for name in unset_variables(fields)}
+    with_placeholders = [each for each in targets if has_placeholder(targets[each])]
+    return {
+        "To delete, although this file has not applied them": _tables(unowned),
+        "Made by programs. Once this file has applied them, it can prune them": _tables(adopted),
+        "Not in the file, and kept without --yes because others may use them": _tables(plan.unconfirmed),
+        "Not in the file, and kept without --prune": _tables(plan.extra),
+        "Not in the file, and kept for programs or other files": _tables(plan.foreign),
+        "Not in the file, and kept because programs have set them": _program_settings(plan),
+        "Owned by another file, which can prune them. Move them here with --take-over": _tables(plan.shared),
+        "Skipped until their topics and queues exist": _tables(plan.skipped),
+        "Not compared, because this access key cannot read them": plan.not_compared,
+        "Paused, which only paused = false ends": _tables(paused),
+        "Without fifo = true, although SQS clients expect order from the name": _tables(unordered),
+        "Not set in the environment, so the current values are kept": unset,
+        'Sent as written, with the $. To use a variable, write { env = "NAME" }': _tables(with_placeholders),
+    }
 
 
 def _tables(resources: Iterable[Resource]) -> list[str]:
@@ -86,7 +88,7 @@ def _print_as_text(plan: Plan) -> None:
     print_line(summary if plan.changes else "No changes.")
 
 
-def _print_as_json(plan: Plan) -> None:
+def _document(plan: Plan) -> dict[str, object]:
     changes = [
         {
             "action": change.action,
@@ -98,19 +100,16 @@ def _print_as_json(plan: Plan) -> None:
         }
         for change in plan.changes
     ]
-    print_json(
-        {
-            "changes": changes,
-            "messages_dropped": plan.messages_dropped,
-            "needs_confirmation": bool(plan.consequences),
-            "not_in_file": sorted(_tables(plan.extra | plan.unconfirmed)),
-            "owned_by_others": sorted(_tables(plan.foreign)),
-            "not_compared": sorted(plan.not_compared),
-        }
-    )
+    return {
+        "changes": changes,
+        "messages_dropped": plan.messages_dropped,
+        "needs_confirmation": bool(plan.consequences),
+        "not_in_file": sorted(_tables(plan.extra | plan.unconfirmed)),
+        "owned_by_others": sorted(_tables(plan.foreign)),
+        "not_compared": sorted(plan.not_compared),
+    }
 
 
-def _note(label: str, names: Collection[str]) -> None:
-    if names:
-        more = f" and {len(names) - NAMES_SHOWN_MAX:,} more" if len(names) > NAMES_SHOWN_MAX else ""
-        print_stderr(f"{label}: {', '.join(sorted(names)[:NAMES_SHOWN_MAX])}{more}")
+def _note(label: str, names: Collection[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN_MAX:,} more" if len(names) > NAMES_SHOWN_MAX else ""
+    return f"{label}: {', '.join(sorted(names)[:NAMES_SHOWN_MAX])}{more}"

@@ -8,19 +8,19 @@ from cyclopts import App, Parameter
 
 from trimaran.api.responses import PushTargetOut, PushTrialOut
 from trimaran.cli.push.credentials import read_headers, read_secret
-from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     Exit,
     UsageError,
     print_fields,
-    print_json,
     print_line,
     print_stderr,
     print_table,
     printable,
 )
+from trimaran.cli.terminal.runner import Result, runner
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 SecretFile = Annotated[
@@ -54,27 +54,28 @@ push = App(
 
 @push.default
 @push.command(name="list")
-def list_(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def list_(client: Client) -> Result:
     """List all push targets, with their health.
 
     ```
     trimaran push list
     ```
     """
-    found = Client(url).pages("/v1/push-targets", "queue", returns=PushTargetOut)
-    if json:
-        print_json({"push_targets": found})
-    else:
-        rows = (
-            (each["queue"], each["url"], "unconfirmed" if "unconfirmed" in each else each["state"], each.get("reason"))
-            for each in found
-        )
-        empty = "There are no push targets yet. Set one: trimaran push set QUEUE URL"
-        print_table(("queue", "url", "state", "last error"), rows, empty=empty)
+    found = client.pages("/v1/push-targets", "queue", returns=PushTargetOut)
+    rows = (
+        (each["queue"], each["url"], "unconfirmed" if "unconfirmed" in each else each["state"], each.get("reason"))
+        for each in found
+    )
+    columns = ("queue", "url", "state", "last error")
+    empty = "There are no push targets yet. Set one: trimaran push set QUEUE URL"
+    return Result({"push_targets": found}, lambda: print_table(columns, rows, empty=empty))
 
 
 @push.command(name="set")
+@runner
 def set_target(
+    connect: Connect,
     queue: Queue,
     endpoint: Annotated[str | None, Parameter(help="The URL to post to; omit it to keep the current one.")] = None,
     /,
@@ -96,9 +97,7 @@ def set_target(
     ] = None,
     no_headers: Annotated[bool, Parameter(help="Remove all headers.")] = False,
     secret_file: SecretFile = None,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Create a queue's push target, or change the given settings. A generated signing secret is printed once.
 
     ```
@@ -121,33 +120,38 @@ def set_target(
         raise UsageError(
             f"give a setting or the endpoint: trimaran push set {printable(queue)} URL. --url names a node"
         )
-    target = _change(url, "PUT", queue, "push", params)
-    _report(target, f"queue {queue} is pushed to {target['url']}", json=json)
+    target = _change(connect(), "PUT", queue, "push", params)
+    return _changed(target, f"queue {queue} is pushed to {target['url']}")
 
 
 @push.command
-def show(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, queue: Queue, /) -> Result:
     """Show a push target's settings and health, without its secret and the values of its headers.
 
     ```
     trimaran push show mails
     ```
     """
-    target = Client(url).request("GET", path_of("queue", queue, "push"), returns=PushTargetOut)
-    print_json(target) if json else print_fields(target)
-    if target["state"] == "disabled" and not json:
-        print_stderr(f"When the endpoint is back: trimaran push resume {printable(queue)}")
+    target = client.request("GET", path_of("queue", queue, "push"), returns=PushTargetOut)
+
+    def print_text() -> None:
+        print_fields(target)
+        if target["state"] == "disabled":
+            print_stderr(f"When the endpoint is back: trimaran push resume {printable(queue)}")
+
+    return Result(target, print_text)
 
 
 @push.command(name="test")
+@runner
 def send_trial(
+    client: Client,
     queue: Queue,
     /,
     *,
     body: Annotated[str | None, Parameter(help='The body. Default: {"type":"trimaran.test"}.')] = None,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Send one signed trial request, which does not affect the queue. Exits with 1 unless the response is 2xx.
 
     ```
@@ -155,19 +159,21 @@ def send_trial(
     trimaran push test mails --body '{"to": "ada"}'
     ```
     """
-    trial = Client(url).request("POST", path_of("queue", queue, "push/test"), _given(body=body), returns=PushTrialOut)
-    if json:
-        print_json(trial)
-    else:
-        verdict = "delivered" if trial["delivered"] else "not delivered"
-        print_line(printable(f"{verdict}: {trial['reason']} ({trial['duration_ms']} ms, from node {trial['node']})"))
-        if "response" in trial:
-            print_line(f"response: {printable(trial['response'])}")
-    return Exit.DONE if trial["delivered"] else Exit.FAILED
+    trial = client.request("POST", path_of("queue", queue, "push/test"), _given(body=body), returns=PushTrialOut)
+    return Result(trial, lambda: _print_trial(trial), code=Exit.DONE if trial["delivered"] else Exit.FAILED)
+
+
+def _print_trial(trial: PushTrialOut) -> None:
+    verdict = "delivered" if trial["delivered"] else "not delivered"
+    print_line(printable(f"{verdict}: {trial['reason']} ({trial['duration_ms']} ms, from node {trial['node']})"))
+    if "response" in trial:
+        print_line(f"response: {printable(trial['response'])}")
 
 
 @push.command
+@runner
 def rotate_secret(
+    connect: Connect,
     queue: Queue,
     /,
     *,
@@ -175,9 +181,7 @@ def rotate_secret(
         Duration | None, Parameter(help="How long earlier secrets still sign; 0 ends them now. Default: 24h.")
     ] = None,
     secret_file: SecretFile = None,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Replace the signing secret. During the overlap, requests have a signature for the old and the new one.
 
     ```
@@ -185,13 +189,14 @@ def rotate_secret(
     ```
     """
     params = _given(overlap_ms=overlap, secret=read_secret(secret_file))
-    target = _change(url, "POST", queue, "push/rotate-secret", params)
+    target = _change(connect(), "POST", queue, "push/rotate-secret", params)
     earlier = f"sign until {target['old_secrets_expire']}" if "old_secrets_expire" in target else "no longer sign"
-    _report(target, f"the secret of {queue} is replaced; earlier secrets {earlier}", json=json)
+    return _changed(target, f"the secret of {queue} is replaced; earlier secrets {earlier}")
 
 
 @push.command
-def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def resume(client: Client, queue: Queue, /) -> Result:
     """Make a disabled, probing or throttled target active. Messages that have failed still wait for their backoff.
 
     ```
@@ -199,33 +204,31 @@ def resume(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> No
     trimaran queues retry-now mails
     ```
     """
-    target = Client(url).request("POST", path_of("queue", queue, "push/resume"), returns=PushTargetOut)
-    _report(target, f"the push target of {queue} is active", json=json)
+    target = client.request("POST", path_of("queue", queue, "push/resume"), returns=PushTargetOut)
+    return _changed(target, f"the push target of {queue} is active")
 
 
 @push.command
-def delete(queue: Queue, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def delete(client: Client, queue: Queue, /) -> Result:
     """Delete a push target with its secret. The queue and its messages stay.
 
     ```
     trimaran push delete mails
     ```
     """
-    Client(url).request("DELETE", path_of("queue", queue, "push"))
-    if json:
-        print_json({"queue": queue, "deleted": True})
-    else:
-        print_line(f"the push target of {printable(queue)} is deleted")
+    client.request("DELETE", path_of("queue", queue, "push"))
+    return Result({"queue": queue, "deleted": True}, f"the push target of {printable(queue)} is deleted")
 
 
 def _given(**fields: object) -> dict[str, object]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _change(url: str, method: str, queue: str, resource: str, params: dict[str, object]) -> PushTargetOut:
+def _change(client: Client, method: str, queue: str, resource: str, params: dict[str, object]) -> PushTargetOut:
     """Change a target. Raises `Refused`, which names flags instead of the request's fields."""
     try:
-        return Client(url).request(method, path_of("queue", queue, resource), params, returns=PushTargetOut)
+        return client.request(method, path_of("queue", queue, resource), params, returns=PushTargetOut)
     except Refused as refused:
         if (field := refused.problem.get("field")) not in _FIELDS:
             raise
@@ -234,8 +237,13 @@ def _change(url: str, method: str, queue: str, resource: str, params: dict[str, 
         raise Refused(refused.status, refused.problem | texts) from refused
 
 
-def _report(target: PushTargetOut, line: str, *, json: bool) -> None:
-    print_json(target) if json else print_line(printable(line))
-    if "secret" in target and not json:
-        print_line(f"signing secret: {target['secret']}")
-        print_stderr("Copy the secret now: it is not shown again.")
+def _changed(target: PushTargetOut, line: str) -> Result:
+    """Return the result of a change. Its text is `line`, and the signing secret if the node has generated one."""
+
+    def print_text() -> None:
+        print_line(printable(line))
+        if "secret" in target:
+            print_line(f"signing secret: {target['secret']}")
+            print_stderr("Copy the secret now: it is not shown again.")
+
+    return Result(target, print_text)

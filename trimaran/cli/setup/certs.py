@@ -9,8 +9,8 @@ import msgspec
 from cyclopts import App, Parameter, validators
 
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.options import Json
-from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, print_stderr, print_table
+from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, print_table
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cluster.network.tls import EXPIRES_SOON_S
 
 DIRECTORY = Path("trimaran-certs")
@@ -140,10 +140,10 @@ Add this to each new node's configuration file:
 
 
 @certs.command
+@runner
 def show(
     *paths: Annotated[UserPath, Parameter(help="Files, or directories of .crt files. Default: trimaran-certs.")],
-    json: Json = False,
-) -> int:
+) -> Result:
     """Show the names, issuers and expiry dates of certificates.
 
     ```
@@ -156,23 +156,22 @@ def show(
     from trimaran.node.certificates import describe
 
     found = describe(paths or (DIRECTORY,))
-    if json:
-        print_json({"certificates": msgspec.to_builtins(found)})
-    else:
-        columns = ("name", "hosts", "expires", "days left", "signed by", "file")
-        rows = [
-            (
-                *(each.name, ", ".join(host for host in each.hosts if host != each.name) or None, each.expires.date()),
-                *(each.days_left, "itself" if each.signed_by == each.name else each.signed_by or "unknown", each.file),
-            )
-            for each in found
-        ]
-        print_table(columns, rows, numbers=("days left",))
+    warnings = []
     for each in found:
         if each.days_left * 86400 < EXPIRES_SOON_S:
             how = "has expired" if each.days_left < 0 else f"expires in {each.days_left} days"
-            print_stderr(f"trimaran: {each.file} {how}")
-    return Exit.FAILED if any(each.days_left < 0 for each in found) else Exit.DONE
+            warnings.append(f"trimaran: {each.file} {how}")
+    code = Exit.FAILED if any(each.days_left < 0 for each in found) else Exit.DONE
+
+    def print_text() -> None:
+        rows = []
+        for each in found:
+            hosts = ", ".join(host for host in each.hosts if host != each.name) or None
+            signer = "itself" if each.signed_by == each.name else each.signed_by or "unknown"
+            rows.append((each.name, hosts, each.expires.date(), each.days_left, signer, each.file))
+        print_table(("name", "hosts", "expires", "days left", "signed by", "file"), rows, numbers=("days left",))
+
+    return Result({"certificates": msgspec.to_builtins(found)}, print_text, warnings, code)
 
 
 def _directory_flag(directory: Path) -> str:

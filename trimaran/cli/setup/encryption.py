@@ -15,16 +15,16 @@ from cyclopts import App, Parameter
 from trimaran.api.responses import EncryptionOut, NodeEncryptionOut, RecordedKeyOut, SealKeysOut
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Url
 from trimaran.cli.terminal.output import (
     CommandError,
     Exit,
-    print_json,
     print_line,
     print_stderr,
     print_table,
     printable,
 )
+from trimaran.cli.terminal.runner import Result, runner
 
 if TYPE_CHECKING:
     from trimaran.cli.setup.key_files import KeyFile
@@ -50,7 +50,8 @@ Wait = Annotated[Duration, Parameter(help="Wait this long until every node uses 
 
 
 @encryption.command
-def new_key(file: File, /, *, json: Json = False) -> None:
+@runner
+def new_key(file: File, /) -> Result:
     """Create a file of storage keys, or add a new key to an existing file of storage keys or seal keys.
 
     No key is removed. In the directory of `trimaran init`, the nodes' copies and settings are updated too. Copy the
@@ -71,9 +72,11 @@ def new_key(file: File, /, *, json: Json = False) -> None:
         copies = _write(before, after)
         for copy in copies if after.kind == "storage" else ():
             add_storage_key_setting(copy.with_name("trimaran.toml"))
-    if json:
-        print_json({"key_id": after.ids[0], "older_key_ids": before.ids})
-        return
+    document = {"key_id": after.ids[0], "older_key_ids": before.ids}
+    return Result(document, lambda: _print_new_key(file, before, after, copies))
+
+
+def _print_new_key(file: Path, before: KeyFile, after: KeyFile, copies: Sequence[Path]) -> None:
     print_line(f"{'changed' if before.keys else 'created'} {printable(str(file))}: its current key is {after.ids[0]}")
     _print_copies(copies)
     if after.kind == "seal":
@@ -118,7 +121,8 @@ def _print_copies(copies: Sequence[Path]) -> None:
 
 
 @encryption.command
-def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def status(client: Client) -> Result:
     """Show the cluster's storage keys and seal keys, and each node's next step.
 
     ```
@@ -128,10 +132,12 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: a node is behind with the storage key, or its state is unknown.
     """
-    found = _fetch(Client(url), 0, lambda found: all(each["state"] != "unknown" for each in found["nodes"]))
-    if json:
-        print_json(found)
-        return Exit.FAILED if found["state"] == "incomplete" else Exit.DONE
+    found = _fetch(client, 0, lambda found: all(each["state"] != "unknown" for each in found["nodes"]))
+    code = Exit.FAILED if found["state"] == "incomplete" else Exit.DONE
+    return Result(found, lambda: _print_status(found), code=code)
+
+
+def _print_status(found: EncryptionOut) -> None:
     if found["key_id"] is None:
         print_line("Storage is not encrypted: no node has started with the setting storage_key.")
         print_line("If you have no key yet, create one: trimaran encryption new-key storage.key")
@@ -145,7 +151,6 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
         print_line("")
         print_table(("node", "state", "seal key file"), [(n["node"], n["state"], _ids(n)) for n in seal["nodes"]])
         _print_progress(seal, "seal", seal["keys"])
-    return Exit.FAILED if found["state"] == "incomplete" else Exit.DONE
 
 
 def _print_storage_keys(found: EncryptionOut, key_id: str) -> None:
@@ -178,13 +183,13 @@ def _print_progress(found: EncryptionOut | SealKeysOut, kind: str, recorded: Seq
 
 
 @encryption.command
+@runner
 def require(
+    client: Client,
     *,
     off: Annotated[bool, Parameter(help="Lift the requirement, so that encryption can be turned off.")] = False,
     wait: Wait = 0,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Refuse nodes that have no storage key, or a retired one. A cluster that began encrypted does so already.
 
     ```
@@ -194,15 +199,15 @@ def require(
 
     Exit code 1: not every node is encrypted yet.
     """
-    client = Client(url)
     if "required_since" not in _fetch(client, wait, lambda found: off or found["state"] == "complete"):
         raise CommandError("the node that answered cannot require encryption: upgrade every node first")
     client.request("PUT", PATH, {"required": not off})
-    print_json({"required": not off}) if json else print_line(f"Encryption is {'not ' if off else ''}required.")
+    return Result({"required": not off}, f"Encryption is {'not ' if off else ''}required.")
 
 
 @encryption.command
-def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL) -> Result:
     """Retire all keys but the first in a file of storage keys or seal keys, after checking that nothing needs them.
 
     The cluster stops accepting them at once, even from the nodes' own files. They move to FILE.retired. Earlier backups
@@ -232,17 +237,19 @@ def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL, js
     with _file_errors(file):
         retired = before.set_aside_old_keys() if older else None
         copies = _write(before, replace(before, keys=before.keys[:1]))
-    if json:
-        print_json({"key_id": key_id, "removed_key_ids": older})
-        return
-    print_line(f"{printable(str(file))} has only the key {key_id}.{' All others are retired.' if is_retired else ''}")
-    _print_copies(copies)
-    if retired is not None:
-        needs = "earlier backups" if before.kind == "seal" else "earlier copies of a disk"
-        print_line(printable(f"The old keys are in {retired}. Keep that file only as long as {needs}."))
-    print_line("To erase the old keys on the nodes too, copy the file to them; none needs a restart.")
-    if before.kind == "seal":
-        print_line("Take a new backup now.")
+
+    def print_text() -> None:
+        others = " All others are retired." if is_retired else ""
+        print_line(f"{printable(str(file))} has only the key {key_id}.{others}")
+        _print_copies(copies)
+        if retired is not None:
+            needs = "earlier backups" if before.kind == "seal" else "earlier copies of a disk"
+            print_line(printable(f"The old keys are in {retired}. Keep that file only as long as {needs}."))
+        print_line("To erase the old keys on the nodes too, copy the file to them; none needs a restart.")
+        if before.kind == "seal":
+            print_line("Take a new backup now.")
+
+    return Result({"key_id": key_id, "removed_key_ids": older}, print_text)
 
 
 def _retire(client: Client, file: KeyFile) -> bool:

@@ -27,6 +27,7 @@ from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.runner import Result, runner
 
 SAMPLE_MS = 1000
 """How long rates are measured for a table. Plans that depend on them use the server's longer default."""
@@ -60,7 +61,8 @@ shards = App(
 
 @shards.default
 @shards.command
-def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def status(client: Client) -> Result:
     """Show each shard's names, replicas and load, and the change that is in progress.
 
     The column core is the CPU use of the shard's busiest replica. At 100 %, the shard can go no faster.
@@ -72,21 +74,18 @@ def status(*, url: Url = DEFAULT_URL, json: Json = False) -> int:
 
     Exit code 1: a shard has no leader, or a replica is not ready.
     """
-    response = Client(url).request("GET", f"/v1/shards?sample_ms={SAMPLE_MS}", returns=ShardsOut)
-    print_json(response) if json else print_shards(response)
-    problems = list(shard_problems(response))
-    for problem in problems:
-        print_stderr(printable(f"trimaran: {problem}"))
-    return Exit.FAILED if problems else Exit.DONE
+    response = client.request("GET", f"/v1/shards?sample_ms={SAMPLE_MS}", returns=ShardsOut)
+    problems = [printable(f"trimaran: {problem}") for problem in shard_problems(response)]
+    return Result(response, lambda: print_shards(response), problems, Exit.FAILED if problems else Exit.DONE)
 
 
 @shards.command
+@runner
 def families(
     *,
     limit: Annotated[int, Parameter(help="Number of families in the table; 0 for all. JSON has all.")] = 50,
     url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """List the families, the busiest first. A family's names are used together, so no split separates them.
 
     ```
@@ -96,7 +95,7 @@ def families(
     if limit < 0:
         raise UsageError(f"--limit {limit}: give a number of families, or 0 for all")
     response = Client(url).request("GET", f"/v1/shards/families?sample_ms={SAMPLE_MS}", returns=FamiliesOut)
-    print_json(response) if json else print_families(response["families"], limit)
+    return Result(response, lambda: print_families(response["families"], limit))
 
 
 @shards.command
@@ -235,23 +234,23 @@ def drain(
 
 
 @shards.command
+@runner
 def cancel(
+    client: Client,
     *,
     dry_run: DryRun = False,
     if_version: Annotated[
         int | None, Parameter(help="Cancel only if the shard map still has the version that --dry-run named.")
     ] = None,
     no_wait: NoWait = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+    json: bool,
+) -> Exit:
     """Drop the rest of the plan, and undo the current step unless it has taken effect. Completed steps stay.
 
     ```
     trimaran shards cancel
     ```
     """
-    client = Client(url)
     say = print_stderr if json else print_line
     change = client.request("GET", CHANGE_PATH, returns=ShardChangeOut)
     if if_version not in (None, change["version"]):
@@ -276,6 +275,7 @@ def cancel(
             say(f"{state}. Steps that have taken effect stay. See them with: trimaran shards")
     if json:
         print_json(change)
+    return Exit.DONE
 
 
 def _cancel(client: Client, version: int | None, *, no_wait: bool) -> ShardChangeOut:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Any, TypeVar, cast, overload
+from typing import Any, Protocol, TypeVar, cast, overload
 from urllib.parse import quote, unquote
 
 from trimaran.cli.terminal.ca import ca_file, tls_context
@@ -179,6 +179,14 @@ class Client:
             raise Unavailable(reasons, is_unknown=error.outcome == "unknown") from error
         except errors.Unencodable as error:
             raise UsageError(str(error)) from error
+
+
+class Connect(Protocol):
+    """A function that creates a client for the nodes of `--url`. See `trimaran.cli.terminal.runner`."""
+
+    def __call__(self, *, retry_timeout_s: float = 0) -> Client:
+        """Create a client that retries a failed request for `retry_timeout_s`. Raises `UsageError`."""
+        ...
 
 
 def path_of(kind: str, name: str, *rest: str) -> str:

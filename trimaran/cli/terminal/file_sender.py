@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from trimaran.api.input.queue_settings import large_body_remedy
 from trimaran.api.responses import QueueOut, SentOut
 from trimaran.cli.terminal.body_file import BodyFile, Line
-from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, Unavailable, path_of
 from trimaran.cli.terminal.messages import as_message, describe_sent
 from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_line, print_stderr, printable
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
@@ -33,8 +33,8 @@ class _Progress(NamedTuple):
 class FileSender:
     """One run of `send --file`. `options` apply to every message."""
 
-    def __init__(self, url: str, queue: str, file: BodyFile, options: dict[str, Any], *, json: bool) -> None:
-        self._url = url
+    def __init__(self, connect: Connect, queue: str, file: BodyFile, options: dict[str, Any], *, json: bool) -> None:
+        self._connect = connect
         self._queue = queue
         self._file = file
         self._options = options
@@ -51,11 +51,11 @@ class FileSender:
             rest = f" from line {self._file.first_line} on" if self._file.first_line > 1 else ""
             print_stderr(f"{self._file.name} is empty{rest}: nothing was sent")
             return
-        with closing(Client(self._url)) as client:
+        with closing(self._connect()) as client:
             info = client.request("GET", path_of("queue", self._queue), returns=QueueOut)
         self._check(info)
         try:
-            with closing(Client(self._url, retry_timeout_s=RETRY_TIMEOUT_S)) as client:
+            with closing(self._connect(retry_timeout_s=RETRY_TIMEOUT_S)) as client:
                 for batch in self._batches():
                     self._may_split = len(batch) < self._count and info["settings"]["overflow"] == "reject"
                     self._send(client, batch)
