@@ -89,7 +89,7 @@ async def command(url, ca, monkeypatch):
 
 async def health_check(url, ca, monkeypatch):
     monkeypatch.setenv("TRIMARAN_CA", ca or "")
-    await asyncio.to_thread(readiness._ask, url)
+    await asyncio.to_thread(readiness._get_with_urllib, url)
 
 
 async def load_generator(url, ca, monkeypatch):

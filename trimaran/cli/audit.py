@@ -30,7 +30,7 @@ def audit(
         Literal["done", "refused", "unknown"] | None, Parameter(help="Only entries with this result.")
     ] = None,
 ) -> Result:
-    """Show the audit log: administrative changes and attempts without the right, newest first.
+    """Show the audit log: administrative changes, and requests denied for lack of a right. Newest first.
 
     Each node logs the requests that it served, and all reachable nodes are queried. Message traffic is not logged.
 
@@ -42,7 +42,7 @@ def audit(
     """
     given = {"contains": contains, "key": key, "action": action, "resource": resource, "outcome": outcome}
     filters = {name: text for name, text in given.items() if text}
-    response = _read(client, filters, max_)
+    response = _read_entries(client, filters, max_)
     warnings = [f"trimaran: {name} did not respond, so its entries are missing" for name in response["silent"]]
     if filters and any("outcome" not in change for change in response["changes"]):
         warnings.append("trimaran: the entries are not filtered, because this node runs an older release; upgrade it")
@@ -51,8 +51,8 @@ def audit(
     return Result(response, lambda: print_table(columns, map(_row, response["changes"]), empty=empty), warnings)
 
 
-def _read(client: Client, filters: dict[str, str], count: int) -> AuditOut:
-    """Read pages until they have `count` entries, and join them."""
+def _read_entries(client: Client, filters: dict[str, str], count: int) -> AuditOut:
+    """Return the newest `count` entries that match `filters`, merged from as many pages as necessary."""
     changes: list[AuditedChangeOut] = []
     silent: set[str] = set()
     start: dict[str, str] = {}

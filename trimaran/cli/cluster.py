@@ -259,7 +259,7 @@ def _removed(name: str) -> str:
 
 
 def _changed(client: Client, text: str) -> Result:
-    """Return the result of a membership change. Its document is the cluster's status, which only --json requests."""
+    """Return the result of a membership change. With --json, the command fetches and prints the cluster's status."""
     return Result(lambda: client.request("GET", "/v1/cluster"), text)
 
 

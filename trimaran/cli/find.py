@@ -56,7 +56,10 @@ def _print_matches(found: SearchOut) -> None:
 
 
 def _print_messages(messages: list[FoundMessageOut], columns: list[str]) -> None:
-    """Print a table that begins with the tasks, if there are any. The columns of --tsv stay as they are."""
+    """Print messages as a table. If any is a task's message, a first column shows the task's call.
+
+    With --tsv, that column is not added, because scripts rely on the positions of the columns.
+    """
     if not TSV.get() and any("task" in each for each in messages):
         columns = ["task", *columns]
     rows = ({**each, "task": describe_call(each)} for each in messages)

@@ -139,7 +139,7 @@ def create(
     with as_usage_error():
         grants += map(read_grant, grant)
         trusts = [read_trust(each) for each in trust]
-    # A single grant keeps the form that older nodes know.
+    # Send a single grant as the fields `roles` and `queues`, because older nodes do not know `grants`.
     params: dict[str, Any] = {**grants[0], "note": note} if len(grants) == 1 else {"grants": grants, "note": note}
     if trusts:
         params["trusts"] = trusts
@@ -167,7 +167,7 @@ def show(client: Client, key: Key, /) -> Result:
     return _key_result(response)
 
 
-@keys.command(name="edit", show=False)  # its former name
+@keys.command(name="edit", show=False)  # the command's former name
 @keys.command(name="set")
 @runner
 def edit(
@@ -183,7 +183,7 @@ def edit(
 ) -> Result:
     """Change a key's grants, trusts or note in one step, on all nodes. Its id and its secret stay.
 
-    It names the subscriptions, schedules and push targets that still use a removed right.
+    If you remove a right, the command warns of the subscriptions, schedules and push targets that still use it.
 
     ```
     trimaran keys set TRIABCDEFGHIJKLMNOPQ --add-grant consumer:refunds --remove-grant consumer:orders
@@ -192,16 +192,19 @@ def edit(
     if not (add_grant or remove_grant or add_trust or remove_trust) and note is None:
         raise UsageError("give --add-grant, --remove-grant, --add-trust, --remove-trust or --note")
     with as_usage_error():
-        added, removed = (split_grants(map(read_grant, each)) for each in (add_grant, remove_grant))
+        added = split_grants(map(read_grant, add_grant))
+        removed = split_grants(map(read_grant, remove_grant))
         new_trusts = [read_trust(each) for each in add_trust]
     client = connect()
     old = client.request("GET", path_of("key", key), returns=KeyOut)
     if "revision" not in set(old):
         raise CommandError("this node's release cannot edit keys: upgrade the cluster first")
     pairs = split_grants(old["grants"])
-    present = [*map(":".join, pairs), *map(trust_text, old["trusts"])]
+    old_trusts = [trust_text(each) for each in old["trusts"]]
     absent = [":".join(each) for each in removed if each not in pairs]
-    if absent := absent + [each for each in remove_trust if each not in present[len(pairs) :]]:
+    absent += [each for each in remove_trust if each not in old_trusts]
+    if absent:
+        present = [*map(":".join, pairs), *old_trusts]
         raise CommandError(f"the key has no {absent[0]}, so nothing was changed. It has {', '.join(present)}")
     params: dict[str, Any] = {"revision": old["revision"], "note": old["note"] if note is None else note}
     params["trusts"] = [each for each in old["trusts"] if trust_text(each) not in remove_trust] + new_trusts
@@ -227,7 +230,9 @@ def revoke(client: Client, key: Key, /, *, yes: SkipWait = False) -> Result:
     """
     path = path_of("key", key)
     is_last = False
-    with suppress(Refused):  # the revocation gets the same refusal, and the audit log records that one
+    # If the listing is refused, the revocation below is refused too. Report that refusal instead, so that the audit log
+    # records the attempt to revoke.
+    with suppress(Refused):
         is_last = [each["id"] for each in client.request("GET", "/v1/keys", returns=KeysOut)["keys"]] == [key]
     if is_last:
         wait_for_cancel(f"This is the last key. Without it, authentication is off: {WITHOUT_KEYS}", yes=yes)
@@ -406,7 +411,7 @@ def _key_result(key: KeyOut, node_warnings: Sequence[str] = ()) -> Result:
 
 
 def _explain(key: KeyOut) -> None:
-    """Describe a key's rights in sentences. They go to standard error, because scripts read the standard output."""
+    """Describe a key's rights in sentences. Use standard error, because scripts parse the standard output."""
     for sentence in describe_key(_grants(key), key.get("trusts", [])):
         print_stderr(printable(sentence))
 

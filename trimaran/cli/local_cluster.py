@@ -48,6 +48,7 @@ _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def _detach(parent: int) -> None:
+    """Run in a new node's process: give it its own process group, and make it exit when `parent` does."""
     os.setsid()
     die_with_parent(parent)
 
@@ -129,7 +130,7 @@ async def run_local(
         shutil.rmtree(data / node.name, ignore_errors=True)
     has_data = (data / cluster[0].name).exists()
     stopping = stop_event()
-    _preload()
+    _import_server_for_forking()
     try:
         for node in cluster:
             await node.start()
@@ -149,9 +150,10 @@ async def run_local(
     return 0
 
 
-def _preload() -> None:
-    """Import the code of the nodes' processes once, so that they can be forked."""
-    gc.disable()  # imports create little garbage
+def _import_server_for_forking() -> None:
+    """Import the server's modules here, so that the nodes' processes can be forked and need not import them again."""
+    # Imports create little garbage, so collections during them would only cost time.
+    gc.disable()
     try:
         import trimaran.node.certificates  # noqa: F401
 
@@ -203,7 +205,8 @@ def _is_taken(port: int) -> bool:
 async def wait_until_ready(cluster: list[LocalNode], stopping: asyncio.Event) -> bool:
     """Wait until all nodes are ready. If one exits or the timeout passes, print the reason and return False."""
     loop = asyncio.get_running_loop()
-    began_s = reported_s = loop.time()
+    began_s = loop.time()
+    reported_s = began_s
     while not stopping.is_set():
         ready = await asyncio.gather(*(asyncio.to_thread(node.is_ready) for node in cluster))
         if all(ready):

@@ -110,12 +110,12 @@ VERBS = {
     },
     "keys": {"delete": "revoke"},
 }
-"""The subcommands that the common verbs stand for, in groups that have another word for them."""
+"""Aliases of subcommands, by command group. For example, `trimaran keys delete` runs `trimaran keys revoke`."""
 
 LEADING_OPTIONS = {"--url": 1, "--ca": 1, "--tsv": 0}
-"""The options that may precede a command, and the number of their values."""
-KEEP_THEIR_STREAMS = frozenset({"serve", "work"})
-"""Commands whose write errors are left to a node's logging, or to an application's code."""
+"""The options that may come before the command's name, each with the number of values that it takes."""
+UNGUARDED_COMMANDS = frozenset({"serve", "work"})
+"""Commands that run without `run_guarded`. The node's logging or the user's application handles their write errors."""
 TAKE_LEADING_HYPHENS = frozenset({"send", "publish", "ack", "nack", "extend"})
 """Commands with an argument that may begin with a hyphen."""
 _FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
@@ -144,10 +144,12 @@ def _app(is_listed: bool) -> App:
     for heading, commands in COMMANDS.items():
         group = Group.create_ordered(heading)
         for order, (name, (where, line)) in enumerate(commands.items()):
-            app.command(
-                App(help=line, group=group, sort_key=order) if is_listed else f"trimaran.cli.{where}", name=name
-            )
-    app["--help"].group = app["--version"].group = "Parameters"
+            if is_listed:
+                app.command(App(help=line, group=group, sort_key=order), name=name)
+            else:
+                app.command(f"trimaran.cli.{where}", name=name)
+    app["--help"].group = "Parameters"
+    app["--version"].group = "Parameters"
 
     @app.meta.default
     def launch(
@@ -177,7 +179,7 @@ def _app(is_listed: bool) -> App:
 
 
 def installed_app() -> App:
-    """Build the app without the commands that need a missing extra or another operating system."""
+    """Build the app for shell completion. It omits commands that need an uninstalled extra or another system."""
     app = _app.__wrapped__(is_listed=False)
     for name in NAMES:
         try:
@@ -189,9 +191,10 @@ def installed_app() -> App:
 
 
 def command_first(tokens: Sequence[str], build: Callable[[bool], App] = _app) -> list[str]:
-    """Move a command's words before its options, and resolve `VERBS`. Raises `CycloptsError` and `UsageError`.
+    """Reorder a command line so that the command and its subcommands come first, and replace their aliases.
 
-    No group takes a positional argument, so a word after a group's name is a subcommand or a mistake.
+    For example, `--url URL keys delete ID` becomes `keys revoke --url URL ID`. No command group takes a positional
+    argument, so a word after a group's name is a subcommand or a mistake. Raises `CycloptsError` and `UsageError`.
     """
     app = build(False)
     path: list[str] = []
@@ -207,7 +210,8 @@ def command_first(tokens: Sequence[str], build: Callable[[bool], App] = _app) ->
             del rest[:end]
         elif word in app:
             path.append(word)
-            check_platform([*path, *rest[1:]])  # before the command is imported
+            # Check the platform first: the next step imports the command, which may fail on another operating system.
+            check_platform([*path, *rest[1:]])
             app = app[word]
             del rest[0]
         elif flag.startswith("-") or {*app.help_flags, *app.version_flags}.intersection(rest):
@@ -277,7 +281,7 @@ def main() -> None:
         sys.stdout.reconfigure(encoding="utf-8")
     command = partial(run, sys.argv[1:])
     name = next((word for word in sys.argv[1:] if word in NAMES), "")
-    sys.exit(command() if name in KEEP_THEIR_STREAMS else run_guarded(command))
+    sys.exit(command() if name in UNGUARDED_COMMANDS else run_guarded(command))
 
 
 if __name__ == "__main__":

@@ -74,7 +74,7 @@ def list_(
     ] = 20,
     json: bool,
 ) -> Exit:
-    """List messages, ordered by id. With --state, leased and delayed ones are ordered by their due time.
+    """List messages, ordered by id. With --state, leased and delayed messages are ordered by their due time.
 
     ```
     trimaran message list orders
@@ -82,15 +82,15 @@ def list_(
     trimaran message list orders --key order-7 --json | jq .message_id
     ```
 
-    With --json, one line for each message. There, --task selects only dead letters unless --state is given.
+    With --json, it prints one line for each message, and --task selects only dead letters unless --state is given.
     """
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if filters and (after or key is not None):
         raise UsageError("--task and --state cannot be combined with --key or --after")
     client = connect()
     if task is not None or state in ("retrying", "scheduled"):
-        filters |= _scope(client, state, json=json)
-    listed = _browse(client, queue, filters) if filters else _by_id(client, queue, key, after, max_)
+        filters |= _task_filter_params(client, state, json=json)
+    listed = _list_matching(client, queue, filters) if filters else _list_by_id(client, queue, key, after, max_)
     found = 0
     for each in islice(listed, max_):
         if json:
@@ -108,8 +108,12 @@ def list_(
     return Exit.DONE
 
 
-def _scope(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
-    """Return the parameter that extends a filter by task to all states, if that is wanted and possible."""
+def _task_filter_params(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
+    """Return the query parameter that makes a listing by task include all messages, and not only dead letters.
+
+    Return no parameter if the cluster is too old for that, or if --json is given without --state. Raises `CommandError`
+    if the cluster is too old for `state`, or cannot select by task at all.
+    """
     if not has_task_lists(client):
         if state in ("retrying", "scheduled"):
             raise CommandError(f"--state {state} {NEEDS_UPGRADE}")
@@ -117,13 +121,14 @@ def _scope(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
         print_stderr(f"Only dead letters are listed. Selecting other messages by task {NEEDS_UPGRADE}")
         return {}
     if json and state is None:
-        # Scripts for earlier releases expect only dead letters, and may delete what they get.
+        # In earlier releases, --task listed only dead letters. A script written for them may delete every message that
+        # it gets, so it must not get live ones.
         print_stderr("With --json, --task lists only dead letters. For the other messages too, add --state all")
         return {}
     return {"dead_only": "false"}
 
 
-def _by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
+def _list_by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
     params = {"limit": min(count, BATCH_MESSAGES_MAX), **({} if key is None else {"key": key})}
     path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
     while page := client.request("GET", f"{path}&after={after}", returns=PageOut)["messages"]:
@@ -131,20 +136,24 @@ def _by_id(client: Client, queue: str, key: str | None, after: int, count: int) 
         after = page[-1]["message_id"]
 
 
-def _browse(client: Client, queue: str, filters: dict[str, str]) -> Iterator[ListedOut]:
-    """Let the cluster select messages, and fetch each in full, unless it has left or changed its state meanwhile."""
+def _list_matching(client: Client, queue: str, filters: dict[str, str]) -> Iterator[ListedOut]:
+    """Yield the messages that match `filters`.
+
+    The route `browse` returns only summaries, so each message is then fetched in full. A message is skipped if it has
+    left the queue or changed its state between the two requests.
+    """
     path = f"{path_of('queue', queue, 'browse')}?order=oldest&{urlencode(filters)}"
     cursor: str | None = "0-0"
     while cursor:
         page = client.request("GET", f"{path}&cursor={cursor}", returns=BrowseOut)
         cursor = page["cursor"]
         for summary in page["messages"]:
-            each = next(_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
+            each = next(_list_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
             if each and (each["message_id"], each["state"]) == (summary["message_id"], summary["state"]):
                 yield each
 
 
-@message.command(name="get", show=False)  # its former name
+@message.command(name="get", show=False)  # the command's former name
 @message.command
 @runner
 def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
@@ -158,7 +167,7 @@ def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
     return Result(response, lambda: _show(response))
 
 
-@message.command(name="change", show=False)  # its former name
+@message.command(name="change", show=False)  # the command's former name
 @message.command(name="set")
 @runner
 def set_(
@@ -195,7 +204,7 @@ def set_(
     return Result(done, f"message {message_id} of {printable(queue)} is changed")
 
 
-@message.command(name="cancel", show=False)  # its former name
+@message.command(name="cancel", show=False)  # the command's former name
 @message.command
 @runner
 def delete(
@@ -240,7 +249,8 @@ def retry(
     """Retry one message now, or all that match.
 
     A message that waits for a retry is delivered now. A dead letter returns to its source queue, with its attempts
-    reset: name the queue that holds it now. Scheduled messages keep their time, unless --state is scheduled or delayed.
+    reset. For a dead letter, QUEUE is the queue that holds it now. Scheduled messages keep their delivery time, unless
+    --state is scheduled or delayed.
 
     ```
     trimaran message retry orders-dead 7
@@ -257,6 +267,7 @@ def retry(
 
 
 def _retry(client: Client, queue: str, message_id: int) -> RetriedOut:
+    """Return a dead letter to its source queue, or end the backoff of a message that waits for a retry."""
     try:
         return client.request("POST", _path(queue, message_id, "retry"), returns=RetriedOut)
     except Refused as refused:
@@ -315,7 +326,7 @@ def await_(
         path = f"{path_of('queue', queue, 'await')}?{urlencode(params | {'wait_ms': wait_ms})}"
         result = client.request("GET", path, returns=CompletionOut)
         message_id = result["message_id"]
-        left_ms = left_ms - wait_ms
+        left_ms -= wait_ms
         has_ended = result["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:
             break

@@ -1,4 +1,4 @@
-"""The filters of `trimaran message`, and the changes of all messages that match them."""
+"""The flags --task and --state of `trimaran message`, and the retry or deletion of all messages that match them."""
 
 from __future__ import annotations
 
@@ -26,18 +26,20 @@ _PARTICIPLES = {"retry": "retried", "delete": "deleted"}
 
 
 def has_task_lists(client: Client) -> bool:
-    """Whether all nodes can select messages in any state by task, and by their kind of delay."""
+    """Whether the cluster's level allows selecting any message by task, and the states `retrying` and `scheduled`."""
     return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN) >= TASK_LISTS_LEVEL
 
 
 def read_filters(message_id: int | None, state: str | None, task: str | None, *, dry_run: bool) -> dict[str, str]:
-    """Return the filters that are given instead of a message's id. Raises `UsageError`."""
+    """Check that the user gave either a message's id or filters, and return the filters. Raises `UsageError`."""
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if (message_id is None) != bool(filters):
         raise UsageError("give either a message's id, or select messages with --task or --state")
     if dry_run and not filters:
         raise UsageError("--dry-run needs --task or --state instead of a message's id")
-    if task == "":  # an unset variable in a script must not select all messages without a task
+    # An empty name would select every message that has no task. It usually comes from `--task "$NAME"` with an unset
+    # variable.
+    if task == "":
         raise UsageError("--task is empty: give the task's name")
     return filters
 
@@ -54,15 +56,17 @@ def change_matching(
     failed = Counter[str]()
     if not (yes or dry_run):
         counted = Counter[str]()
-        for part in _parts(client, path, params | {"dry_run": True}):
+        for part in _request_in_batches(client, path, params | {"dry_run": True}):
             counted.update(part["messages"])
             params["last_id"] = part["last_id"]
         if counted:
             confirm(f"This will {action} {_describe(counted, queue)}.", yes=False)
         else:
-            params["last_id"] = 0  # a message that begins to match now was not confirmed
+            # The count found nothing, so the user was not asked. Exclude all ids, so that a message that has begun to
+            # match since the count is not changed without confirmation.
+            params["last_id"] = 0
     try:
-        for part in _parts(client, path, params | {"dry_run": dry_run}):
+        for part in _request_in_batches(client, path, params | {"dry_run": dry_run}):
             done.update(part["messages"])
             failed.update(part["failed"])
     except (CommandError, KeyboardInterrupt):
@@ -86,7 +90,8 @@ def _dead_letter_queue(client: Client, queue: str) -> str:
     return settings["dead_letter_queue"] or ""
 
 
-def _parts(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:
+def _request_in_batches(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:
+    """Repeat a bulk request with the node's cursor until it has covered the whole queue, and yield each response."""
     while True:
         part = client.request("POST", path, params, returns=MatchingOut)
         yield part

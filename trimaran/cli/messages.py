@@ -32,7 +32,7 @@ from trimaran.cli.terminal.streams import flush_output, has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
 FOLLOW_POLL_MS = 1000
-"""The length of a follower's long polls. Between them, it notices that the reader of its output has left."""
+"""The duration of each long poll of `receive --follow`. Between polls, the command exits if its output is closed."""
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Receipts = Annotated[
@@ -161,7 +161,7 @@ def receive(
     if filter_ is not None:
         params |= {"filter": json_option("--filter", filter_), "filter_on": filter_on}
     while not follow or has_reader():
-        messages, last = _lease(client, queue, params, max_, FOLLOW_POLL_MS if follow else wait)
+        messages, last = _receive_up_to(client, queue, params, max_, FOLLOW_POLL_MS if follow else wait)
         if not (messages or follow):
             if last.get("indexing"):
                 print_stderr("the filter has not been applied to all messages yet: retry, or add --wait")
@@ -177,7 +177,8 @@ def receive(
             else:
                 _show(message, with_receipt=not ack)
         receipts = [message["receipt"] for message in messages if ack]
-        if receipts and not flush_output():  # an ack deletes the message, so make sure that it was printed first
+        # An ack deletes a message, so first make sure that the messages were really written to the output.
+        if receipts and not flush_output():
             raise CommandError(f"messages not printed, and so not acked: {len(receipts):,}. Their leases will expire")
         code = _settle(client, queue, "ack", receipts, json=False, quiet=True)
         if code != Exit.DONE or not follow:
@@ -185,10 +186,13 @@ def receive(
     return Exit.DONE
 
 
-def _lease(
+def _receive_up_to(
     client: Client, queue: str, params: dict[str, Any], count: int, left_ms: int
 ) -> tuple[list[DeliveredOut], ReceivedOut]:
-    """Wait for a message, and return up to `count` with the last response. A request is limited in time and bytes."""
+    """Wait up to `left_ms` for a message, and receive up to `count`. Return the messages and the last response.
+
+    This may take several requests, because a node limits the wait, the messages and the bytes of each one.
+    """
     messages: list[DeliveredOut] = []
     while True:
         limits = {"max": min(count - len(messages), BATCH_MESSAGES_MAX), "wait_ms": min(left_ms, WAIT_MS_MAX)}
@@ -300,7 +304,7 @@ def _settle(
 
 
 def _print_body(message: DeliveredOut, end: bytes) -> None:
-    """Print a body unchanged, except in a terminal, which it must not control."""
+    """Write a body's exact bytes, followed by `end`. In a terminal, escape its control characters instead."""
     body = message["body"].encode() if "body" in message else base64.b64decode(message["body_base64"])
     if sys.stdout.isatty():
         print_line("\n".join(map(printable, body.decode(errors="backslashreplace").split("\n"))))

@@ -32,12 +32,12 @@ def needs(
     ] = (),
     grants: Annotated[
         tuple[application.Program, ...],
-        Parameter(help="Print the least grants of a key for this program instead; repeatable."),
+        Parameter(help="Print the minimal grants for this program's key instead; repeatable."),
     ] = (),
 ) -> None:
     """Print the queues and schedules of a task application as a definitions file, or the grants of its access keys.
 
-    It needs no cluster. A worker whose tasks enqueue other tasks is also a producer.
+    It needs no cluster. If a worker's tasks enqueue other tasks, its key also needs --grants producer.
 
     ```
     trimaran needs shop.tasks:app --scope 'shop-*' > shop.toml
@@ -46,7 +46,8 @@ def needs(
     ```
     """
     try:
-        with redirect_stdout(sys.stderr):  # The application may print while it is imported.
+        # Anything that the application prints during its import must not become part of the definitions file.
+        with redirect_stdout(sys.stderr):
             app = find_app(target)
     except ValueError as error:
         raise UsageError(str(error)) from error
@@ -55,7 +56,7 @@ def needs(
         print_line(" ".join(f"--grant {each}" for each in _grants(application.grants(app, grants))))
     else:
         _check_scope(scope, definitions)
-        # TOML is UTF-8 in every locale.
+        # Write bytes, because a TOML file must be UTF-8 whatever the locale's encoding is.
         sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(definitions, scope))
 
 
@@ -88,7 +89,8 @@ def _definitions(app: App) -> dict[Resource, Fields]:
 
 def _grants(patterns: dict[str, list[str]]) -> list[str]:
     """Return grants as ROLE:PATTERN[,PATTERN], within the limits of an access key."""
-    # A wildcard for schedules only lets the key read, so it comes before any for queues.
+    # If there are too many patterns for one key, replace a role's names with one wildcard, role by role. A wildcard may
+    # grant too much, so begin with the roles that can only read.
     for role in ("viewer", "monitor", "producer", "consumer"):
         if role in patterns and sum(map(len, patterns.values())) > ACCESS_TOTAL_PATTERNS_MAX:
             patterns = patterns | {role: [_common_pattern(patterns[role])]}
@@ -104,4 +106,5 @@ def _grants(patterns: dict[str, list[str]]) -> list[str]:
 
 
 def _common_pattern(names: list[str]) -> str:
+    """Return one pattern that matches all `names`: their common prefix, followed by a wildcard."""
     return names[0] if len(names) == 1 else f"{os.path.commonprefix(names)}*"  # noqa: RUF071

@@ -46,7 +46,11 @@ All = Annotated[bool, Parameter(name="--all", help="All parked rows.")]
 
 
 class _Opened(NamedTuple):
-    """A database. With Django, also the `OPTIONS` of its task backend, and the databases that no worker relays."""
+    """An opened outbox database.
+
+    With Django, `options` has the `OPTIONS` of the task backend, and `others` has the project's other databases that no
+    worker relays.
+    """
 
     database: Database
     options: Mapping[str, Any] = {}
@@ -163,6 +167,7 @@ def _print_status(
 
 
 async def _unreachable_tables(store: Store) -> list[dict[str, Any]]:
+    """Describe the outbox tables whose rows a relay with this connection may not see, each with a remedy."""
     tables = [
         {"table": name, "rows": None, "remedy": "check that row-level security shows all rows to its relay"}
         if has_row_security

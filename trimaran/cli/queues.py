@@ -108,7 +108,10 @@ def create(
 def _update_existing(
     client: Client, queue: str, settings: dict[str, Any], *, may_change: bool, yes: bool
 ) -> QueuePutOut:
-    """Give an existing queue these settings, and return it. Raises `CommandError` if that needs a forbidden change."""
+    """Give an existing queue these settings, and return the queue.
+
+    Raises `CommandError` if a setting differs and `may_change` is false.
+    """
     existing = client.request("GET", path_of("queue", queue), returns=QueueOut)
     differing = [name for name, value in settings.items() if existing["settings"].get(name) != value]
     if not differing:
@@ -236,7 +239,9 @@ def _setting(text: str) -> tuple[str, Any]:
         raise UsageError(f"--set {text!r} is not SETTING=VALUE")
     try:
         name = field_name(name, value)
-        if name not in (known := QueueSettings.__struct_fields__):  # The node decides, because it may be newer.
+        known = QueueSettings.__struct_fields__
+        # An unknown setting gets only a hint, and is still sent: the node may be newer than this program.
+        if name not in known:
             for similar in get_close_matches(name, [each.removesuffix("_ms") for each in known], 1):
                 print_stderr(f"trimaran: {printable(name)}: did you mean {similar}?")
         return name, parse_queue_setting(name, value)
@@ -252,12 +257,17 @@ def _confirm(yes: bool, what: str) -> None:
 
 
 def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:
-    """Change settings. In a terminal, first show how many messages that drops. The response warns of them too."""
+    """Change a queue's settings.
+
+    In a terminal, first ask the node whether the change would drop messages. If so, say how many, and leave time for
+    Ctrl-C. Elsewhere, the user learns of the loss from the warnings in the response.
+    """
     if can_cancel(yes=yes):
         try:
             loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
         except Refused as refused:
-            if refused.status not in (403, 404):  # A node before 0.5.0 lacks the route.
+            # Continue without the check if the access key may not make it, or if a node before 0.5.0 lacks its route.
+            if refused.status not in (403, 404):
                 raise
         else:
             if loss["messages_dropped"]:

@@ -26,11 +26,11 @@ from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 
 TASK_PAGES_MAX = 10
-"""Maximum requests for a count by task, which reads every body."""
+"""The most pages that `redrive reasons` reads when it groups by task. That grouping makes the node read every body."""
 NEEDS_UPGRADE = f"needs cluster level {TASK_VIEWS_LEVEL}. See: trimaran cluster upgrade"
 GroupBy = Annotated[
     Literal["task", "reason_type", "reason"] | None,
-    Parameter(help="With task, also by the type of reason. Default: task at a terminal, and otherwise reason."),
+    Parameter(help="task groups by task and by type of reason. Default: task in a terminal, and otherwise reason."),
 ]
 Queue = Annotated[str, Parameter(help="The queue that holds the dead letters.")]
 Task = Annotated[int, Parameter(validator=validators.Number(gte=1), help="The task's number.")]
@@ -63,7 +63,7 @@ def reasons(client: Client, queue: Queue, /, *, group_by: GroupBy = None, json: 
     ```
     """
     by = group_by or ("task" if is_interactive() and not json else "reason")
-    if by == "task" and (level := _level(client)) < TASK_VIEWS_LEVEL:
+    if by == "task" and (level := _cluster_level(client)) < TASK_VIEWS_LEVEL:
         by = "reason_type" if level >= REASON_TYPE_LEVEL else "reason"
         print_stderr(f"Grouped by {by}, because grouping by task {NEEDS_UPGRADE}")
     path = path_of("queue", queue, "dead-letters")
@@ -152,9 +152,13 @@ def start(
     pattern = {"prefix": reason_prefix} if reason_prefix else reason
     dead = {"reason": pattern, "queue": source, "reason_type": reason_type, "task": task}
     is_filtered = filter_ or pattern or source or reason_type is not None or task is not None
-    params: dict[str, Any] = {"filter": _filter(filter_, dead)} if is_filtered else {}
-    params |= {"to": to} if to is not None else {}
-    params |= {"last_id": last_id} if last_id is not None else {}
+    params: dict[str, Any] = {}
+    if is_filtered:
+        params["filter"] = _filter(filter_, dead)
+    if to is not None:
+        params["to"] = to
+    if last_id is not None:
+        params["last_id"] = last_id
     params |= _rate(per_second)
     client = connect()
     if task is not None:
@@ -163,7 +167,7 @@ def start(
         _warn_of_partial_reason(client, queue, reason)
     if dry_run:
         return _preview(client, queue, params)
-    return _run(client, "POST", path_of("queue", queue, "redrive"), params, wait=wait)
+    return _request_task(client, "POST", path_of("queue", queue, "redrive"), params, wait=wait)
 
 
 @redrive.command(name="list")
@@ -196,7 +200,7 @@ def show(client: Client, queue: Queue, task: Task, /, *, wait: Wait = False) -> 
     trimaran redrive show orders-dead 1 --wait
     ```
     """
-    return _run(client, "GET", path_of("queue", queue, "redrive", str(task)), wait=wait)
+    return _request_task(client, "GET", path_of("queue", queue, "redrive", str(task)), wait=wait)
 
 
 @redrive.command
@@ -208,7 +212,7 @@ def cancel(client: Client, queue: Queue, task: Task, /) -> Result:
     trimaran redrive cancel orders-dead 1
     ```
     """
-    return _run(client, "DELETE", path_of("queue", queue, "redrive", str(task)), wait=False)
+    return _request_task(client, "DELETE", path_of("queue", queue, "redrive", str(task)), wait=False)
 
 
 @redrive.command
@@ -221,16 +225,19 @@ def undo(connect: Connect, queue: Queue, task: Task, /, *, per_second: PerSecond
     ```
     """
     path = path_of("queue", queue, "redrive", str(task), "undo")
-    return _run(connect(), "POST", path, _rate(per_second), wait=wait)
+    return _request_task(connect(), "POST", path, _rate(per_second), wait=wait)
 
 
-def _level(client: Client) -> int:
+def _cluster_level(client: Client) -> int:
     return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN)
 
 
 def require_task_filter(client: Client) -> None:
-    """Raise `CommandError` unless all nodes can select by task. An older one would not report that it cannot."""
-    if _level(client) < TASK_VIEWS_LEVEL:
+    """Raise `CommandError` if the cluster's level is too low to select dead letters by task.
+
+    The command must check this itself, because an older node does not report that it lacks this filter.
+    """
+    if _cluster_level(client) < TASK_VIEWS_LEVEL:
         raise CommandError(f"--task {NEEDS_UPGRADE}")
 
 
@@ -259,13 +266,15 @@ def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
 
 
 def _filter(text: str | None, dead: dict[str, Any]) -> dict[str, Any]:
+    """Combine the JSON `text` of --filter with `dead`, the values of flags such as --reason. Raises `UsageError`."""
     wanted = json_option("--filter", text) if text else {}
     if not isinstance(wanted, dict):
         raise UsageError("--filter is not a JSON object")
     simple = {name: [value] for name, value in dead.items() if value is not None}
     if simple and "dead" in wanted:
         raise UsageError(
-            "--task, --reason-type, --reason and --source cannot be combined with the key dead in --filter"
+            '--task, --reason-type, --reason and --source cannot be combined with a --filter that has a "dead" field. '
+            "Move their conditions into that field, or remove it"
         )
     return wanted | ({"dead": simple} if simple else {})
 
@@ -280,7 +289,7 @@ def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
         )
         for name, count in response["destinations"].items():
             destinations[name] = destinations.get(name, 0) + count
-        held = held + response["held"]
+        held += response["held"]
         after = response["after"]
         if response["complete"]:
             break
@@ -300,7 +309,8 @@ def _print_preview(destinations: dict[str, int], held: int, last_id: int) -> Non
         print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {last_id}")
 
 
-def _run(client: Client, method: str, path: str, params: object = None, *, wait: bool) -> Result:
+def _request_task(client: Client, method: str, path: str, params: object = None, *, wait: bool) -> Result:
+    """Send a request whose response is a redrive task. With `wait`, follow the task until it has ended."""
     task = client.request(method, path, params, returns=RedriveOut)
     if wait:
         task = _wait(client, task)

@@ -20,7 +20,7 @@ Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
 Type = Annotated[str, Parameter(help="A type, as free text.")]
 LIVE_ADVICE = "To see the running consumers and their messages: trimaran consumers live"
 HELD_MAX = 10
-"""The most messages that are shown for a worker."""
+"""The maximum number of leased messages that `consumers live` lists for each worker."""
 
 
 def _commands(kind: str) -> App:
@@ -84,7 +84,7 @@ consumers = _commands("consumer")
 def live(client: Client, queue: Annotated[str, Parameter(help="Only this queue.")] = "", /) -> Result:
     """List the running workers, with their queues and the tasks that they hold.
 
-    With --json and --tsv, there is an entry for each queue and process.
+    With --json or --tsv, it prints an entry for each queue of each process instead.
     """
     path = f"/v1/live-consumers?{urlencode({'queue': queue})}" if queue else "/v1/live-consumers"
     found = client.request("GET", path, returns=LiveConsumersOut)

@@ -18,7 +18,7 @@ from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cluster.raft.names import node_of
 
 REPEAT_S = 10.0
-"""Minimum time before the request is repeated for a replica that may have missed the pass."""
+"""Minimum time before a scrub is requested again, for a replica that may have missed the first request."""
 REPAIR_S = 30.0
 """How long a damaged replica is given to repair itself. Most repairs take less than a second."""
 

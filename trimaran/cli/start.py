@@ -13,7 +13,10 @@ from trimaran import __version__
 from trimaran.cluster.runtime.launcher import START_THRESHOLD
 
 SHORT_COMMANDS = frozenset({"send", "receive", "ack", "nack", "extend", "ready"})
-"""Commands that scripts run often, and whose time is mostly imports. None runs an application's code."""
+"""Short commands, which run with fewer garbage collections because most of their time is spent on imports.
+
+None of them runs a user's application, whose code could depend on the usual collections.
+"""
 
 
 def main() -> None:
@@ -22,12 +25,14 @@ def main() -> None:
         # The kernel discards a signal for a container's first process unless that process has a handler for it.
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     if sys.argv[1:] in (["--version"], ["version"]):
-        with suppress(OSError):  # the full command reports it
+        # If the write fails, continue below: the regular `version` command reports the error.
+        with suppress(OSError):
             os.write(sys.stdout.fileno(), f"{__version__}{os.linesep}".encode())
             return
     if SHORT_COMMANDS.intersection(sys.argv[1:2]):
         gc.set_threshold(START_THRESHOLD)
-        atexit.register(gc.freeze)  # skips the full collections at exit
+        # Python runs full garbage collections at exit, and skips frozen objects in them.
+        atexit.register(gc.freeze)
     if sys.argv[1:2] == ["ready"]:
         from trimaran.cli.terminal.readiness import report_if_ready
 

@@ -130,7 +130,8 @@ def delete(client: Client, topic: Topic, /, *, yes: SkipWait = False) -> Result:
     """
     try:
         count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
-    except Refused as refused:  # with the remedy for a deletion
+    except Refused as refused:
+        # Report this as a failed deletion. The remedy for a failed GET would tell the user to create the topic.
         raise Refused(refused.status, refused.problem, path_of("topic", topic), "DELETE") from None
     if count:
         consequence = f"This also deletes the topic's subscriptions ({count:,}), including those of other teams."
@@ -205,8 +206,10 @@ def publish(
     ```
     """
     message = as_message(read_body(body)) | {"routing_key": routing_key}
-    message |= {"attributes": dict(map(read_attribute, attribute))} if attribute else {}
-    message |= {} if group is None else {"group": group}
+    if attribute:
+        message["attributes"] = dict(map(read_attribute, attribute))
+    if group is not None:
+        message["group"] = group
     path = path_of("topic", topic, "messages")
     batch = {"messages": [message]}
     if dry_run:

@@ -33,8 +33,9 @@ from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 KEY_REPORT_S = 2.5
-"""How long a node usually takes to report a key file that has just been replaced."""
+"""The wait for the next key check of an older node, which does not number its checks. One is usually done by then."""
 KEY_CHECK_TIMEOUT_S = 10.0
+"""The longest wait for the next key check of a node that numbers its checks."""
 KEY_POLL_S = 0.1
 
 FIRST_RELEASE = "0.1.0"
@@ -106,14 +107,16 @@ def may_stop(
 def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: bool) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
     if not ignores_keys:
-        with suppress(Unavailable):  # the poller reports an outage
+        # If no node responds, continue: the polling loop below reports the outage.
+        with suppress(Unavailable):
             _wait_for_key_check(client, node)
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
     shown: list[str] = []
     for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
         reasons = [] if ignores_keys else _missing_keys(client, node)
-        reasons += ["the shards are being changed"] if cluster.get("shards_changing") else []
+        if cluster.get("shards_changing"):
+            reasons.append("the shards are being changed")
         for shard in replicas_by_shard(cluster):
             needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
             reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
@@ -125,16 +128,22 @@ def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: boo
 
 
 def _wait_for_key_check(client: Client, node: str) -> None:
-    """Wait until `node` has checked its key files again. A node that has stopped checking may need the restart."""
+    """Wait until `node` has checked its key files again, so that a file that was just removed or replaced is noticed.
+
+    The wait ends without an error after a timeout. A node that no longer runs its checks may be stuck, and `may-stop`
+    must not prevent its restart.
+    """
     began_s = time.monotonic()
     first = 0
     while (found := read_key_status(client)) is not None:
         has_keys = found["key_id"] or ("seal" in found and found["seal"]["keys"])
         number = sum(each.get("check_number", 0) for each in found["nodes"] if each["node"] == node)
         first = first or number
-        # Older releases do not number their checks. The next check may have begun before this command.
+        # A node of an older release reports no check number, so only the timeout ends the wait for it.
         timeout_s = KEY_CHECK_TIMEOUT_S if number else KEY_REPORT_S
-        if not has_keys or number >= first + 2 or time.monotonic() - began_s >= timeout_s:
+        # Wait for two more checks, because the first of them may have begun before this command did.
+        has_new_check = number >= first + 2
+        if not has_keys or has_new_check or time.monotonic() - began_s >= timeout_s:
             return
         time.sleep(KEY_POLL_S)
 
@@ -147,20 +156,20 @@ def _missing_keys(client: Client, node: str) -> list[str]:
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:
         return ["its keys could not be checked"]
-    reasons = [
-        f"{each['next_step']} {last_resort}"
-        for nodes, last_resort in (
-            (found["nodes"], "To give it a new key and an empty disk, add --ignore-missing-key"),
-            (
-                found["seal"]["nodes"] if "seal" in found else [],
-                "If every copy is lost, see trimaran keys reset --help",
-            ),
-        )
-        for each in nodes
-        if (each["node"], each["state"]) == (node, "key-missing")
-    ]
-    unusable = [each for each in problems if (each["code"], each.get("node")) == ("tls-files-unusable", node)]
-    return reasons + [f"{each['what']}. {each['remedy']}" for each in unusable]
+    storage_nodes = found["nodes"]
+    seal_nodes = found["seal"]["nodes"] if "seal" in found else []
+    reasons = []
+    for nodes, last_resort in (
+        (storage_nodes, "To give it a new key and an empty disk, add --ignore-missing-key"),
+        (seal_nodes, "If every copy is lost, see trimaran keys reset --help"),
+    ):
+        for each in nodes:
+            if each["node"] == node and each["state"] == "key-missing":
+                reasons.append(f"{each['next_step']} {last_resort}")
+    for problem in problems:
+        if problem["code"] == "tls-files-unusable" and problem.get("node") == node:
+            reasons.append(f"{problem['what']}. {problem['remedy']}")
+    return reasons
 
 
 def leader_index(cluster: Status, shard: int = 0) -> int | None:

@@ -16,7 +16,9 @@ from trimaran.cli.terminal.runner import Result, runner
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
 STATES: Final = ("ready", "leased", "delayed", "dead")
-"""The states in which a message's retention may have ended since the restore point. A delay may have ended first."""
+"""The states whose messages may have passed their retention since the restore point. `delayed` is included, because a
+message's delay may have ended in that time too.
+"""
 
 
 @runner

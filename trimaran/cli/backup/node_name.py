@@ -1,4 +1,4 @@
-"""Keeps a restore from writing the data of the default node into the directory of another node."""
+"""Stops a restore if the settings do not say which peer this node is. It could otherwise restore the wrong one."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def check_node_name(config: Config, file: Path | None, node: str | None, raft: s
         own = Address.parse(config.raft)
         if own == candidates[config.node]:
             return
-        # The node listens on all interfaces, so only the port says something.
+        # The address differs from the peer's, probably because it is 0.0.0.0. Then only its port identifies the node.
         candidates = {name: address for name, address in candidates.items() if address.port == own.port}
     if len(candidates) > 1 and [name for name, each in candidates.items() if _is_local(each.host)] != [config.node]:
         raise UsageError(
@@ -37,7 +37,7 @@ def check_node_name(config: Config, file: Path | None, node: str | None, raft: s
 
 
 def _is_given(setting: str, flag: str | None, file: Path | None) -> bool:
-    """Whether a setting has a source. `file` has been loaded before, so it is valid."""
+    """Whether a flag, an environment variable or `file` gives the setting. `file` is known to be valid TOML."""
     if flag or os.environ.get(f"TRIMARAN_{setting.upper()}"):
         return True
     return file is not None and setting in tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))

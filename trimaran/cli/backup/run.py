@@ -51,10 +51,10 @@ STOP_TIMEOUT_S = 5.0
 """How long a stopping process waits for the uploads in flight. Exiting at any moment is safe."""
 
 SCHEDULE_TIMEOUT_S = 10.0
-"""How long a failed process postpones its exit to record its schedule."""
+"""How long the process delays its exit so that it can still report its backup schedule to the cluster."""
 
 NICENESS = 10
-"""A backup shares its machine with a node, which gets the CPU first."""
+"""The `nice` value of the backup thread. It leaves the CPU to the node on the same machine."""
 
 
 def run(
@@ -103,7 +103,8 @@ def run(
     check_space = protecting(settings.data, settings.disk_reserve_bytes)
 
     def work(feed: Feed) -> None:
-        # These are opened only now, so that the schedule is recorded even if that fails or hangs.
+        # The destination and the key are opened in this thread. Meanwhile the event loop reports the backup schedule to
+        # the cluster, even if opening them fails or hangs.
         target = open_destination(destination, check_space)
         writer = Writer(feed, target, open_codec(key, plain), plan, listener, check_space)
         if plan.every_ms:

@@ -29,13 +29,13 @@ class Change:
     lines: list[str]
     loss: Loss | None = None
     disruptions: list[str] = field(default_factory=list)
-    """Its effects on running consumers and on other teams."""
+    """Descriptions of the change's effects on running consumers and on other teams."""
     workflows: Workflows | None = None
-    """The workflows that `loss` includes, if it deletes a queue."""
+    """For the deletion of a queue: the queue's unfinished workflows, which `loss` counts too."""
 
     @property
     def warnings(self) -> list[str]:
-        """The effects that the plan marks."""
+        """Descriptions of this change's loss and disruptions. The printed plan marks each with `!`."""
         return [self.loss.description, *self.disruptions] if self.loss else self.disruptions
 
 

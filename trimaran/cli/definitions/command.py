@@ -53,13 +53,14 @@ def export(
         state = ClusterState(client)
     part = Scope(state, scope)
     definitions = exported(state, part, with_programs=everything or not without_programs)
-    # TOML is UTF-8 in every locale.
+    # Write bytes, because a TOML file must be UTF-8 whatever the locale's encoding is.
     sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(definitions, scope))
     if omitted := omissions(state, part, definitions):
         print_stderr(f"Not exported: {'; '.join(omitted)}")
     if count := sum("paused" in definitions[each].keys() - state.owner(each).file_settings for each in definitions):
         print_stderr(f"warning: each apply of this file pauses {counted(count, 'resource')}. Check its paused = true")
-    # Applying the file creates the missing parents in its scope, and other teams create the resources outside it.
+    # Warn of conflicts that an apply of this file to an empty cluster would report. Assume that two kinds of resource
+    # exist there: the parents of exported resources, and the resources outside the scope, which other teams create.
     parents = {each.parent: Fields() for each in definitions if each.parent}
     others = {
         each: fields for each, fields in state.definitions.items() if not part.covers(each.name) and not each.parent
@@ -96,7 +97,7 @@ def apply(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> None:
-    """Check a whole file, and then change the cluster to match it. Asks before it drops messages or workflows.
+    """Check a whole file, and then change the cluster to match it. It asks before dropping messages or workflows.
 
     ```
     trimaran apply queues.toml
@@ -106,8 +107,8 @@ def apply(
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
         plan = Plan(client, definitions, flags, take_over=take_over)
-        asks = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
-        if not (asks or yes):
+        must_confirm = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
+        if not (must_confirm or yes):
             plan.keep_resources_in_use()
         describe_plan(plan).show(json=json)
         sys.stdout.flush()
@@ -115,7 +116,7 @@ def apply(
         if count := len(plan.unowned_deletions):
             reasons.append(f"deletes {counted(count, 'resource')} that the file has not applied")
         consequence = f"This {', and '.join(reasons)}."
-        if asks and plan.consequences:
+        if must_confirm and plan.consequences:
             confirm(consequence, yes=yes)
         elif reasons:
             wait_for_cancel(consequence, yes=yes)

@@ -29,7 +29,7 @@ class OldNodeError(CommandError):
 
 
 class RetryingClient(Client):
-    """A client that outlasts failovers and rate limits, but fails at once if its first request does."""
+    """A client that retries during failovers and rate limits. It fails at once if no node responds at the start."""
 
     def __init__(self, urls: str, key: str | None = None) -> None:
         """Raises `CommandError`."""
@@ -44,7 +44,7 @@ def is_unsupported(refused: Refused) -> bool:
 
 
 def as_body(fields: Fields) -> msgspec.Raw:
-    """Encode a request, with every digit of the file's numbers."""
+    """Encode a request's body as JSON, without rounding the decimal numbers of the definitions file."""
     return msgspec.Raw(_encode(fields))
 
 

@@ -34,7 +34,7 @@ def conflicts(
             if target in final:
                 is_kept = not is_new and target in current
                 cause = "" if is_kept else _mismatch(resource, name, final)
-                for check in (_mismatch, _large_body) if is_kept else (_large_body,):
+                for check in (_mismatch, _oversized_body) if is_kept else (_oversized_body,):
                     if (warning := check(resource, name, final)) and not (is_kept and check(resource, name, current)):
                         yield IneffectiveError((*resource.table, name), warning)
             elif target in current:
@@ -68,6 +68,7 @@ def _orphaned(
 
 
 def _mismatch(resource: Resource, field: str, final: Mapping[Resource, Fields]) -> str:
+    """Return why a resource cannot refer to the queue or topic that its `field` names, or "" if it can."""
     fields = final[resource]
     target = final[references(fields)[field]]
     if resource.kind == "queue":
@@ -83,7 +84,8 @@ def _mismatch(resource: Resource, field: str, final: Mapping[Resource, Fields]) 
     return ""
 
 
-def _large_body(resource: Resource, field: str, final: Mapping[Resource, Fields]) -> str:
+def _oversized_body(resource: Resource, field: str, final: Mapping[Resource, Fields]) -> str:
+    """Return a warning if a schedule's message is too large for the queue that `field` names, and otherwise ""."""
     limit = final[references(final[resource])[field]].get("body_bytes_max")
     if limit and (size := _body_bytes(final[resource].get("message", {}))) > limit:
         return f"the message's body exceeds the body_bytes_max of that queue. {large_body_remedy(limit, size)}"

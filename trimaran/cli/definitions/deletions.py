@@ -71,8 +71,10 @@ class Deletions:
         change = Change("delete", resource, [request], [], loss_by_deletion(queue, workflows), workflows=workflows)
         if count := self._workflows[name] + self._workflows[None]:
             blocked = f"may block {counted(count, 'workflow')} of other queues, if they have steps here"
-            change.disruptions += [blocked] if change.loss else []
-            change.loss = change.loss or Loss(0, blocked)
+            if change.loss:
+                change.disruptions.append(blocked)
+            else:
+                change.loss = Loss(0, blocked)
         if (waiting := waiting_receives(self._client, name)) is None:
             self.not_compared.append(f"the consumers of {dotted(resource.table)}")
         elif waiting:

@@ -18,7 +18,7 @@ from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import CommandError, print_stderr
 
 DEAD_LETTER_DEPTH_MAX = 16
-"""The length up to which chains of dead-letter queues are ordered. They may also be cycles."""
+"""The longest chain of dead-letter queues that is followed to order their creation. A chain may be a cycle."""
 _KINDS = ("queue", "topic", "subscription", "schedule", "push")
 _OUTDATED = {
     "queue-changed": "messages have arrived since the plan was made, so the queue was kept. Stop its producers",
@@ -49,11 +49,12 @@ def _record_owners(client: Client, plan: Plan) -> None:
         try:
             client.request("PUT", path_of("owner", resource.identifier), body)
         except Refused as refused:
-            # The resource has just been deleted, or the key can only read a cluster that already matches the file.
-            # Below level 11, a quota has no owner, and a node of release 0.4.0 takes its identifier for malformed.
-            if not (
-                refused.status == 403 or is_unsupported(refused) or (resource.kind, refused.status) == ("quota", 400)
-            ):
+            # Three refusals are harmless. The access key may be read-only, which is enough if the cluster already
+            # matches the file. The resource may just have been deleted, or the cluster may be too old to record owners.
+            # And a node of release 0.4.0 rejects a quota's identifier as malformed, because quotas have owners only
+            # from level 11.
+            is_quota_on_old_node = resource.kind == "quota" and refused.status == 400
+            if not (refused.status == 403 or is_unsupported(refused) or is_quota_on_old_node):
                 raise CommandError(f"{dotted(resource.table)}: {refused}") from refused
 
     owners = plan.new_owners()
@@ -67,10 +68,12 @@ def _stage(plan: Plan, change: Change) -> tuple[int, int, int]:
     """
     resource = change.resource
     if resource.kind == "quota":
-        return 0 if is_raised(plan.state.definitions.get(resource, {}), plan.final.get(resource, {})) else 3, 0, 0
+        is_first = is_raised(plan.state.definitions.get(resource, {}), plan.final.get(resource, {}))
+        return (0, 0, 0) if is_first else (3, 0, 0)
     if change.action == "delete":
         return 2, -_KINDS.index(resource.kind), 0
-    return 1, _KINDS.index(resource.kind), _dead_letter_depth(plan, resource) if resource.kind == "queue" else 0
+    depth = _dead_letter_depth(plan, resource) if resource.kind == "queue" else 0
+    return 1, _KINDS.index(resource.kind), depth
 
 
 def _dead_letter_depth(plan: Plan, queue: Resource) -> int:

@@ -13,7 +13,10 @@ _HIDDEN = {"quota": "quotas, which need an admin key", "schedule": "schedules, w
 
 
 def exported(state: ClusterState, scope: Scope, *, with_programs: bool) -> dict[Resource, Fields]:
-    """Return the definitions for a file with this scope, including all that they need in it."""
+    """Return the definitions to export from a scope.
+
+    If an exported resource refers to another in the scope, such as its dead-letter queue, that one is exported too.
+    """
 
     def is_wanted(resource: Resource) -> bool:
         owner = state.owner(resource)
@@ -21,12 +24,15 @@ def exported(state: ClusterState, scope: Scope, *, with_programs: bool) -> dict[
             return bool(owner.scope) and state.definitions.keys() >= {*references(found[resource]).values()}
         return with_programs or bool(owner.scope) or not owner.by_program
 
-    found = {each: fields if with_programs else _permanent(state, each) for each, fields in scope.definitions.items()}
+    found = {
+        each: fields if with_programs else _without_program_settings(state, each)
+        for each, fields in scope.definitions.items()
+    }
     return {each: found[each] for each in with_dependencies(filter(is_wanted, found), found)}
 
 
 def omissions(state: ClusterState, scope: Scope, definitions: dict[Resource, Fields]) -> list[str]:
-    """Describe the configuration in the scope that the exported `definitions` lack."""
+    """List the kinds of resources and settings in the scope that the export leaves out, for a note to the user."""
     counts = Counter[str]()
     for resource, fields in scope.definitions.items():
         if resource not in definitions:
@@ -39,8 +45,12 @@ def omissions(state: ClusterState, scope: Scope, definitions: dict[Resource, Fie
     ]
 
 
-def _permanent(state: ClusterState, resource: Resource) -> Fields:
-    """Remove the pause and the programs' settings that no file gives. A program's own resource stays whole."""
+def _without_program_settings(state: ClusterState, resource: Resource) -> Fields:
+    """Return a resource's definition for `export --without-programs`.
+
+    It omits `paused` and the settings that programs have made, except those that a file has also applied. A resource
+    that a program created and that no file owns keeps all its settings.
+    """
     owner = state.owner(resource)
     if resource.kind == "push" or not state.has_owners or (owner.by_program and not owner.scope):
         return state.definitions[resource]

@@ -45,8 +45,11 @@ def _statements(text: str) -> Iterator[tuple[int, str]]:
     start = 0
     depth = 0
     for token in _TOKEN.finditer(text):
-        depth += (token[0] in "[{") - (token[0] in "]}")
-        if token[0] == "\n" and not depth:
+        if token[0] in ("[", "{"):
+            depth += 1
+        elif token[0] in ("]", "}"):
+            depth -= 1
+        elif token[0] == "\n" and not depth:
             yield line, text[start : token.end()]
             line = line + text.count("\n", start, token.end())
             start = token.end()

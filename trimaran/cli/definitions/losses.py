@@ -1,4 +1,4 @@
-"""The messages that the changes of a plan drop."""
+"""Predicts how many messages each change of a plan would drop."""
 
 from __future__ import annotations
 
@@ -24,21 +24,25 @@ def loss_by_deletion(queue: QueueOut, workflows: Workflows) -> Loss | None:
 
 
 def loss_without_target(queue: QueueOut) -> Loss | None:
-    """Return the loss if a queue that deletes itself loses its push target, which has kept it in use."""
+    """Return the loss if a queue with `delete_unused_after_ms` loses its push target, which has counted as use."""
     count = stored_count(queue)
     return Loss(count, f"drops up to {messages(count)} if the queue stays unused") if count else None
 
 
 def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter_queue: Fields | None) -> Loss | None:
-    """Return the loss if the queue gets the `changed` settings, and the dead-letter queue with this definition."""
-    fit = dead_letter_queue is not None and not dead_letter_queue.keys() & {"messages_max", "bytes_max"}
+    """Return the loss if the queue gets the `changed` settings.
+
+    `dead_letter_queue` is the planned definition of its dead-letter queue, or None if it will have none.
+    """
+    letters_fit = dead_letter_queue is not None and not dead_letter_queue.keys() & {"messages_max", "bytes_max"}
     path = path_of("queue", queue["queue"])
-    check = f"{path}/loss/check?dead_letter_queue={'unlimited' if fit else 'limited'}"
+    check = f"{path}/loss/check?dead_letter_queue={'unlimited' if letters_fit else 'limited'}"
     try:
         out = client.request("POST", check, as_body(changed), returns=LossOut)
         return Loss(out["messages_dropped"], out["description"]) if out["messages_dropped"] else None
     except Refused as refused:
-        if refused.status >= 500:  # A node before 0.5.0 lacks the route.
+        # A node before 0.5.0 lacks this route. After any 4xx response, the loss is computed below instead.
+        if refused.status >= 500:
             raise
 
     async def next_older(after: int, age_ms: int) -> int:
@@ -47,11 +51,12 @@ def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter
         except Refused as refused:
             if refused.status != 403:
                 raise
-            return after + 1  # A message that this key cannot read may be old.
+            # This access key may not read messages, so assume the worst: the next message is old enough to be dropped.
+            return after + 1
         is_old = page and parse_time(page[0]["timestamp"]).timestamp() <= time.time() - age_ms / 1000
         return page[0]["message_id"] if is_old else 0
 
-    return asyncio.run(loss_by_settings(queue, queue["settings"] | changed, next_older, dead_letters_fit=fit))
+    return asyncio.run(loss_by_settings(queue, queue["settings"] | changed, next_older, dead_letters_fit=letters_fit))
 
 
 def messages(count: int) -> str:

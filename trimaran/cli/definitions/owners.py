@@ -1,4 +1,4 @@
-"""The record of the file or the program that owns a resource, and the names of the settings in it."""
+"""Owner records, which say which file or program made a resource, and which settings each of them gave."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MAPS = ("tags", "sqs")
 
 
 class Owner(NamedTuple):
-    """The cluster's record for a resource. Without one, the resource was made by hand or before level 10."""
+    """A resource's owner record. It is empty if the resource was made by hand, or before cluster level 10."""
 
     scope: tuple[str, ...] = ()
     file_settings: frozenset[str] = frozenset()
@@ -27,7 +27,8 @@ class Owner(NamedTuple):
         """Convert an entry of the API's list."""
         file_settings = frozenset(listed["file_settings"])
         program_settings = frozenset(listed["program_settings"])
-        # A worker that raises attempts_max keeps the queue's own value in a tag, and definitions have that value.
+        # A task worker may raise attempts_max, and then keeps the former value in a tag. Definitions show the former
+        # value, so attempts_max does not count as a setting of that program.
         if f"tags.{DEFAULT_ATTEMPTS_TAG}" in program_settings and not listed["by_program"]:
             program_settings -= {"attempts_max"}
         return cls(tuple(listed["scope"]), file_settings, listed["by_program"], program_settings)
@@ -39,7 +40,7 @@ def recorded_scope(scope: Sequence[str]) -> tuple[str, ...]:
 
 
 def settings_of(kind: Kind, fields: Fields) -> Fields:
-    """Return a definition's values under the names of the record, which has each member of a string map separately."""
+    """Flatten a definition to the setting names that owner records use. Each tag, for example, becomes `tags.NAME`."""
     if kind == "topic":
         others = {name: value for name, value in fields.items() if name == "fifo"}
         return others | {f"labels.{name}": text for name, text in labels_of(fields).items()}

@@ -77,19 +77,21 @@ class Plan:
         `read_only` accepts an access key that could not make the changes.
         """
         prune = flags.prune
-        # A failed export leaves such an empty file.
+        # A failed `trimaran export > FILE` leaves an empty file. Pruning with it would delete everything.
         if prune and not file.resources and file.scope == ["*"]:
             raise UsageError(f"{file.name} defines nothing, so --prune would delete everything. Check the file")
         self._client = client
         self._check_path = f"/check?read_only={str(read_only).lower()}"
         self.file = file
-        state = self.state = ClusterState(client)
+        state = ClusterState(client)
+        self.state = state
         for resource, fields in file.resources.items():
             if resource.kind == "queue" and has_attempts_tag(fields):
-                state.show_raised_attempts(resource)
+                state.use_stored_attempts(resource)
         if flags.all:
             state.disregard_programs()
-        scope = self.scope = Scope(state, file.scope, file.resources)
+        scope = Scope(state, file.scope, file.resources)
+        self.scope = scope
         self.unconfirmed: set[Resource] = set()
         self.warnings: list[InvalidError] = []
         self.not_compared: list[str] = []
@@ -98,13 +100,17 @@ class Plan:
         self.defined |= {each: {} for each in file.parents - state.definitions.keys() if scope.covers(each.name)}
         self.shared = set(() if take_over else filter(self._stays_with_other_file, self.defined))
         unwanted, self.foreign = scope.undefined(file.parents)
-        deleted, self.extra = (unwanted, set()) if prune else (set(), unwanted)
+        deleted = unwanted if prune else set()
+        self.extra = unwanted - deleted
         self.final = {each: fields for each, fields in state.definitions.items() if each not in deleted}
         self.final |= {each: self._wanted(each) for each in self.defined}
         results = Progress("definitions checked", len(self.defined)).run(self._try_planning, self.defined)
         errors = [each for each in results if isinstance(each, InvalidError)]
         for conflict in self._conflicts(deleted):
-            (self.warnings if isinstance(conflict, IneffectiveError) else errors).append(conflict)
+            if isinstance(conflict, IneffectiveError):
+                self.warnings.append(conflict)
+            else:
+                errors.append(conflict)
         file.reject(errors + self.warnings if flags.strict else errors)
         file.reject(list(excesses(state, self.final)))
         changes = [each for each in results if isinstance(each, Change)]
@@ -116,7 +122,9 @@ class Plan:
             if (change.action, change.resource.kind) == ("update", "subscription"):
                 change.disruptions += deletions.cut_off_subscriber(change.resource)
         changes += deletions.plan(deleted)
-        self.not_compared += deletions.not_compared + (["schedules"] if prune and "schedule" in state.hidden else [])
+        self.not_compared += deletions.not_compared
+        if prune and "schedule" in state.hidden:
+            self.not_compared.append("schedules")
         self.changes = sorted(changes, key=lambda change: change.resource.position)
 
     @property
@@ -135,15 +143,15 @@ class Plan:
 
     @property
     def unowned_deletions(self) -> list[Change]:
-        """The deletions of resources that this file is known not to have applied."""
+        """The planned deletions of resources that this file does not own. Empty if the cluster records no owners."""
         deletions = [each for each in self.changes if each.action == "delete" and each.resource.kind != "quota"]
         return [each for each in deletions if self.state.has_owners and not self.scope.owns(each.resource)]
 
     def keep_resources_in_use(self) -> None:
-        """Cancel the deletions that would lose the future messages of other owners.
+        """Cancel the deletions of resources that others still use. `apply` calls this if it will not ask the user.
 
-        These are the queues of remaining subscriptions, and all `unowned_deletions` if one of them cuts off a consumer,
-        which may depend on the others too.
+        A queue is kept if a remaining subscription sends to it. If any of the `unowned_deletions` would disrupt a
+        consumer, all of them are cancelled, because that consumer may use the other resources too.
         """
         deleted = {each: fields for each, fields in self.state.definitions.items() if each not in self.final}
         used = {
@@ -156,7 +164,11 @@ class Plan:
         self.changes = [each for each in self.changes if each.resource not in self.unconfirmed]
 
     def new_owners(self) -> dict[Resource, Owner]:
-        """Return the records to write. After an edit of the scope, they include resources that the file has dropped."""
+        """Return the owner records that must change.
+
+        If the file's scope was edited, this includes resources that the file owns but no longer defines: their records
+        get the new scope too.
+        """
         found = {}
         owned = {*filter(self.scope.owns, self.final), *self.defined} - self.shared
         for resource in owned if self.state.has_owners else ():
@@ -170,10 +182,14 @@ class Plan:
         return found
 
     def _stays_with_other_file(self, resource: Resource) -> bool:
-        """Whether another file owns a resource. A subscription moves to the file of its queue."""
+        """Whether another file owns a resource, and remains its owner after this apply.
+
+        The ownership of a subscription passes to this file if this file's scope covers the subscription's queue, and
+        the current owner's scope does not.
+        """
         queue = self.defined[resource].get("queue") if resource.kind == "subscription" else None
-        is_mine = isinstance(queue, str) and self.file.scope != ["*"] and self.scope.covers(queue)
-        moves = is_mine and not matcher(self.state.owner(resource).scope)(str(queue))
+        covers_queue = isinstance(queue, str) and self.file.scope != ["*"] and self.scope.covers(queue)
+        moves = covers_queue and not matcher(self.state.owner(resource).scope)(str(queue))
         return self.scope.is_of_other_file(resource) and not moves
 
     def _lacks_foreign_part(self, resource: Resource) -> bool:
@@ -191,14 +207,15 @@ class Plan:
         current = settings_of(resource.kind, self.state.definitions.get(resource, {}))
         others = {name: value for name, value in current.items() if name in kept}
         wanted = fields_of(others | settings_of(resource.kind, given))
-        # A node reports an unknown value, which has no label.
+        # An invalid dedup_scope has no label, so the conversion above lost it. Restore it, so that the node rejects it.
         if given.get("dedup_scope", "topic") != "topic":
             wanted["dedup_scope"] = given["dedup_scope"]
         return definition(resource.kind, wanted)
 
     def _conflicts(self, deleted: Collection[Resource]) -> Iterator[InvalidError]:
         state = self.state
-        # A program's subscription outlasts its queue, which that program may create again.
+        # Pruning the queue of a program's subscription is no conflict: the subscription stays, and the program may
+        # create the queue again.
         final = {
             resource: fields
             for resource, fields in self.final.items()
@@ -259,7 +276,10 @@ class Plan:
         return Change("update", resource, [request], lines, loss)
 
     def _without_program_attributes(self, resource: Resource, body: Fields) -> Fields:
-        """Remove the kept attributes of programs from a request. Only those of a file must be known to SQS or SNS."""
+        """Remove from a request the SQS or SNS attributes that programs have set and the file has not.
+
+        The node's validation reports unknown attributes, and only the file's own should be reported.
+        """
         field = "labels" if resource.kind == "topic" else "sqs"
         given = settings_of(resource.kind, self.defined[resource])
         kept = self.scope.program_settings(resource) - given.keys()
@@ -273,9 +293,10 @@ class Plan:
         return response
 
     def _check(self, resource: Resource, body: Fields, *, strict: bool = True) -> Fields:
-        """Return a node's response to the check of a request. Raises `InvalidError`.
+        """Have a node validate a request without executing it, and return the response. Raises `InvalidError`.
 
-        An error that only the strict check finds becomes a warning.
+        If the request has SQS or SNS attributes, and fails only the strict validation, the error is recorded as a
+        warning instead.
         """
         path = f"{resource.path}{self._check_path}&strict={str(strict).lower()}"
         try:

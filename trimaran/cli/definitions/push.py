@@ -84,7 +84,8 @@ def plan_target(
     requests = [Request("PUT", body)] if lines or old is None else []
     if "secret" in differences:
         lines.append("+ secret (the current one also signs for another day)" if old else "+ secret")
-        requests += [Request("POST", {"secret": secret}, "/rotate-secret")] if old else []
+        if old:
+            requests.append(Request("POST", {"secret": secret}, "/rotate-secret"))
     return Change("update" if old else "create", resource, requests, lines) if requests else None
 
 

@@ -83,7 +83,7 @@ class DefinitionsFile:
             raise UsageError("\n".join((f"{self.name} has errors, so none of it was applied", *self.located(errors))))
 
     def located(self, errors: Sequence[InvalidError]) -> list[str]:
-        """Describe errors or warnings, each with its line."""
+        """Format errors or warnings as `FILE:LINE: KEY: TEXT`, in the order of their lines."""
         found = sorted({(self._lines.line_of(error.path), dotted(error.path), str(error)) for error in errors})
         shown = [f"{self.name}{f':{line}' if line else ''}: {key}: {printable(text)}" for line, key, text in found]
         if len(shown) > ERRORS_SHOWN_MAX:
@@ -189,5 +189,6 @@ class DefinitionsFile:
 
 
 def _has_raised_attempts(fields: Fields) -> bool:
+    """Whether a queue has a valid attempts tag: "N of M", where M is its `attempts_max` and N differs from M."""
     limits = AttemptLimits.of(DEFAULTS["queue"] | fields)
     return limits.default != limits.highest

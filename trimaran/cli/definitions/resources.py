@@ -61,19 +61,19 @@ class Resource(NamedTuple):
 
     @property
     def table(self) -> KeyPath:
-        """Its table in the file."""
+        """The keys of the resource's table in a definitions file."""
         if self.parent is None:
             return f"{self.kind}s", self.name
         return *self.parent.table, *(("push",) if self.kind == "push" else ("subscriptions", self.subscription))
 
     @property
     def path(self) -> str:
-        """Its path in the HTTP API."""
+        """The resource's path in the HTTP API."""
         return path_of((self.parent or self).kind, *self.table[1:])
 
     @property
     def identifier(self) -> str:
-        """Its name in the list of owners."""
+        """The resource's name in the cluster's list of owner records."""
         return ":".join(filter(None, self))
 
     @property
@@ -99,7 +99,10 @@ class InvalidError(Exception):
 
 
 class IneffectiveError(InvalidError):
-    """A value can be stored, but has no effect or defeats another one. It is a warning without `--strict`."""
+    """A node would accept the value, but the value has no effect or makes another setting ineffective.
+
+    This is an error with `--strict`, and otherwise a warning.
+    """
 
 
 def definition(kind: Kind, fields: Mapping[str, Any]) -> Fields:
@@ -116,7 +119,7 @@ def _without_defaults(fields: Mapping[str, Any], defaults: Fields) -> Fields:
 
 
 def is_same(one: object, other: object) -> bool:
-    """Compare two values as JSON, in which true is not 1. Against a float, a number counts with that precision."""
+    """Compare two values as JSON, in which true is not 1. A `Decimal` is rounded for comparison with a float."""
     if isinstance(one, dict) and isinstance(other, dict):
         return one.keys() == other.keys() and all(is_same(one[name], other[name]) for name in one)
     if isinstance(one, list) and isinstance(other, list):
@@ -143,7 +146,10 @@ def references(fields: Fields) -> dict[str, Resource]:
 
 
 def with_dependencies(resources: Iterable[Resource], definitions: Mapping[Resource, Fields]) -> set[Resource]:
-    """Return `resources`, and all resources of `definitions` that they need, directly or indirectly."""
+    """Return `resources` with their parents and the resources that they refer to, followed recursively.
+
+    Resources that are not in `definitions` are left out.
+    """
     found = set[Resource]()
     pending: list[Resource | None] = list(resources)
     while pending:

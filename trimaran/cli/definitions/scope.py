@@ -1,7 +1,9 @@
-"""Decides which resources and settings belong to a file, and which to other files and to programs.
+"""Decides which resources and settings belong to a definitions file, and which to other files and to programs.
 
-A file owns the resources and settings that it has applied, and a program the remaining ones that it has made. The rest
-have no owner, and follow any file whose scope covers them. The cluster identifies a file by its scope.
+A file owns the resources and settings that it has applied. A program owns those that it has made, unless a file has
+applied them. All others have no owner, and any file whose scope covers them may change or prune them.
+
+A file's scope is its list of name patterns. The cluster does not know file names, so it identifies a file by its scope.
 """
 
 from __future__ import annotations
@@ -31,7 +33,16 @@ class Scope:
         """The existing resources in this scope. A subscription is in the scope of its queue."""
 
     def _former_scopes(self) -> set[tuple[str, ...]]:
-        """Recognise a file that has gained or lost patterns: it defines an old resource, and covers them all."""
+        """Return the scopes that this file had before patterns were added to it or removed from it.
+
+        The cluster identifies a file by its scope, so an edited file would otherwise lose its resources. A recorded
+        scope counts as a former scope of this file if all of this holds:
+
+        - No resource is recorded under the file's current scope yet.
+        - The recorded scope owns a resource that the file defines.
+        - The current scope still covers the names that the recorded scope owns.
+        - One of the two scopes has all patterns of the other.
+        """
         state = self._state
         found = {state.owner(each).scope for each in self._defined}
         for resource, fields in state.definitions.items():
@@ -47,7 +58,7 @@ class Scope:
         return self._state.owner(resource).scope in self._identities
 
     def is_of_other_file(self, resource: Resource) -> bool:
-        """Whether another file has applied a resource. A file without a scope yields to any other."""
+        """Whether another file has applied a resource. A file with the default scope `*` does not count as another."""
         return self._state.owner(resource).scope not in ((), ("*",), *self._identities)
 
     def is_of_program(self, resource: Resource) -> bool:
@@ -55,19 +66,23 @@ class Scope:
         return self._state.owner(resource).by_program and not (self.owns(resource) or self.is_of_other_file(resource))
 
     def program_settings(self, resource: Resource) -> frozenset[str]:
-        """Return the settings that programs have given, and that this file has not applied."""
+        """Return the names of a resource's settings that programs have set, except those that this file has applied."""
         owner = self._state.owner(resource)
         return owner.program_settings - owner.file_settings if self.owns(resource) else owner.program_settings
 
     def undefined(self, parents: Collection[Resource]) -> tuple[set[Resource], set[Resource]]:
-        """Split the resources that the file lacks into those that it may prune, and those that others own or need."""
+        """Return the resources in this scope that the file does not define, in two sets.
+
+        The file may prune the first set. Other files or programs own or need the second.
+        """
         kept = {*self._defined, *parents, *self._state.unmanaged}
         lacking = {each: fields for each, fields in self.definitions.items() if each not in kept}
         foreign = {each for each in lacking if self.is_of_program(each) or self.is_of_other_file(each)}
         unwanted = lacking.keys() - foreign
         subscriptions = {each for each in lacking if each.kind == "subscription"}
         losing_queue = {each for each in subscriptions if references(lacking[each])["queue"] in unwanted}
-        # In release 0.3.0, only the file of the topic could define a subscription, and nothing recorded that.
+        # A subscription to a topic outside this scope may belong to the topic's file: release 0.3.0 defined
+        # subscriptions there, and recorded no owners. Keep it, unless this file owns it or its queue is pruned.
         foreign |= {each for each in subscriptions - losing_queue if not (self.covers(each.name) or self.owns(each))}
         foreign |= with_dependencies(foreign - losing_queue, lacking)
         return unwanted - foreign, foreign

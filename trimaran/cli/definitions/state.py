@@ -60,7 +60,7 @@ class ClusterState:
         self.has_owners = owners is not None
         """Whether the cluster records owners, which it does from level 10."""
         self._owners = {each["resource"]: Owner.of(each) for each in owners or ()}
-        # A periodic task's schedule that a file has applied is that file's to prune.
+        # The schedules of periodic tasks are usually unmanaged. If a file has applied one, that file may prune it.
         self.unmanaged = {
             resource: reason
             for resource, reason in self.unmanaged.items()
@@ -72,7 +72,7 @@ class ClusterState:
         return self._owners.get(resource.identifier, Owner())
 
     def disregard_programs(self) -> None:
-        """Treat the resources and settings of programs as made by hand."""
+        """Forget which resources and settings programs have made, so that `--all` can reset and prune them."""
         self._owners = {name: Owner(each.scope, each.file_settings) for name, each in self._owners.items()}
 
     def is_hidden(self, resource: Resource) -> bool:
@@ -86,8 +86,12 @@ class ClusterState:
                 return refused.status == 403
         return False
 
-    def show_raised_attempts(self, queue: Resource) -> None:
-        """Give a queue's definition its stored `attempts_max` and tags, for a file that has the tag itself."""
+    def use_stored_attempts(self, queue: Resource) -> None:
+        """Make a queue's definition show `attempts_max` and the tags exactly as they are stored.
+
+        Usually `_add_queues` hides the attempts tag of task workers, and the `attempts_max` that they have raised. A
+        file that sets this tag itself must be compared with the stored values.
+        """
         if queue.name in self.queues:
             self.definitions[queue] = definition("queue", self.queues[queue.name]["settings"])
 
@@ -145,7 +149,8 @@ class ClusterState:
             queue = Resource("queue", each["queue"])
             if queue in self.definitions and not is_subscription_queue(queue.name):
                 self.definitions[resource] = exported_target(each)
-                self.unreadable |= set() if each["url"] else {resource}
+                if not each["url"]:
+                    self.unreadable.add(resource)
                 self.unmanaged.pop(queue, None)  # a queue with a target never deletes itself
 
     def _add_quotas(self) -> None:

@@ -111,7 +111,8 @@ class Ledger:
         """Send the next message."""
         number = next(self.sent)
         content = msgspec.json.encode({"body": f"{number:016x}{fill}"})
-        kind, headers = ("send", b"") if key is None else ("send with a key", f"Idempotency-Key: {key}\r\n".encode())
+        kind = "send" if key is None else "send with a key"
+        headers = b"" if key is None else f"Idempotency-Key: {key}\r\n".encode()
         if await self.ask(kind, connection, "POST", f"/v1/queues/{QUEUE}/messages", content, headers) is not None:
             self.acknowledged_s.append(time.perf_counter())
             self.accepted.add(number)
@@ -125,7 +126,9 @@ class Ledger:
         for message in messages:
             number = int(message["body"][:16], 16)
             message_id = message["message_id"]
-            self.doubled += self.received.setdefault(number, message_id) != message_id
+            first_id = self.received.setdefault(number, message_id)
+            if first_id != message_id:  # one send was stored as two messages
+                self.doubled += 1
         if messages:
             content = msgspec.json.encode({"receipts": [message["receipt"] for message in messages]})
             await self.ask("ack", connection, "POST", f"/v1/queues/{QUEUE}/ack", content)

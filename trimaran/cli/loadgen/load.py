@@ -167,7 +167,8 @@ class Bench:
         self._received = bytearray(total)
         self._acked = bytearray(total)
         self._began_s = array("d", bytes(8 * total))
-        self._twice = self._damaged = 0
+        self._twice = 0
+        self._damaged = 0
         self._open: list[Connection | None] = [None] * max(2, plan.connections)
 
     async def publish(self) -> LoadResult:
@@ -298,8 +299,10 @@ class Bench:
                 self._damaged += 1
                 continue
             # A redelivery is legitimate if the lease expired, or if the send was retried after a lost response.
-            self._twice += self._acked[number] and not self._maybe_duplicated[number]
-            new += not self._received[number]
+            if self._acked[number] and not self._maybe_duplicated[number]:
+                self._twice += 1
+            if not self._received[number]:
+                new += 1
             self._received[number] = 1
         return new
 
@@ -343,7 +346,9 @@ class _Run:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.completed = self.requests = self.retries = 0
+        self.completed = 0
+        self.requests = 0
+        self.retries = 0
         self.progress_s = time.perf_counter()
         self.samples = _Samples()
 

@@ -142,6 +142,7 @@ class Figure(msgspec.Struct, frozen=True):
     """Results of one workload through one API. A receive and its delete are two requests."""
 
     face: str
+    """The API's name. The field keeps this name in the JSON output."""
     workload: str
     messages: int
     requests: int
@@ -188,12 +189,12 @@ async def compare(
     measured = {(name, workload): _Measured() for workload in WORKLOADS for name in apis}
     for number in range(rounds):
         for batch in (1, BATCH):
-            for name, (face, messages) in apis.items():
+            for name, (api, messages) in apis.items():
                 progress(f"round {number + 1} of {rounds}: {name}, {batch} at a time")
-                run = _Run(face, messages, batch, connections, body_bytes)
-                send, take = (WORKLOADS[0], WORKLOADS[1]) if batch == 1 else (WORKLOADS[2], WORKLOADS[3])
+                run = _Run(api, messages, batch, connections, body_bytes)
+                send, consume = WORKLOADS[:2] if batch == 1 else WORKLOADS[2:]
                 await run.work(run.sends, measured[name, send])
-                await run.work(run.consumes, measured[name, take])
+                await run.work(run.consumes, measured[name, consume])
                 run.check()
                 run.close()
     return [found.figure(*key) for key, found in measured.items()]
@@ -202,8 +203,8 @@ async def compare(
 class _Run:
     """One round: all messages are sent and received once, through one API."""
 
-    def __init__(self, face: Api, messages: int, batch: int, connections: int, body_bytes: int) -> None:
-        self._face = face
+    def __init__(self, api: Api, messages: int, batch: int, connections: int, body_bytes: int) -> None:
+        self._api = api
         self._messages = messages
         self._batch = batch
         self._connections = connections
@@ -228,25 +229,25 @@ class _Run:
         """Send until no messages are left."""
         for first in self._numbers:
             bodies = [self._body(number) for number in range(first, min(first + self._batch, self._messages))]
-            await self._request(connection, self._face.send(bodies))
+            await self._request(connection, self._api.send(bodies))
 
     async def consumes(self, connection: int) -> None:
         """Receive and delete until all messages have arrived, or none has for `SILENCE_MAX_S`."""
         self._progress_s = time.perf_counter()
         while len(self._received) < self._messages and time.perf_counter() < self._progress_s + SILENCE_MAX_S:
-            response = await self._request(connection, self._face.receive(self._batch))
-            got = self._face.received(response.content)
+            response = await self._request(connection, self._api.receive(self._batch))
+            got = self._api.received(response.content)
             self._received.update(body for body, _ in got)
             if got:
                 self._progress_s = time.perf_counter()
-                await self._request(connection, self._face.delete([receipt for _, receipt in got]))
+                await self._request(connection, self._api.delete([receipt for _, receipt in got]))
 
     def check(self) -> None:
         """Check that every message arrived once. Raises `BenchError`."""
         lost = self._messages - len(self._received)
-        twice = sum(count != 1 for count in self._received.values()) if self._face.exact else 0
+        twice = sum(count != 1 for count in self._received.values()) if self._api.exact else 0
         if lost or twice:
-            raise BenchError(f"{self._face.name}: of {self._messages} messages {lost} were lost and {twice} came twice")
+            raise BenchError(f"{self._api.name}: of {self._messages} messages {lost} were lost and {twice} came twice")
 
     def close(self) -> None:
         """Close the connections."""
@@ -260,15 +261,15 @@ class _Run:
     async def _request(self, number: int, request: Request) -> Response:
         connection = self._open[number]
         if connection is None or not connection.is_open:
-            url = self._face.urls[number % len(self._face.urls)]
+            url = self._api.urls[number % len(self._api.urls)]
             connection = self._open[number] = await Connection.open(url)
         began_s = time.perf_counter()
-        response = await connection.request("POST", request.path, request.content, self._face.kind, request.headers)
-        if response.status >= 500 and not self._face.exact:
+        response = await connection.request("POST", request.path, request.content, self._api.kind, request.headers)
+        if response.status >= 500 and not self._api.exact:
             return await self._request(number, request)
         self._measured.took_s.append(time.perf_counter() - began_s)
         self._measured.requests += 1
         if not 200 <= response.status < 300:
             text = response.content[:300].decode(errors="replace")
-            raise BenchError(f"{self._face.name}: HTTP {response.status}: {text}")
+            raise BenchError(f"{self._api.name}: HTTP {response.status}: {text}")
         return response

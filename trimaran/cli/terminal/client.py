@@ -42,7 +42,10 @@ REMEDIES = {
 }
 """Remedies that name a command, to replace those that name an HTTP request. `name` is the queue, topic or schedule."""
 LISTED_BY = {"queue-not-found": "queues", "topic-not-found": "topics", "push-target-not-found": "push"}
-"""The commands to suggest after a failed deletion, for which creating the resource is no remedy."""
+"""For each type of error, the command group whose `list` is suggested if a deletion does not find its resource.
+
+The usual advice in `REMEDIES`, to create the resource, makes no sense for a deletion.
+"""
 
 
 class Refused(CommandError):
@@ -52,11 +55,12 @@ class Refused(CommandError):
         self, status: int, problem: dict[str, Any], path: str = "", method: str = "", content: Any = None
     ) -> None:
         slug = str(problem.get("type", "")).rpartition(":")[2]
+        # In a request with several steps, such as a transaction, the node names the queue and the field that has it.
         is_step = slug == "queue-not-found" and {"queue", "field"} <= problem.keys()
         queue = problem["queue"] if is_step else queue_outside_path(slug, path, content)
         self._missing = locate(slug, path, queue)
         self.get: Callable[[str], dict[str, Any]] | None = None
-        """Requests a path from the same cluster, to find a similar name."""
+        """A function that GETs a path from the cluster that refused. `describe` uses it to look for a similar name."""
         if slug in REMEDIES:
             name = printable(queue or unquote("".join(path.partition("?")[0].split("/")[3:4])))
             problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
@@ -76,7 +80,10 @@ class Refused(CommandError):
         """Whether the request may have taken effect."""
 
     def describe(self) -> str:
-        """Suggest a similar name instead of the remedy, if one exists. That takes further requests."""
+        """Return the error's text. If a name was not found, list the existing names and suggest a similar one.
+
+        The suggestion replaces the remedy, which would tell the user to create the mistyped name.
+        """
         if self.get is not None and self._missing is not None:
             with suppress(CommandError):
                 if similar := similar_name(self.get, *self._missing):
@@ -99,7 +106,10 @@ class Client:
     """A client for one or more nodes. It tries the node that responded last first."""
 
     def __init__(self, urls: str, *, retry_timeout_s: float = 0, key: str | None = None) -> None:
-        """`urls`: one or more, comma-separated. `key` replaces the user's credentials. Raises `UsageError`."""
+        """Create a client for the comma-separated `urls`. Raises `UsageError`.
+
+        It uses the access key `key` if that is given, and otherwise the user's credentials.
+        """
         # Imported here, because --help does not need them.
         from trimaran.client.nodes import Nodes
         from trimaran.client.transport.attempts import JSON
@@ -137,12 +147,16 @@ class Client:
             ).document
 
     def post_single(self, path: str, content: Any, *, returns: type[_R]) -> _R:
-        """Like `request`, but faster for a command's only request, which must not be a long poll."""
+        """Send a POST request without importing aiohttp if possible, which makes a short command faster.
+
+        Use it only for a command's single request, and not for a long poll. Raises `Refused` and `Unavailable`.
+        """
         from trimaran.cli.terminal.quick_connection import QuickConnection
 
         with self._command_errors(path, "POST", content), closing(QuickConnection(self._nodes.settings)) as connection:
             request = self._nodes.prepare("POST", path, content, response_timeout_s=RESPONSE_TIMEOUT_S)
-            if "/." not in self.urls[0] + path and connection.open(self.urls[0]):  # only aiohttp resolves dot segments
+            # A URL with a segment such as `/..` must be normalized, which only the aiohttp transport does.
+            if "/." not in self.urls[0] + path and connection.open(self.urls[0]):
                 return cast(_R, self._nodes.perform_blocking(request, connection))
             return cast(_R, in_background(self._nodes.perform(request)).document)
 
@@ -157,7 +171,7 @@ class Client:
         return found
 
     def export_temporary_key(self) -> None:
-        """Make the temporary key of the last request this process's key, for a load generator, which gets none."""
+        """Put the current temporary key, if any, into TRIMARAN_KEY. Load generators cannot exchange a token for one."""
         if self._nodes.temporary_keys is not None and (key := self._nodes.temporary_keys.fresh) is not None:
             os.environ[KEY_VARIABLE] = f"{key.id}:{key.secret}"
             del os.environ[TOKEN_FILE_VARIABLE]
@@ -168,6 +182,7 @@ class Client:
 
     @contextmanager
     def _command_errors(self, path: str, method: str, content: Any) -> Iterator[None]:
+        """Convert the Python client's errors for this request to `Refused`, `Unavailable` or `UsageError`."""
         try:
             yield
         except errors.APIError as error:

@@ -43,7 +43,9 @@ class FileSender:
         self._progress = _Progress()
         self._in_flight = list[Line]()
         self._may_split = False
-        """Whether a batch that does not fit is halved. Otherwise a queue smaller than a batch would take nothing."""
+        """Whether to halve a batch that the queue refuses as full. A queue whose limit is below the size of a batch
+        would otherwise accept no line at all.
+        """
 
     def run(self) -> None:
         """Check the file, and send it. Raises `CommandError`, whose message says how to continue."""
@@ -135,8 +137,12 @@ class FileSender:
 
     def _summary(self) -> str:
         stored, duplicates, _ = self._progress
-        skipped = f", and skipped {duplicates:,} duplicate{'s' * (duplicates != 1)}" if duplicates else ""
-        return f"sent {stored:,} message{'s' * (stored != 1)} to {printable(self._queue)}{skipped}"
+        messages = "message" if stored == 1 else "messages"
+        summary = f"sent {stored:,} {messages} to {printable(self._queue)}"
+        if duplicates:
+            noun = "duplicate" if duplicates == 1 else "duplicates"
+            summary += f", and skipped {duplicates:,} {noun}"
+        return summary
 
     def _report(self, *, is_unknown: bool = False) -> str:
         """Say which lines were stored, and how to send the others."""

@@ -39,7 +39,7 @@ def describe_sent(message: SentMessageOut, queue: str) -> str:
 
 
 def describe_call(message: ListedOut | HeldMessageOut | FoundMessageOut) -> str:
-    """Return a message's task with its arguments, or an empty string if it calls none."""
+    """Format a task's message as `task(arguments)`. For any other message, return an empty string."""
     return printable(f"{message['task']}({message['task_arguments']})") if "task" in message else ""
 
 

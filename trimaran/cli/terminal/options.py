@@ -20,8 +20,10 @@ def _read_duration(_: type, tokens: Sequence[Token]) -> int:
 
 
 def _show_duration(default_ms: int | None) -> str | None:
-    return None if default_ms is None else format_duration(default_ms) if default_ms else "0"
+    if default_ms is None:
+        return None
+    return format_duration(default_ms) if default_ms else "0"
 
 
 Duration = Annotated[int, Parameter(converter=_read_duration, metavar="DURATION", show_default=_show_duration)]
-"""Milliseconds, given as 250ms, 30s, 5m, 1h30m or 7d. A number alone means seconds."""
+"""An option that the user writes as 250ms, 30s, 1h30m, 7d or a number of seconds. The command gets milliseconds."""

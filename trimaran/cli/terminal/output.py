@@ -18,8 +18,9 @@ from trimaran.cluster.runtime.journal import is_journal, with_priority
 from trimaran.storage.limits import FILTER_NESTING_MAX
 
 UNFOLDED_NAME_MAX = 32
+"""Names of up to this length in a table's first column are never wrapped onto a second line."""
 FOLDED_COLUMN_WIDTH = 9
-"""A longer name is not folded either if it leaves this width, with padding, to each other column."""
+"""The minimum width of each other column, with padding. A longer name is wrapped only if it would leave them less."""
 CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
 TSV = ContextVar("TSV", default=False)
@@ -101,9 +102,12 @@ def print_table(
 ) -> None:
     """Print a table, or the text `empty` if it has no rows. The columns in `numbers` are right-aligned."""
     cells = [[_cell(value) for value in row] for row in rows]
-    if TSV.get() or (empty and not cells):
-        for line in map("\t".join, cells) if TSV.get() else [empty]:
-            print_line(line)
+    if TSV.get():
+        for row in cells:
+            print_line("\t".join(row))
+        return
+    if empty and not cells:
+        print_line(empty)
         return
     from rich import box
     from rich.console import Console
@@ -121,7 +125,7 @@ def print_table(
         justify: Literal["right", "left"] = "right" if column in numbers else "left"
         table.add_column(column, justify=justify, overflow="fold", no_wrap=position == 0 and has_short_names)
     for row in cells:
-        # Markup is switched off below, so users' text cannot be interpreted as formatting.
+        # Markup is switched off above, so users' text cannot be interpreted as formatting.
         table.add_row(*row)
     console.print(table)
 
@@ -133,15 +137,16 @@ def print_fields(response: Mapping[str, object]) -> None:
         for name, value in response.items()
         for inner, item in (value.items() if isinstance(value, dict) else (("", value),))
     ]
-    print_table(("field", "value"), starmap(_with_units, rows) if sys.stdout.isatty() and not TSV.get() else rows)
+    is_for_people = sys.stdout.isatty() and not TSV.get()
+    print_table(("field", "value"), starmap(_with_units, rows) if is_for_people else rows)
 
 
 def _with_units(name: str, value: object) -> tuple[str, object]:
-    """Return a field with its durations as they are written in a definitions file."""
+    """Rewrite a duration field for people to read: `lease_ms` with 30000 becomes `lease` with 30s."""
     if isinstance(value, dict):
         return name, json.dumps(dict(starmap(_with_units, value.items())), ensure_ascii=False)
     if name.endswith("_ms") and isinstance(value, int):
-        return name.removesuffix("_ms"), value and format_duration(value)
+        return name.removesuffix("_ms"), format_duration(value) if value else 0
     return name, value
 
 

@@ -17,20 +17,20 @@ SkipWait = Annotated[bool, Parameter(name="--yes", help="Do not wait five second
 
 
 def is_interactive() -> bool:
-    """Whether the input and both outputs are a terminal."""
+    """Whether standard input, standard output and standard error are all terminals."""
     return all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr))
 
 
 def can_cancel(*, yes: bool) -> bool:
-    """Whether `wait_for_cancel` would wait."""
+    """Whether the user gets time to press Ctrl-C: standard error is a terminal, and --yes was not given."""
     return not yes and bool(sys.stderr) and sys.stderr.isatty()
 
 
 def wait_for_cancel(consequence: str, *, yes: bool) -> None:
-    """In a terminal, print the consequence and leave time for Ctrl-C, unless `yes` is set.
+    """In a terminal, print the consequence and wait a few seconds for Ctrl-C, unless `yes` is set.
 
-    This is for commands that existing scripts run without an answer. A script can have a terminal too, so `confirm`
-    would stop it.
+    Use this instead of `confirm` in a command that earlier releases ran without a question. Existing scripts give such
+    a command no answer, and a script may run in a terminal too. A question would block that script forever.
     """
     if can_cancel(yes=yes):
         print_stderr(f"{consequence} Continuing in {CANCEL_WAIT_S} seconds. Ctrl-C cancels, and --yes skips the wait.")
@@ -38,7 +38,10 @@ def wait_for_cancel(consequence: str, *, yes: bool) -> None:
 
 
 def confirm(consequence: str, *, yes: bool) -> None:
-    """Ask whether to continue, unless `yes` is set. Raises `UsageError` without a terminal, and else `CommandError`."""
+    """Ask whether to continue, unless `yes` is set.
+
+    Raises `UsageError` if there is no terminal to ask in, and `CommandError` if the user declines.
+    """
     if yes:
         return
     if not sys.stdin.isatty():

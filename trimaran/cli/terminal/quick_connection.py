@@ -13,11 +13,17 @@ from trimaran.client.transport.attempts import RetryableError, TransportUnusable
 from trimaran.client.transport.direct import DirectConnection, read_response
 
 OPEN_S = 0.25
-"""Time for the name lookup and the handshakes. After it, aiohttp takes over, which tries addresses in parallel."""
+"""Timeout for the name lookup and the TCP and TLS handshakes. If they take longer, the request goes through aiohttp,
+which tries a host's addresses in parallel.
+"""
 
 
 class QuickConnection(DirectConnection):
-    """A direct connection that leaves all failures to connect to aiohttp, and also reads HTTP/1.0 and chunks."""
+    """A blocking connection for one request.
+
+    If it cannot connect, the caller falls back to aiohttp, which reports the error. Unlike its base class, it can also
+    read HTTP/1.0 and chunked responses, as a proxy may send them.
+    """
 
     makes_retries = False
 
@@ -31,21 +37,23 @@ class QuickConnection(DirectConnection):
 
         if url in self.unsupported or self._settings.temporary_key or not self.acquire():
             return False
-        thread = threading.Thread(target=connect, daemon=True)  # a name lookup has no timeout
+        # Connect in a thread, because a name lookup has no timeout of its own.
+        thread = threading.Thread(target=connect, daemon=True)
         thread.start()
         thread.join(OPEN_S)
         return not thread.is_alive() and self._socket is not None
 
     def _is_usable(self, connection: socket.socket, url: str) -> bool:
-        return True  # it has just been opened
+        return True  # the connection has just been opened, so it cannot be stale
 
     def _read(self, connection: socket.socket) -> tuple[int, dict[str, str], bytes]:
+        """Read a response. Try the fast parser on the first bytes that arrive, and fall back to `http.client`."""
         with connection.makefile("rb") as reader:
             if not (received := reader.peek()):
                 raise EOFError
             with suppress(TransportUnusableError, EOFError):
                 return read_response(BytesIO(received).read)
-            from http.client import HTTPException, HTTPResponse  # slow to import
+            from http.client import HTTPException, HTTPResponse  # imported only here, because it is slow
 
             source: Any = SimpleNamespace(makefile=lambda _: reader)
             try:

@@ -1,4 +1,8 @@
-"""The check of `trimaran ready`. It runs every few seconds, so it imports neither the usual client nor the parser."""
+"""The readiness check of `trimaran ready`.
+
+A container's health check runs that command every few seconds. To start quickly, this module imports neither the Python
+client nor the argument parser.
+"""
 
 from __future__ import annotations
 
@@ -15,19 +19,27 @@ PATH = "/readyz?verbose=1"
 TIMEOUT_S = 2.0
 NOT_APPLIED = "definitions-not-applied"
 
-_checked: dict[str, str | None] = {}
-"""The result of `report_if_ready`, which the full command uses instead of repeating the request."""
+_first_result: dict[str, str | None] = {}
+"""The result of the request that `report_if_ready` made, by URL. If the regular `ready` command runs afterwards, it
+uses this result instead of repeating the request.
+"""
 
 
 def report_if_ready(options: list[str]) -> bool:
-    """Handle the usual health check: plain HTTP, and a first node that is ready. Otherwise return False."""
+    """Run `trimaran ready` without the argument parser, and return whether that has printed that a node is ready.
+
+    This covers only the common case: there is no option except --url, all URLs are plain HTTP, and the first node is
+    ready. After False, the caller must run the regular command.
+    """
     if options and options[:-1] != ["--url"]:
         return False
     urls = (options[-1] if options else os.environ.get("TRIMARAN_URL", DEFAULT_URL)).split(",")
     if all(re.fullmatch(r"http://[\w.:-]+", url, re.ASCII) for url in urls):
-        _checked[urls[0]] = reason = why_not_ready(urls[0])
+        reason = why_not_ready(urls[0])
+        _first_result[urls[0]] = reason
         if reason is None:
-            with suppress(OSError):  # the full command reports it
+            # If the write fails, return False: the regular command reports the error.
+            with suppress(OSError):
                 sys.stdout.write(f"{urls[0]} is ready\n")
                 sys.stdout.flush()
                 return True
@@ -36,10 +48,10 @@ def report_if_ready(options: list[str]) -> bool:
 
 def why_not_ready(url: str) -> str | None:
     """Return the reason why a node is not ready, or None if it is."""
-    if url in _checked:
-        return _checked.pop(url)
+    if url in _first_result:
+        return _first_result.pop(url)
     try:
-        status, body = _ask_directly(url) or _ask(url)
+        status, body = _get_with_socket(url) or _get_with_urllib(url)
         if status >= 300:
             with suppress(ValueError, LookupError, TypeError):
                 return "; ".join(json.loads(body)["troubles"])
@@ -55,8 +67,12 @@ def why_not_ready(url: str) -> str | None:
     return "a definitions file was not applied; the node's log has the cause" if NOT_APPLIED in codes else None
 
 
-def _ask_directly(url: str) -> tuple[int, bytes] | None:
-    """Ask a node on this machine without urllib, whose import would double the time. None leaves it to `_ask`."""
+def _get_with_socket(url: str) -> tuple[int, bytes] | None:
+    """Request the readiness of a node on this machine through a plain socket, and return the status and the body.
+
+    Importing urllib would double the command's time. Returns None for any other URL and for an unexpected response, and
+    the caller then uses urllib.
+    """
     if not (local := re.fullmatch(r"http://((127\.0\.0\.1|localhost):([0-9]{1,5}))", url)):
         return None
     with socket.create_connection((local[2], int(local[3])), TIMEOUT_S) as peer, peer.makefile("rb") as reader:
@@ -65,7 +81,7 @@ def _ask_directly(url: str) -> tuple[int, bytes] | None:
     return (int(response[1]), response[2]) if response else None
 
 
-def _ask(url: str) -> tuple[int, bytes]:
+def _get_with_urllib(url: str) -> tuple[int, bytes]:
     from http.client import HTTPException
     from urllib.error import HTTPError
     from urllib.request import HTTPSHandler, ProxyHandler, build_opener

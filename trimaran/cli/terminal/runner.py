@@ -58,6 +58,8 @@ def runner(command: Callable[..., Result | Exit]) -> Callable[..., Exit]:
       arguments takes this, so that a mistake in them is reported before an unusable URL, access key or CA file.
     - `json: bool` says whether `--json` was given. A command that prints while it runs needs this. Such a command
       returns its exit code instead of a `Result`.
+
+    A command without `--json`, such as `trimaran top`, does not use the runner.
     """
     parameters = inspect.signature(command).parameters
 

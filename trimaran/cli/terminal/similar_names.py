@@ -1,4 +1,4 @@
-"""Suggests an existing name for one that a node did not find."""
+"""Finds the name for a "Did you mean" hint, after a node has reported that a queue or another resource is missing."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from urllib.parse import parse_qs, quote, unquote
 
 PAGES_MAX = 10
 SIMILARITY_MIN = 0.75
-"""The lowest `difflib` ratio of a suggestion. Two swapped letters in a name of four just reach it."""
-_NAMED_BY = {
+"""The lowest `difflib` similarity at which a name is suggested. `jbos` and `jobs` have exactly this similarity."""
+_NAME_FIELDS = {
     "queue-not-found": {"queues": "queue"},
     "topic-not-found": {"topics": "topic"},
     "subscription-not-found": {"subscriptions": "subscription"},
@@ -18,11 +18,14 @@ _NAMED_BY = {
     "quota-not-found": {"quotas": "pattern"},
     "party-not-found": {"producers": "id", "consumers": "id"},
 }
-"""For each type of error, the collections in which a name can be missing, and the field that names their entries."""
+"""For each not-found error: the API's collections that may lack the name, each with the name field of its entries."""
 
 
 def queue_outside_path(slug: str, path: str, content: object) -> str:
-    """Return the missing queue if the request names it in its body or its query, and otherwise an empty string."""
+    """Return the name of the queue that was not found, if the request has it in its body or its query string.
+
+    Return an empty string if the name is in the request's path, or if the error is not about a queue.
+    """
     fields = content if isinstance(content, dict) else {}
     if slug == "redrive-to-not-found":
         return str(fields.get("to", ""))
@@ -32,27 +35,33 @@ def queue_outside_path(slug: str, path: str, content: object) -> str:
 
 
 def locate(slug: str, path: str, queue: str) -> tuple[str, str, str] | None:
-    """Return the path of the collection that lacks a name, the field of its names, and the missing name.
+    """Work out from a not-found error where to look for a similar name. Return None for any other error.
 
-    `queue` is the missing queue, if it is not a part of the request's `path`.
+    The result is the collection's path, the name field of its entries, and the missing name: for example
+    `("/v1/queues", "queue", "jbos")`. `queue` names the missing queue if `path` does not.
     """
     parts = path.partition("?")[0].split("/")
     if queue:
         return "/v1/queues", "queue", queue
-    for collection, field in _NAMED_BY.get(slug, {}).items():
-        for position in range(2, len(parts) - 1, 2):  # collections and names alternate
+    for collection, field in _NAME_FIELDS.get(slug, {}).items():
+        # After /v1, a path alternates between collections and names: /v1/topics/NAME/subscriptions/NAME.
+        for position in range(2, len(parts) - 1, 2):
             if parts[position] == collection:
                 return "/".join(parts[: position + 1]), field, unquote(parts[position + 1])
     return None
 
 
 def similar_name(get: Callable[[str], dict[str, Any]], path: str, field: str, name: str) -> str | None:
-    """Return the most similar name on the first pages of a collection. `get` requests a path."""
+    """Return the name that is most similar to `name` in the collection at `path`, or None if none is similar enough.
+
+    `get` sends a GET request for a path. At most `PAGES_MAX` pages are read.
+    """
     names: dict[str, str] = {}
     after = ""
     for _ in range(PAGES_MAX):
         page = get(f"{path}?after={quote(after, safe='')}")[path.rpartition("/")[2]]
-        if not page or page[-1][field] == after:  # a collection without pages is returned again
+        # A route without paging ignores `after`, and returns the same list again.
+        if not page or page[-1][field] == after:
             break
         names |= {each[field].lower(): each[field] for each in page if each[field] != name}
         after = page[-1][field]

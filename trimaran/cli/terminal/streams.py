@@ -1,4 +1,7 @@
-"""Keeps a closed pipe or a full disk from stopping a command halfway: only its output is lost."""
+"""Lets a command finish its work when its output cannot be written, as with a closed pipe or a full disk.
+
+A write error would otherwise stop a command such as `apply` after only some of its changes.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from trimaran.cli.terminal.output import Exit, print_stderr
 
 _STDOUT = 1
 _failures: dict[int, OSError] = {}
-"""The first error of each standard stream, by file descriptor."""
+"""The first write error of standard output and of standard error, by file descriptor."""
 
 
 class _GuardedStream:
@@ -25,10 +28,10 @@ class _GuardedStream:
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._stream, name)
         if name in ("write", "writelines", "flush"):
-            return partial(self._attempt, found)
+            return partial(self._call_and_record_error, found)
         return _GuardedStream(found) if name == "buffer" else found
 
-    def _attempt(self, method: Callable[..., object], *data: object) -> None:
+    def _call_and_record_error(self, method: Callable[..., object], *data: object) -> None:
         try:
             method(*data)
         except OSError as error:
@@ -36,16 +39,26 @@ class _GuardedStream:
 
 
 def run_guarded(command: Callable[[], int]) -> int:
-    """Run a command, and return its exit code. Lost output is a failure, unless its reader has left, as `head` does."""
-    sys.stdout, sys.stderr = (each and _GuardedStream(each) for each in (sys.stdout, sys.stderr))
+    """Run a command with write errors recorded instead of raised, and return its exit code.
+
+    If standard output could not be written, the command fails at the end. A closed pipe is no failure, because a reader
+    such as `head` closes it on purpose.
+    """
+    # A stream is None if the process was started with that descriptor closed.
+    sys.stdout = sys.stdout and _GuardedStream(sys.stdout)
+    sys.stderr = sys.stderr and _GuardedStream(sys.stderr)
     try:
         code = command()
-        if not flush_output() and not isinstance(error := _failures[_STDOUT], BrokenPipeError):
+        flush_output()
+        error = _failures.get(_STDOUT)
+        if error is not None and not isinstance(error, BrokenPipeError):
             print_stderr(f"trimaran: the output cannot be written: {error.strerror}. Any changes were still made")
             return code or Exit.FAILED
         return code
     finally:
-        for descriptor in _failures:  # or Python would fail to flush its buffer at exit, and change the exit code
+        # Python flushes both streams at exit, and changes the exit code if that fails. Redirect each failed stream to
+        # the null device, so that the flush succeeds.
+        for descriptor in _failures:
             os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
 
 
@@ -56,7 +69,7 @@ def flush_output() -> bool:
 
 
 def has_reader() -> bool:
-    """Whether further output can be written. A command that produces it in a loop stops otherwise."""
+    """Whether standard output can still be written. A command that prints in a loop must stop once this is False."""
     if sys.platform != "linux":
         return flush_output()
     poll = select.poll()

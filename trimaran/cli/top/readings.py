@@ -59,7 +59,10 @@ class Readings:
         self.rows: list[Row] = []
         self._counters: dict[tuple[str, str], deque[_Counters]] = {}
         """Keyed by name and creation time, because a recreated queue counts from 0."""
-        self._responded_s = self._rows_s = self._due_s = monotonic()
+        now_s = monotonic()
+        self._responded_s = now_s
+        self._rows_s = now_s
+        self._due_s = now_s
 
     @property
     def silence_s(self) -> float:

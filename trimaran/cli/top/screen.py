@@ -39,7 +39,10 @@ class View(NamedTuple):
 
 
 def draw(readings: Readings, view: View, width: int, height: int | None, stale_reason: str = "") -> list[Text]:
-    """Lay out the screen's lines, without truncation if `height` is None. `stale_reason` marks outdated data."""
+    """Return the lines of the screen. If `height` is None, no line and no queue name is cut off.
+
+    A `stale_reason` says why the data is out of date, and is shown in a first, highlighted line.
+    """
     lines = [line(stale_reason, "bold white on red")] if stale_reason else []
     lines.append(_nodes(readings.cluster))
     if data_shards := readings.cluster["shards"][1:]:
