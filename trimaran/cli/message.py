@@ -30,11 +30,12 @@ from trimaran.cli.message_filters import (
     read_filters,
 )
 from trimaran.cli.redrive import require_task_filter
-from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.messages import describe_call, read_attribute, show_message
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
@@ -57,7 +58,9 @@ message = App(
 
 
 @message.command(name="list")
+@runner
 def list_(
+    connect: Connect,
     queue: Queue,
     /,
     *,
@@ -69,10 +72,9 @@ def list_(
         int,
         Parameter(name=["--max", "-n"], validator=validators.Number(gte=1), help="Maximum number of messages."),
     ] = 20,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
-    """List messages, ordered by id. With --state, leased and delayed ones are ordered by their due time.
+    json: bool,
+) -> Exit:
+    """List messages, ordered by id. With --state, leased and delayed messages are ordered by their due time.
 
     ```
     trimaran message list orders
@@ -80,15 +82,15 @@ def list_(
     trimaran message list orders --key order-7 --json | jq .message_id
     ```
 
-    With --json, one line for each message. There, --task selects only dead letters unless --state is given.
+    With --json, it prints one line for each message, and --task selects only dead letters unless --state is given.
     """
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if filters and (after or key is not None):
         raise UsageError("--task and --state cannot be combined with --key or --after")
-    client = Client(url)
+    client = connect()
     if task is not None or state in ("retrying", "scheduled"):
-        filters |= _scope(client, state, json=json)
-    listed = _browse(client, queue, filters) if filters else _by_id(client, queue, key, after, max_)
+        filters |= _task_filter_params(client, state, json=json)
+    listed = _list_matching(client, queue, filters) if filters else _list_by_id(client, queue, key, after, max_)
     found = 0
     for each in islice(listed, max_):
         if json:
@@ -103,10 +105,15 @@ def list_(
     elif found >= max_ and not json:
         more = "raise" if filters else f"trimaran message list {printable(queue)} --after {each['message_id']}, or"
         print_line(f"There may be more: {more} --max")
+    return Exit.DONE
 
 
-def _scope(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
-    """Return the parameter that extends a filter by task to all states, if that is wanted and possible."""
+def _task_filter_params(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
+    """Return the query parameter that makes a listing by task include all messages, and not only dead letters.
+
+    Return no parameter if the cluster is too old for that, or if --json is given without --state. Raises `CommandError`
+    if the cluster is too old for `state`, or cannot select by task at all.
+    """
     if not has_task_lists(client):
         if state in ("retrying", "scheduled"):
             raise CommandError(f"--state {state} {NEEDS_UPGRADE}")
@@ -114,13 +121,14 @@ def _scope(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
         print_stderr(f"Only dead letters are listed. Selecting other messages by task {NEEDS_UPGRADE}")
         return {}
     if json and state is None:
-        # Scripts for earlier releases expect only dead letters, and may delete what they get.
+        # In earlier releases, --task listed only dead letters. A script written for them may delete every message that
+        # it gets, so it must not get live ones.
         print_stderr("With --json, --task lists only dead letters. For the other messages too, add --state all")
         return {}
     return {"dead_only": "false"}
 
 
-def _by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
+def _list_by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
     params = {"limit": min(count, BATCH_MESSAGES_MAX), **({} if key is None else {"key": key})}
     path = f"{path_of('queue', queue, 'messages')}?{urlencode(params)}"
     while page := client.request("GET", f"{path}&after={after}", returns=PageOut)["messages"]:
@@ -128,35 +136,42 @@ def _by_id(client: Client, queue: str, key: str | None, after: int, count: int) 
         after = page[-1]["message_id"]
 
 
-def _browse(client: Client, queue: str, filters: dict[str, str]) -> Iterator[ListedOut]:
-    """Let the cluster select messages, and fetch each in full, unless it has left or changed its state meanwhile."""
+def _list_matching(client: Client, queue: str, filters: dict[str, str]) -> Iterator[ListedOut]:
+    """Yield the messages that match `filters`.
+
+    The route `browse` returns only summaries, so each message is then fetched in full. A message is skipped if it has
+    left the queue or changed its state between the two requests.
+    """
     path = f"{path_of('queue', queue, 'browse')}?order=oldest&{urlencode(filters)}"
     cursor: str | None = "0-0"
     while cursor:
         page = client.request("GET", f"{path}&cursor={cursor}", returns=BrowseOut)
         cursor = page["cursor"]
         for summary in page["messages"]:
-            each = next(_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
+            each = next(_list_by_id(client, queue, None, summary["message_id"] - 1, 1), None)
             if each and (each["message_id"], each["state"]) == (summary["message_id"], summary["state"]):
                 yield each
 
 
-@message.command(name="get", show=False)  # its former name
+@message.command(name="get", show=False)  # the command's former name
 @message.command
-def show(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Show one message, in any state.
 
     ```
     trimaran message show orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id), returns=ListedOut)
-    print_json(response) if json else _show(response)
+    response = client.request("GET", _path(queue, message_id), returns=ListedOut)
+    return Result(response, lambda: _show(response))
 
 
-@message.command(name="change", show=False)  # its former name
+@message.command(name="change", show=False)  # the command's former name
 @message.command(name="set")
+@runner
 def set_(
+    connect: Connect,
     queue: Queue,
     message_id: Id,
     /,
@@ -170,9 +185,7 @@ def set_(
     attribute: Annotated[
         tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE; repeatable. Replaces all its attributes.")
     ] = (),
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> None:
+) -> Result:
     """Change a message that is not leased. Options that you omit are kept.
 
     ```
@@ -186,14 +199,16 @@ def set_(
         params["attributes"] = dict(read_attribute(text) for text in attribute)
     if not params:
         raise UsageError("nothing to change: give --delay, --at, --ttl, --priority or --attribute")
-    Client(url).request("PATCH", _path(queue, message_id), params)
+    connect().request("PATCH", _path(queue, message_id), params)
     done = {"queue": queue, "message_id": message_id, "changed": True}
-    print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is changed")
+    return Result(done, f"message {message_id} of {printable(queue)} is changed")
 
 
-@message.command(name="cancel", show=False)  # its former name
+@message.command(name="cancel", show=False)  # the command's former name
 @message.command
+@runner
 def delete(
+    connect: Connect,
     queue: Queue,
     message_id: OptionalId = None,
     /,
@@ -202,9 +217,7 @@ def delete(
     task: Task = None,
     dry_run: DryRun = False,
     yes: Yes = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Delete one message, or all that match, in any state. The receipt of a leased message becomes stale.
 
     ```
@@ -214,15 +227,16 @@ def delete(
     """
     filters = read_filters(message_id, state, task, dry_run=dry_run)
     if message_id is None:
-        return change_matching(Client(url), queue, "delete", filters, dry_run=dry_run, yes=yes, json=json)
-    Client(url).request("DELETE", _path(queue, message_id))
+        return change_matching(connect(), queue, "delete", filters, dry_run=dry_run, yes=yes)
+    connect().request("DELETE", _path(queue, message_id))
     done = {"queue": queue, "message_id": message_id, "cancelled": True}
-    print_json(done) if json else print_line(f"message {message_id} of {printable(queue)} is cancelled")
-    return Exit.DONE
+    return Result(done, f"message {message_id} of {printable(queue)} is cancelled")
 
 
 @message.command
+@runner
 def retry(
+    connect: Connect,
     queue: Queue,
     message_id: OptionalId = None,
     /,
@@ -231,13 +245,12 @@ def retry(
     task: Task = None,
     dry_run: DryRun = False,
     yes: Yes = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Retry one message now, or all that match.
 
     A message that waits for a retry is delivered now. A dead letter returns to its source queue, with its attempts
-    reset: name the queue that holds it now. Scheduled messages keep their time, unless --state is scheduled or delayed.
+    reset. For a dead letter, QUEUE is the queue that holds it now. Scheduled messages keep their delivery time, unless
+    --state is scheduled or delayed.
 
     ```
     trimaran message retry orders-dead 7
@@ -245,18 +258,16 @@ def retry(
     ```
     """
     filters = read_filters(message_id, state, task, dry_run=dry_run)
-    client = Client(url)
+    client = connect()
     if message_id is None:
-        return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes, json=json)
+        return change_matching(client, queue, "retry", filters, dry_run=dry_run, yes=yes)
     response = _retry(client, queue, message_id)
     where = f"message {response['message_id']} of {printable(response['queue'])}"
-    print_json(response) if json else print_line(
-        f"retried message {message_id} of {printable(queue)}: it is now {where}"
-    )
-    return Exit.DONE
+    return Result(response, f"retried message {message_id} of {printable(queue)}: it is now {where}")
 
 
 def _retry(client: Client, queue: str, message_id: int) -> RetriedOut:
+    """Return a dead letter to its source queue, or end the backoff of a message that waits for a retry."""
     try:
         return client.request("POST", _path(queue, message_id, "retry"), returns=RetriedOut)
     except Refused as refused:
@@ -269,33 +280,33 @@ def _retry(client: Client, queue: str, message_id: int) -> RetriedOut:
 
 
 @message.command
-def release(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def release(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Take a leased message from its consumer, and deliver it again. The consumer may still be working on it.
 
     ```
     trimaran message release orders 7
     ```
     """
-    client = Client(url)
     found = client.request("GET", _path(queue, message_id), returns=ListedOut)
     lease = {"last_delivered": found.get("last_delivered", found["timestamp"])}
     client.request("POST", _path(queue, message_id, "release"), lease)
-    print_json({"queue": queue, "message_id": message_id, "released": True}) if json else print_line(
-        f"message {message_id} of {printable(queue)} is released. Restart its former holder, which may receive it again"
-    )
+    done = {"queue": queue, "message_id": message_id, "released": True}
+    advice = "Restart its former holder, which may receive it again"
+    return Result(done, f"message {message_id} of {printable(queue)} is released. {advice}")
 
 
 @message.command(name="await")
+@runner
 def await_(
+    connect: Connect,
     queue: Queue,
     message_id: Annotated[int | None, Parameter(help="The message's id.")] = None,
     /,
     *,
     key: Annotated[str | None, Parameter(help="Wait for the latest message with this key.")] = None,
     wait: Annotated[Duration, Parameter(alias="-w", help="The longest time to wait: 20s, 5m.")] = 0,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Wait until a message is acked, dead-lettered or removed, and show the result.
 
     ```
@@ -307,7 +318,7 @@ def await_(
     """
     if (message_id is None) == (key is None):
         raise UsageError("give either the message's id or --key")
-    client = Client(url)
+    client = connect()
     left_ms = wait
     while True:
         params: dict[str, Any] = {"message_id": message_id} if message_id is not None else {"key": key}
@@ -315,34 +326,36 @@ def await_(
         path = f"{path_of('queue', queue, 'await')}?{urlencode(params | {'wait_ms': wait_ms})}"
         result = client.request("GET", path, returns=CompletionOut)
         message_id = result["message_id"]
-        left_ms = left_ms - wait_ms
+        left_ms -= wait_ms
         has_ended = result["state"] in ("gone", "dead")
         if has_ended or left_ms <= 0:
             break
-    if json:
-        print_json(result)
-        return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
+    return Result(result, lambda: _print_completion(result), code=Exit.DONE if has_ended else Exit.NOTHING_RECEIVED)
+
+
+def _print_completion(result: CompletionOut) -> None:
     final = result.get("fate") or FinalStateOut(event=result["state"])
     reason = result.get("reason") or final.get("reason", "")
     why = f": {printable(reason)}" if reason else ""
-    print_line(f"message {message_id} is {final['event']}{why}")
+    print_line(f"message {result['message_id']} is {final['event']}{why}")
     if "note" in result:
         print_line(f"  {printable(result['note'])}")
-    return Exit.DONE if has_ended else Exit.NOTHING_RECEIVED
 
 
 @message.command
-def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def history(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Show a message's history. The queue's history_ms decides how long it is kept.
 
     ```
     trimaran message history orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
-    if json:
-        print_json(response)
-        return
+    response = client.request("GET", _path(queue, message_id, "history"), returns=HistoryOut)
+    return Result(response, lambda: _print_history(response))
+
+
+def _print_history(response: HistoryOut) -> None:
     print_line(f"{response['timestamp']}  sent")
     if response["forgotten"]:
         print_line(f"{response['forgotten']} older events were discarded")
@@ -366,17 +379,19 @@ def history(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Js
 
 
 @message.command
-def why(queue: Queue, message_id: Id, /, *, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def why(client: Client, queue: Queue, message_id: Id, /) -> Result:
     """Explain why a message is not being delivered now.
 
     ```
     trimaran message why orders 7
     ```
     """
-    response = Client(url).request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
-    if json:
-        print_json(response)
-        return
+    response = client.request("GET", _path(queue, message_id, "why"), returns=ReasonsOut)
+    return Result(response, lambda: _print_reasons(message_id, response))
+
+
+def _print_reasons(message_id: int, response: ReasonsOut) -> None:
     print_line(f"message {message_id} is {response['state']}")
     for reason in current_reasons(response["reasons"]):
         until = f", until {reason['until']}" if "until" in reason else ""

@@ -1,4 +1,4 @@
-"""The filters of `trimaran message`, and the changes of all messages that match them."""
+"""The flags --task and --state of `trimaran message`, and the retry or deletion of all messages that match them."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from cyclopts import Parameter
 
 from trimaran.api.responses import MatchingOut, QueueOut, Status
 from trimaran.cli.terminal.client import Client, path_of
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import confirm
+from trimaran.cli.terminal.runner import Result
 from trimaran.storage.levels import LEVEL_MIN, TASK_LISTS_LEVEL
 
 State = Annotated[
@@ -25,25 +26,27 @@ _PARTICIPLES = {"retry": "retried", "delete": "deleted"}
 
 
 def has_task_lists(client: Client) -> bool:
-    """Whether all nodes can select messages in any state by task, and by their kind of delay."""
+    """Whether the cluster's level allows selecting any message by task, and the states `retrying` and `scheduled`."""
     return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN) >= TASK_LISTS_LEVEL
 
 
 def read_filters(message_id: int | None, state: str | None, task: str | None, *, dry_run: bool) -> dict[str, str]:
-    """Return the filters that are given instead of a message's id. Raises `UsageError`."""
+    """Check that the user gave either a message's id or filters, and return the filters. Raises `UsageError`."""
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if (message_id is None) != bool(filters):
         raise UsageError("give either a message's id, or select messages with --task or --state")
     if dry_run and not filters:
         raise UsageError("--dry-run needs --task or --state instead of a message's id")
-    if task == "":  # an unset variable in a script must not select all messages without a task
+    # An empty name would select every message that has no task. It usually comes from `--task "$NAME"` with an unset
+    # variable.
+    if task == "":
         raise UsageError("--task is empty: give the task's name")
     return filters
 
 
 def change_matching(
-    client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool, json: bool
-) -> int:
+    client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool
+) -> Result:
     """Retry or delete all messages that match. Without `yes`, count them and ask first."""
     if not has_task_lists(client):
         raise CommandError(f"selecting messages to {action} {NEEDS_UPGRADE}")
@@ -53,30 +56,33 @@ def change_matching(
     failed = Counter[str]()
     if not (yes or dry_run):
         counted = Counter[str]()
-        for part in _parts(client, path, params | {"dry_run": True}):
+        for part in _request_in_batches(client, path, params | {"dry_run": True}):
             counted.update(part["messages"])
             params["last_id"] = part["last_id"]
         if counted:
             confirm(f"This will {action} {_describe(counted, queue)}.", yes=False)
         else:
-            params["last_id"] = 0  # a message that begins to match now was not confirmed
+            # The count found nothing, so the user was not asked. Exclude all ids, so that a message that has begun to
+            # match since the count is not changed without confirmation.
+            params["last_id"] = 0
     try:
-        for part in _parts(client, path, params | {"dry_run": dry_run}):
+        for part in _request_in_batches(client, path, params | {"dry_run": dry_run}):
             done.update(part["messages"])
             failed.update(part["failed"])
     except (CommandError, KeyboardInterrupt):
         if done and not dry_run:
             print_stderr(f"{_PARTICIPLES[action]} at least {_describe(done, queue)}. Repeat the command for the rest")
         raise
-    if json:
-        print_json({"queue": queue, "dry_run": dry_run, "messages": done, "failed": failed})
-    else:
-        print_line(f"{f'would {action}' if dry_run else _PARTICIPLES[action]} {_describe(done, queue)}")
-    if not (done or failed or json) and (target := _dead_letter_queue(client, queue)):
-        print_stderr(f"The dead letters of {printable(queue)} are in {printable(target)}")
-    for cause, count in failed.most_common():
-        print_stderr(f"trimaran: {count:,} failed: {printable(cause)}")
-    return Exit.FAILED if failed else Exit.DONE
+
+    def print_text() -> None:
+        verb = f"would {action}" if dry_run else _PARTICIPLES[action]
+        print_line(f"{verb} {_describe(done, queue)}")
+        if not (done or failed) and (target := _dead_letter_queue(client, queue)):
+            print_stderr(f"The dead letters of {printable(queue)} are in {printable(target)}")
+
+    document = {"queue": queue, "dry_run": dry_run, "messages": done, "failed": failed}
+    warnings = [f"trimaran: {count:,} failed: {printable(cause)}" for cause, count in failed.most_common()]
+    return Result(document, print_text, warnings, Exit.FAILED if failed else Exit.DONE)
 
 
 def _dead_letter_queue(client: Client, queue: str) -> str:
@@ -84,7 +90,8 @@ def _dead_letter_queue(client: Client, queue: str) -> str:
     return settings["dead_letter_queue"] or ""
 
 
-def _parts(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:
+def _request_in_batches(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:
+    """Repeat a bulk request with the node's cursor until it has covered the whole queue, and yield each response."""
     while True:
         part = client.request("POST", path, params, returns=MatchingOut)
         yield part

@@ -15,11 +15,10 @@ from cyclopts import App, Parameter
 from trimaran.api.responses import LevelOut, NodeStatus, ProblemsOut, Status
 from trimaran.cli.setup.encryption import read_key_status
 from trimaran.cli.terminal.client import Client, Unavailable
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Json, Url
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     CommandError,
     Exit,
-    print_json,
     print_line,
     print_stderr,
     print_table,
@@ -28,13 +27,15 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
 
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 KEY_REPORT_S = 2.5
-"""How long a node usually takes to report a key file that has just been replaced."""
+"""The wait for the next key check of an older node, which does not number its checks. One is usually done by then."""
 KEY_CHECK_TIMEOUT_S = 10.0
+"""The longest wait for the next key check of a node that numbers its checks."""
 KEY_POLL_S = 0.1
 
 FIRST_RELEASE = "0.1.0"
@@ -72,7 +73,9 @@ upgrade = App(
 )
 
 
+@runner
 def may_stop(
+    client: Client,
     node: Annotated[str, Parameter(help="The name of the node that you want to stop.")],
     /,
     *,
@@ -80,9 +83,7 @@ def may_stop(
     ignore_missing_key: Annotated[
         bool, Parameter(help="Agree although the node has a key or a certificate only in memory.")
     ] = False,
-    url: Url = DEFAULT_URL,
-    json: Json = False,
-) -> int:
+) -> Result:
     """Check that the cluster keeps serving if a node stops now.
 
     It does if the other voters are a majority that is reachable and ready, and that has every log entry which the
@@ -95,27 +96,27 @@ def may_stop(
 
     Exit code 1: the node must not stop; the reasons are printed.
     """
-    reasons = _wait_until_safe(Client(url), node, max(wait, REPORT_LAG_MS) / 1000, ignore_missing_key)
-    if json:
-        print_json({"node": node, "may_stop": not reasons, "reasons": reasons})
-    elif reasons:
-        print_stderr(printable(f"trimaran: {node} must not stop now: {'; '.join(reasons)}"))
-    else:
-        print_line(printable(f"{node} may stop"))
-    return Exit.FAILED if reasons else Exit.DONE
+    reasons = _wait_until_safe(client, node, max(wait, REPORT_LAG_MS) / 1000, ignore_missing_key)
+    document = {"node": node, "may_stop": not reasons, "reasons": reasons}
+    if not reasons:
+        return Result(document, printable(f"{node} may stop"))
+    refusal = printable(f"trimaran: {node} must not stop now: {'; '.join(reasons)}")
+    return Result(document, lambda: print_stderr(refusal), code=Exit.FAILED)
 
 
 def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: bool) -> list[str]:
     """Poll until `node` may stop, or until the time is up. Returns the reasons why it must not."""
     if not ignores_keys:
-        with suppress(Unavailable):  # the poller reports an outage
+        # If no node responds, continue: the polling loop below reports the outage.
+        with suppress(Unavailable):
             _wait_for_key_check(client, node)
     poller = Poller(client, printable(f"Do not stop {node} until the cluster responds."), wait_s, outage_s=inf)
     needed_indexes: dict[int, int | None] = {}
     shown: list[str] = []
     for cluster in poller.responses("GET", "/v1/cluster", returns=Status):
         reasons = [] if ignores_keys else _missing_keys(client, node)
-        reasons += ["the shards are being changed"] if cluster.get("shards_changing") else []
+        if cluster.get("shards_changing"):
+            reasons.append("the shards are being changed")
         for shard in replicas_by_shard(cluster):
             needed_indexes[shard] = needed_indexes.get(shard) or leader_index(cluster, shard)
             reasons += reasons_against_stopping(cluster, node, needed_indexes[shard], shard)
@@ -127,16 +128,22 @@ def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: boo
 
 
 def _wait_for_key_check(client: Client, node: str) -> None:
-    """Wait until `node` has checked its key files again. A node that has stopped checking may need the restart."""
+    """Wait until `node` has checked its key files again, so that a file that was just removed or replaced is noticed.
+
+    The wait ends without an error after a timeout. A node that no longer runs its checks may be stuck, and `may-stop`
+    must not prevent its restart.
+    """
     began_s = time.monotonic()
     first = 0
     while (found := read_key_status(client)) is not None:
         has_keys = found["key_id"] or ("seal" in found and found["seal"]["keys"])
         number = sum(each.get("check_number", 0) for each in found["nodes"] if each["node"] == node)
         first = first or number
-        # Older releases do not number their checks. The next check may have begun before this command.
+        # A node of an older release reports no check number, so only the timeout ends the wait for it.
         timeout_s = KEY_CHECK_TIMEOUT_S if number else KEY_REPORT_S
-        if not has_keys or number >= first + 2 or time.monotonic() - began_s >= timeout_s:
+        # Wait for two more checks, because the first of them may have begun before this command did.
+        has_new_check = number >= first + 2
+        if not has_keys or has_new_check or time.monotonic() - began_s >= timeout_s:
             return
         time.sleep(KEY_POLL_S)
 
@@ -149,20 +156,20 @@ def _missing_keys(client: Client, node: str) -> list[str]:
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:
         return ["its keys could not be checked"]
-    reasons = [
-        f"{each['next_step']} {last_resort}"
-        for nodes, last_resort in (
-            (found["nodes"], "To give it a new key and an empty disk, add --ignore-missing-key"),
-            (
-                found["seal"]["nodes"] if "seal" in found else [],
-                "If every copy is lost, see trimaran keys reset --help",
-            ),
-        )
-        for each in nodes
-        if (each["node"], each["state"]) == (node, "key-missing")
-    ]
-    unusable = [each for each in problems if (each["code"], each.get("node")) == ("tls-files-unusable", node)]
-    return reasons + [f"{each['what']}. {each['remedy']}" for each in unusable]
+    storage_nodes = found["nodes"]
+    seal_nodes = found["seal"]["nodes"] if "seal" in found else []
+    reasons = []
+    for nodes, last_resort in (
+        (storage_nodes, "To give it a new key and an empty disk, add --ignore-missing-key"),
+        (seal_nodes, "If every copy is lost, see trimaran keys reset --help"),
+    ):
+        for each in nodes:
+            if each["node"] == node and each["state"] == "key-missing":
+                reasons.append(f"{each['next_step']} {last_resort}")
+    for problem in problems:
+        if problem["code"] == "tls-files-unusable" and problem.get("node") == node:
+            reasons.append(f"{problem['what']}. {problem['remedy']}")
+    return reasons
 
 
 def leader_index(cluster: Status, shard: int = 0) -> int | None:
@@ -219,21 +226,22 @@ def _not_ready_reason(node: NodeStatus, needed_index: int) -> str | None:
 
 
 @upgrade.default
-def status(*, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def status(client: Client) -> Result:
     """Show each node's release, the cluster's level, and the next step of an upgrade.
 
     ```
     trimaran cluster upgrade --json | jq .level
     ```
     """
-    client = Client(url)
     found = _read_upgrade(client)
+    return Result(found, lambda: _print_upgrade(client, found))
+
+
+def _print_upgrade(client: Client, found: _Upgrade) -> None:
     level = found["level"]
     possible = found["possible_level"]
     nodes = found["nodes"]
-    if json:
-        print_json(found)
-        return
     print_line(f"level {level}" + (f"; all nodes support level {possible}" if possible > level else ""))
     print_table(("node", "release", "highest level"), ([n["name"], n["release"], n["level_max"]] for n in nodes))
     if not found["is_complete_view"]:
@@ -259,7 +267,8 @@ def _describe_rollback(client: Client, level: int) -> str:
 
 
 @upgrade.command
-def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> None:
+@runner
+def finish(client: Client, *, yes: Yes = False) -> Result:
     """Finish an upgrade: raise the cluster to the highest level that all nodes support.
 
     This turns on the new release's rules and features. Afterwards no node can go back to an older release.
@@ -270,7 +279,6 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> N
 
     Exit code 1: a node is unreachable, or still runs an older release.
     """
-    client = Client(url)
     found = _read_upgrade(client)
     level = found["level"]
     possible = found["possible_level"]
@@ -281,7 +289,7 @@ def finish(*, yes: Yes = False, url: Url = DEFAULT_URL, json: Json = False) -> N
     if possible > level:
         confirm(f"After this, releases below level {possible} cannot run in this cluster.", yes=yes)
         level = client.request("PUT", "/v1/cluster/level", {"level": possible}, returns=LevelOut)["level"]
-    print_json({"level": level}) if json else print_line(f"level {level}")
+    return Result({"level": level}, f"level {level}")
 
 
 _OLD_NODE_ANSWERED = (

@@ -17,7 +17,7 @@ from trimaran.cli.definitions.export import exported, omissions
 from trimaran.cli.definitions.losses import messages
 from trimaran.cli.definitions.plan import NO_FLAGS, Flags, Plan
 from trimaran.cli.definitions.reader import ERRORS_SHOWN_MAX, DefinitionsFile
-from trimaran.cli.definitions.report import print_plan
+from trimaran.cli.definitions.report import describe_plan
 from trimaran.cli.definitions.resources import Fields, IneffectiveError
 from trimaran.cli.definitions.scope import Scope
 from trimaran.cli.definitions.state import ClusterState
@@ -26,6 +26,7 @@ from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive, wait_for_cancel
+from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.roles import is_pattern
 
 File = Annotated[UserPath, Parameter(allow_leading_hyphen=True, help="The TOML file; - for standard input.")]
@@ -52,13 +53,14 @@ def export(
         state = ClusterState(client)
     part = Scope(state, scope)
     definitions = exported(state, part, with_programs=everything or not without_programs)
-    # TOML is UTF-8 in every locale.
+    # Write bytes, because a TOML file must be UTF-8 whatever the locale's encoding is.
     sys.stdout.buffer.writelines(f"{line}\n".encode() for line in file_lines(definitions, scope))
     if omitted := omissions(state, part, definitions):
         print_stderr(f"Not exported: {'; '.join(omitted)}")
     if count := sum("paused" in definitions[each].keys() - state.owner(each).file_settings for each in definitions):
         print_stderr(f"warning: each apply of this file pauses {counted(count, 'resource')}. Check its paused = true")
-    # Applying the file creates the missing parents in its scope, and other teams create the resources outside it.
+    # Warn of conflicts that an apply of this file to an empty cluster would report. Assume that two kinds of resource
+    # exist there: the parents of exported resources, and the resources outside the scope, which other teams create.
     parents = {each.parent: Fields() for each in definitions if each.parent}
     others = {
         each: fields for each, fields in state.definitions.items() if not part.covers(each.name) and not each.parent
@@ -68,7 +70,8 @@ def export(
         print_stderr(f"warning: {refusal}{dotted(error.path)}: {error}")
 
 
-def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL, json: Json = False) -> int:
+@runner
+def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL) -> Result:
     """Check a file, and show the changes that `apply` would make. Exits with 5 if there are any, and 2 for a bad file.
 
     ```
@@ -79,8 +82,7 @@ def diff(file: File, /, *, flags: Flags = NO_FLAGS, url: Url = DEFAULT_URL, json
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
         plan = Plan(client, definitions, flags, read_only=True)
-    print_plan(plan, json=json)
-    return Exit.DIFFERENT if plan.changes else Exit.DONE
+    return describe_plan(plan)._replace(code=Exit.DIFFERENT if plan.changes else Exit.DONE)
 
 
 def apply(
@@ -95,7 +97,7 @@ def apply(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> None:
-    """Check a whole file, and then change the cluster to match it. Asks before it drops messages or workflows.
+    """Check a whole file, and then change the cluster to match it. It asks before dropping messages or workflows.
 
     ```
     trimaran apply queues.toml
@@ -105,16 +107,16 @@ def apply(
     definitions = DefinitionsFile(file)
     with closing(RetryingClient(url)) as client:
         plan = Plan(client, definitions, flags, take_over=take_over)
-        asks = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
-        if not (asks or yes):
+        must_confirm = flags.strict or is_interactive() or any(each.loss for each in plan.changes)
+        if not (must_confirm or yes):
             plan.keep_resources_in_use()
-        print_plan(plan, json=json)
+        describe_plan(plan).show(json=json)
         sys.stdout.flush()
         reasons = plan.consequences
         if count := len(plan.unowned_deletions):
             reasons.append(f"deletes {counted(count, 'resource')} that the file has not applied")
         consequence = f"This {', and '.join(reasons)}."
-        if asks and plan.consequences:
+        if must_confirm and plan.consequences:
             confirm(consequence, yes=yes)
         elif reasons:
             wait_for_cancel(consequence, yes=yes)

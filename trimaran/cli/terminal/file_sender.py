@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from trimaran.api.input.queue_settings import large_body_remedy
 from trimaran.api.responses import QueueOut, SentOut
 from trimaran.cli.terminal.body_file import BodyFile, Line
-from trimaran.cli.terminal.client import Client, Refused, Unavailable, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, Unavailable, path_of
 from trimaran.cli.terminal.messages import as_message, describe_sent
 from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_line, print_stderr, printable
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
@@ -33,8 +33,8 @@ class _Progress(NamedTuple):
 class FileSender:
     """One run of `send --file`. `options` apply to every message."""
 
-    def __init__(self, url: str, queue: str, file: BodyFile, options: dict[str, Any], *, json: bool) -> None:
-        self._url = url
+    def __init__(self, connect: Connect, queue: str, file: BodyFile, options: dict[str, Any], *, json: bool) -> None:
+        self._connect = connect
         self._queue = queue
         self._file = file
         self._options = options
@@ -43,7 +43,9 @@ class FileSender:
         self._progress = _Progress()
         self._in_flight = list[Line]()
         self._may_split = False
-        """Whether a batch that does not fit is halved. Otherwise a queue smaller than a batch would take nothing."""
+        """Whether to halve a batch that the queue refuses as full. A queue whose limit is below the size of a batch
+        would otherwise accept no line at all.
+        """
 
     def run(self) -> None:
         """Check the file, and send it. Raises `CommandError`, whose message says how to continue."""
@@ -51,11 +53,11 @@ class FileSender:
             rest = f" from line {self._file.first_line} on" if self._file.first_line > 1 else ""
             print_stderr(f"{self._file.name} is empty{rest}: nothing was sent")
             return
-        with closing(Client(self._url)) as client:
+        with closing(self._connect()) as client:
             info = client.request("GET", path_of("queue", self._queue), returns=QueueOut)
         self._check(info)
         try:
-            with closing(Client(self._url, retry_timeout_s=RETRY_TIMEOUT_S)) as client:
+            with closing(self._connect(retry_timeout_s=RETRY_TIMEOUT_S)) as client:
                 for batch in self._batches():
                     self._may_split = len(batch) < self._count and info["settings"]["overflow"] == "reject"
                     self._send(client, batch)
@@ -135,8 +137,12 @@ class FileSender:
 
     def _summary(self) -> str:
         stored, duplicates, _ = self._progress
-        skipped = f", and skipped {duplicates:,} duplicate{'s' * (duplicates != 1)}" if duplicates else ""
-        return f"sent {stored:,} message{'s' * (stored != 1)} to {printable(self._queue)}{skipped}"
+        messages = "message" if stored == 1 else "messages"
+        summary = f"sent {stored:,} {messages} to {printable(self._queue)}"
+        if duplicates:
+            noun = "duplicate" if duplicates == 1 else "duplicates"
+            summary += f", and skipped {duplicates:,} {noun}"
+        return summary
 
     def _report(self, *, is_unknown: bool = False) -> str:
         """Say which lines were stored, and how to send the others."""
