@@ -3,7 +3,8 @@
 import { STOP_TIMEOUT_MS, type StopOptions } from "./consumer.js";
 import { checkInteger } from "./errors.js";
 import { Nodes } from "./nodes.js";
-import { type CallOptions, Queue, type QueueOptions, type Shared, Topic } from "./queue.js";
+import type { CallOptions } from "./options.js";
+import { Queue, type QueueOptions, type Shared, Topic } from "./queue.js";
 import { Sender } from "./sender.js";
 import { type ClientOptions, settingsOf } from "./settings.js";
 import { traceHeaders } from "./tracing.js";

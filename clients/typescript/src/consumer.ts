@@ -1,13 +1,14 @@
 /** Polls a queue for as many messages as it can start, and runs a handler for each. */
 
 import { randomUUID } from "node:crypto";
+import type { Post, Request, Result } from "./calls.js";
 import { APIError, DeadLetter, LeaseLost, RetryLater, TrimaranError, Unavailable } from "./errors.js";
 import { checkInteger, restored } from "./errors.js";
 import { parseAsTexts, toJson } from "./json.js";
 import { type Lease, Leases } from "./leases.js";
 import { type Message, messageOf } from "./message.js";
-import type { Nodes, Result } from "./nodes.js";
-import { type Post, type Request, Settler } from "./settler.js";
+import type { Nodes } from "./nodes.js";
+import { Settler } from "./settler.js";
 import { inConsumerSpan, outsideSpans } from "./tracing.js";
 import { abortable, jittered, sleep } from "./waiting.js";
 import type { DeliveredOut, QueueOut, ReceiveIn, ReceivedOut, SendsIn } from "./wire.js";

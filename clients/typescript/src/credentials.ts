@@ -1,8 +1,8 @@
 /** Access keys, and the exchange of an OIDC token for temporary ones. No error quotes a key or a token. */
 
 import { readFile } from "node:fs/promises";
+import type { Caller } from "./calls.js";
 import { APIError, TrimaranError, Unavailable } from "./errors.js";
-import type { Nodes } from "./nodes.js";
 import { abortable, jittered, withTimeout } from "./waiting.js";
 import type { TemporaryKeyOut } from "./wire.js";
 
@@ -23,7 +23,7 @@ export interface Credentials {
   discard(authorization: string | undefined): boolean;
 }
 
-export function credentialsOf(key: Key, nodes: Nodes, urls: string[]): Credentials {
+export function credentialsOf(key: Key, nodes: Caller, urls: string[]): Credentials {
   if (typeof key === "object" && ("token" in key || "tokenFile" in key)) return new TemporaryKeys(key, nodes, urls);
   if (typeof key === "function") return { current: async () => basic(await key()), discard: () => true };
   const authorization = basic(key);
@@ -58,14 +58,14 @@ const keysOfFunctions = new WeakMap<TemporaryKey, Map<string, IssuedKey>>();
 /** There is no timer: a request that finds the key due starts its renewal, and goes on with the old key. */
 class TemporaryKeys implements Credentials {
   readonly #source: TemporaryKey;
-  readonly #nodes: Nodes;
+  readonly #nodes: Caller;
   readonly #shared: Map<string, IssuedKey>;
   /** This client's entries in `#shared`, one for each node, so that no key reaches another cluster. */
   readonly #places: string[];
   #key: IssuedKey | undefined;
   #exchanging: Promise<string> | undefined;
 
-  constructor(source: TemporaryKey, nodes: Nodes, urls: string[]) {
+  constructor(source: TemporaryKey, nodes: Caller, urls: string[]) {
     if (!/^[a-z0-9]+$/i.test(source.id)) {
       throw new TrimaranError("key.id or TRIMARAN_KEY_ID must be the id of an access key, without a secret.");
     }

@@ -1,8 +1,8 @@
 /** Extends the leases of one consumer's messages, and notices when one is lost. */
 
 import { setMaxListeners } from "node:events";
+import type { Post } from "./calls.js";
 import { APIError, LeaseLost } from "./errors.js";
-import type { Post } from "./settler.js";
 import type { ResultsOut } from "./wire.js";
 
 export const RECEIPTS_MAX = 1000;

@@ -3,8 +3,14 @@
 import { type Attributes, type MessageOptions, decodeBody, encodeMessage, textOf } from "./codec.js";
 import { TrimaranError } from "./errors.js";
 import type { Lease } from "./leases.js";
-import type { Queue } from "./queue.js";
+import type { SendOptions } from "./options.js";
 import type { DeliveredOut, SendsIn } from "./wire.js";
+
+/** The part of a `Queue` that `sendWithAck` needs. It never calls `send`, which only gives it the type of the bodies. */
+interface Destination<T> {
+  readonly name: string;
+  send(body: T, options?: SendOptions): Promise<number>;
+}
 
 export interface Message<T = unknown> {
   /** The message's id within its queue. */
@@ -22,7 +28,7 @@ export interface Message<T = unknown> {
   /** Aborts when the lease is lost, or when `stop` runs out of time. If it was read, there is then no ack. */
   readonly signal: AbortSignal;
   /** Send a message if and only if this one is acked. */
-  sendWithAck<S>(queue: Pick<Queue<S>, "name" | "send">, body: NoInfer<S>, options?: MessageOptions): void;
+  sendWithAck<S>(queue: Destination<S>, body: NoInfer<S>, options?: MessageOptions): void;
 }
 
 /** Decode a message. Its `sendWithAck` adds to `sends`. */

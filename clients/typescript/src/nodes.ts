@@ -3,6 +3,7 @@
 import { createHash, randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { setImmediate } from "node:timers/promises";
+import type { Call, Caller, Result } from "./calls.js";
 import { type Credentials, type Key, credentialsOf } from "./credentials.js";
 import { APIError, type Outcome, TrimaranError, Unavailable } from "./errors.js";
 import { Connections, type Response, Untrusted } from "./http.js";
@@ -22,37 +23,6 @@ export interface Settings {
   retryTimeoutMs: number;
 }
 
-export interface Call {
-  method: string;
-  path: string;
-  body?: unknown;
-  headers?: Record<string, string>;
-  /** The default for a write is a random key. `null` is for requests that are safe to repeat without one. */
-  idempotencyKey?: string | null;
-  signal?: AbortSignal;
-  /** The duration of a long poll, which is added to each attempt's timeout. */
-  waitMs?: number;
-  /** It doubles with each timeout, up to the client's own, because the nodes may only be slow. */
-  attemptTimeoutMs?: number;
-  retryTimeoutMs?: number;
-  /** Since when the call has waited behind others. That counts towards its retry timeout. */
-  queuedAt?: number;
-  /** Whether the request may pass those that wait for a connection. */
-  isUrgent?: boolean;
-  /** Whether this request gets a temporary key. It has no key itself, and does not keep the process alive. */
-  isExchange?: boolean;
-  /** Called whenever all nodes have failed, before the next round of attempts. */
-  onOutage?: (error: TrimaranError) => void;
-}
-
-export interface Result<T> extends Response {
-  document: T;
-  /** Whether an earlier attempt, whose response was lost, may have taken effect. */
-  isRepeat: boolean;
-  /** When the successful attempt began, by `performance.now()`. */
-  startedAt: number;
-}
-
 /** The state of one call across its attempts. */
 interface Progress {
   body: Buffer | undefined;
@@ -67,7 +37,7 @@ interface Progress {
   throttled?: { error: APIError; pauseMs: number };
 }
 
-export class Nodes {
+export class Nodes implements Caller {
   readonly #connections: Connections;
   readonly #calls = new Map<AbortController, Promise<unknown>>();
   /** In order of preference. A node that fails moves to the end. */

@@ -1,9 +1,10 @@
 /** Handles for queues and topics. Creating one makes no request. */
 
-import { type MessageOptions, encodeMessage, jsonOrText } from "./codec.js";
+import { encodeMessage, jsonOrText } from "./codec.js";
 import { type ConsumeOptions, type Consumer, type Handler, PollingConsumer } from "./consumer.js";
 import { NoReply, checkInteger } from "./errors.js";
 import type { Nodes } from "./nodes.js";
+import type { PublishOptions, RequestOptions, SendOptions } from "./options.js";
 import type { Sender } from "./sender.js";
 import { sleep, withTimeout } from "./waiting.js";
 import type { EndOut } from "./wire.js";
@@ -18,24 +19,6 @@ export interface Shared {
   sender: Sender;
   consumers: Set<Consumer>;
   longPolls: number;
-}
-
-export interface CallOptions {
-  /** Makes your own retries safe: for ten minutes, a repetition with the same key has no effect. */
-  idempotencyKey?: string;
-  /** Aborts the call, which may still take effect. */
-  signal?: AbortSignal;
-}
-
-export interface SendOptions extends MessageOptions, CallOptions {}
-
-export interface PublishOptions extends SendOptions {
-  routingKey?: string;
-}
-
-export interface RequestOptions extends SendOptions {
-  /** How long to wait for the reply. The default is 30,000. It is also the default of `ttlMs`. */
-  timeoutMs?: number;
 }
 
 export interface QueueOptions<T> {

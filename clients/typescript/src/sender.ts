@@ -1,8 +1,9 @@
 /** Sends and publishes. To keep its order, a group has one request in flight, and its waiting messages share the next. */
 
 import { AsyncResource } from "node:async_hooks";
+import type { Call } from "./calls.js";
 import { APIError } from "./errors.js";
-import type { Call, Nodes } from "./nodes.js";
+import type { Nodes } from "./nodes.js";
 import { outsideSpans, traceHeaders } from "./tracing.js";
 import { abortable } from "./waiting.js";
 import type { MessageIn, PublishedOut, SentOut } from "./wire.js";

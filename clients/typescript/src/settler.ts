@@ -2,9 +2,9 @@
 
 import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
+import type { Post, Request, Result } from "./calls.js";
 import { APIError, DeadLetter, LeaseLost, RetryLater } from "./errors.js";
 import { RECEIPTS_MAX } from "./leases.js";
-import type { Call, Result } from "./nodes.js";
 import { traceHeaders } from "./tracing.js";
 import type { NackIn, ResultsOut, SendsIn } from "./wire.js";
 
@@ -13,10 +13,6 @@ const REASON_BYTES_MAX = 1000;
 const TRACEBACK = { errorsMax: 8, bytesEach: 2000 };
 /** Without a pause, a handler that always fails would get its message hundreds of times a second. */
 const RETRY_DELAY_MS = 1000;
-
-/** By default a POST without an idempotency key, to a `route` below the path of the consumer's queue. */
-export type Request = Partial<Call> & { route?: string };
-export type Post = <T>(request: Request) => Promise<Result<T>>;
 
 export class Settler {
   /** Whether the queue itself delays a failed message. */
