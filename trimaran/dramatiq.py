@@ -25,7 +25,7 @@ from dramatiq.results.result import wrap_exception, wrap_result
 from dramatiq.worker import QUEUE_PREFETCH
 
 from trimaran.adapters.broker_arguments import message_options, translate_arguments
-from trimaran.adapters.intake import Intake
+from trimaran.adapters.intake import BrokerPrefetcher
 from trimaran.adapters.payloads import from_body, from_note, not_stored, to_body, to_note
 from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.background import LOOP, in_background
@@ -144,20 +144,20 @@ class _Proxy(MessageProxy):
 
 
 class _Consumer(Consumer):
-    """Passes up to `prefetch` messages to dramatiq at a time. The rest wait in the intake, which can release them."""
+    """Passes up to `prefetch` messages to dramatiq at a time. The prefetcher keeps the rest, and can release them."""
 
     def __init__(self, queue: Queue[Any], prefetch: int, timeout: int) -> None:
         self._queue = queue
         self._prefetch = prefetch
         self._timeout_s = timeout / 1000
         self._wakeup = Event()
-        self._intake = Intake(queue.core, prefetch, self._wakeup.set, grows=not QUEUE_PREFETCH)
+        self._prefetcher = BrokerPrefetcher(queue.core, prefetch, self._wakeup.set, grows=not QUEUE_PREFETCH)
         self._passed: dict[str, AsyncMessage[Any]] = {}
         """The messages that dramatiq is running or has in its work queue, by receipt."""
         self._finished: deque[AsyncMessage[Any]] = deque()
         """The messages that worker threads have finished, and that the event loop has yet to ack."""
         self._is_acking = False
-        self._starting = LOOP.start(self._intake.start("dramatiq"))
+        self._starting = LOOP.start(self._prefetcher.start("dramatiq"))
         with suppress(TimeoutError):  # In an outage, dramatiq's thread must stay free to notice a shutdown.
             self._starting.result(self._timeout_s)
 
@@ -173,9 +173,9 @@ class _Consumer(Consumer):
         return self._take()
 
     def _take(self) -> MessageProxy | None:
-        if self._intake.error is not None:
-            raise ConnectionClosed(self._intake.error)
-        while len(self._passed) < self._prefetch and (message := self._intake.take()) is not None:
+        if self._prefetcher.permanent_error is not None:
+            raise ConnectionClosed(self._prefetcher.permanent_error)
+        while len(self._passed) < self._prefetch and (message := self._prefetcher.take_next()) is not None:
             try:
                 proxy: Any = _Proxy(Message.decode(from_body(message)))
             except DecodeError:
@@ -211,7 +211,7 @@ class _Consumer(Consumer):
             try:
                 while self._finished:
                     await self._ack_finished()
-                    await self._intake.refill()
+                    await self._prefetcher.refill()
                     await asyncio.sleep(ACK_INTERVAL_S)
             finally:
                 # A thread that still saw True has appended its message without waking the loop, so the outer loop
@@ -220,7 +220,7 @@ class _Consumer(Consumer):
 
     async def _ack_finished(self) -> None:
         while self._finished:
-            await self._intake.ack(self._finished.popleft())
+            await self._prefetcher.ack(self._finished.popleft())
 
     def nack(self, message: Any) -> None:
         """Dead-letter a message that has permanently failed, with its last exception as the reason."""
@@ -232,8 +232,8 @@ class _Consumer(Consumer):
             in_background(self._dead_letter(received, reason))
 
     async def _dead_letter(self, message: AsyncMessage[Any], reason: str) -> None:
-        self._intake.forget(message)
-        await self._intake.refill()
+        self._prefetcher.forget(message)
+        await self._prefetcher.refill()
         await message.settle(DeadLetter(reason))
 
     def requeue(self, messages: Iterable[Any]) -> None:
@@ -243,7 +243,7 @@ class _Consumer(Consumer):
 
     async def _release(self, messages: list[AsyncMessage[Any]]) -> None:
         for message in messages:
-            self._intake.forget(message)
+            self._prefetcher.forget(message)
         await self._queue.core.client.release(messages)
 
     def close(self) -> None:
@@ -251,7 +251,7 @@ class _Consumer(Consumer):
         self._starting.cancel()
         self._passed.clear()
         in_background(self._ack_finished())
-        in_background(self._intake.close())
+        in_background(self._prefetcher.close())
 
 
 class TrimaranResults(ResultBackend):

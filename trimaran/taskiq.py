@@ -21,7 +21,7 @@ from taskiq.depends.progress_tracker import TaskProgress
 
 from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.broker_arguments import message_options, translate_arguments
-from trimaran.adapters.intake import Intake
+from trimaran.adapters.intake import BrokerPrefetcher
 from trimaran.adapters.payloads import from_body, not_stored, to_body, to_note
 from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.aliases import Aliased
@@ -74,7 +74,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         results = options.pop("result_backend", None)
         queue = options.pop("queue_name", queue)
         urls, prefix = translate_arguments(urls, options)
-        self._intakes: set[Intake] = set()
+        self._prefetchers: set[BrokerPrefetcher] = set()
         self.client = AsyncClient(urls, key=key, ca=ca)
         names = (queue, other_queues) if isinstance(other_queues, str) else (queue, *other_queues)
         self._queues = {name: self.client.queue(sanitize_name(prefix + name)) for name in names}
@@ -91,8 +91,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
     async def shutdown(self) -> None:
         """Wait for pending acks, release all unsettled messages, and close the connections."""
         await super().shutdown()
-        while self._intakes:
-            await self._intakes.pop().close()
+        while self._prefetchers:
+            await self._prefetchers.pop().close()
         await self.client.close()
 
     async def kick(self, message: BrokerMessage) -> None:
@@ -113,43 +113,46 @@ class TrimaranBroker(AsyncBroker, Aliased):
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yield tasks as they arrive. Their leases are extended until they are acked."""
         wakeup = asyncio.Event()
-        intake = Intake(self.queue, self._prefetch, wakeup.set, grows=self._prefetch > 1)
-        self._intakes.add(intake)
+        prefetcher = BrokerPrefetcher(self.queue, self._prefetch, wakeup.set, grows=self._prefetch > 1)
+        self._prefetchers.add(prefetcher)
         try:
-            await _start(intake)
-            while intake.error is None:
-                await intake.refill()
-                if (message := intake.take()) is None:
+            await _start(prefetcher)
+            while prefetcher.permanent_error is None:
+                await prefetcher.refill()
+                if (message := prefetcher.take_next()) is None:
                     wakeup.clear()
                     await wakeup.wait()
                     continue
-                # The intake need not track the message, because taskiq limits its own running tasks. If taskiq drops
-                # the task, its lease expires.
-                intake.forget(message)
+                # The prefetcher need not track the message, because taskiq limits its own running tasks. If taskiq
+                # drops the task, its lease expires.
+                prefetcher.forget(message)
                 self.in_flight[message.key] = message
-                ackable = AckableMessage(data=from_body(message), ack=partial(_ack, intake, message))
+                ackable = AckableMessage(data=from_body(message), ack=partial(_ack, prefetcher, message))
                 del message
                 yield ackable
                 del ackable
-            raise intake.error
+            raise prefetcher.permanent_error
         except Exception:
-            self._intakes.discard(intake)
+            self._prefetchers.discard(prefetcher)
             raise
-        finally:  # If the worker is stopping, its tasks may run on until `shutdown`.
-            await (intake.stop_fetching() if intake in self._intakes else intake.close())
+        finally:
+            if prefetcher in self._prefetchers:  # The worker is stopping. Its tasks may keep running until `shutdown`.
+                await prefetcher.stop_fetching()
+            else:
+                await prefetcher.close()
 
 
-async def _start(intake: Intake) -> None:
+async def _start(prefetcher: BrokerPrefetcher) -> None:
     while True:
         try:
-            return await intake.start("taskiq")
+            return await prefetcher.start("taskiq")
         except Unavailable as error:
             log.warning("waiting for the cluster: %s", error)
 
 
-async def _ack(intake: Intake, message: AsyncMessage[Any]) -> None:
+async def _ack(prefetcher: BrokerPrefetcher, message: AsyncMessage[Any]) -> None:
     """Ack a task. Without a result it may not have run yet, and then the ack must be durable before it does."""
-    await intake.ack(message, wait=message.result is None)
+    await prefetcher.ack(message, wait=message.result is None)
 
 
 class TrimaranResults(AsyncResultBackend[Any]):

@@ -13,7 +13,7 @@ from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.versions import OLDEST, warn_if_too_old
 
 ADAPTERS = {
-    "celery": ("celery.md", "import trimaran.kombu; trimaran.kombu.adapt_worker()"),
+    "celery": ("celery.md", "import trimaran.kombu; trimaran.kombu.patch_celery_worker()"),
     "django-tasks": ("django.md", "import trimaran.adapters.django_api"),
     "dramatiq": ("dramatiq.md", "import trimaran.dramatiq"),
     "kombu": ("celery.md", "import trimaran.kombu"),

@@ -15,7 +15,7 @@ from tests.client import test_kombu, test_kombu_celery
 from tests.client.test_kombu import TIMEOUT_S
 from tests.processes.servers import kill_group
 from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
-from trimaran.adapters.kombu_worker import adapt_worker
+from trimaran.adapters.kombu_worker import patch_celery_worker
 from trimaran.client.background import LOOP
 
 cluster = test_kombu.cluster
@@ -30,7 +30,7 @@ def long_wait(monkeypatch):
 
 def run_tasks(scenario, count, *, acks_late=True, pool="prefork", multiplier=4, group=None):
     """Send tasks one at a time, and ack each as a worker with these settings would."""
-    adapt_worker()
+    patch_celery_worker()
     worker = Mock(pool=Mock(get_implementation(pool)), prefetch_multiplier=multiplier)
     envelope = '{"body": "", "properties": {"delivery_info": {}}}'
     for _ in range(count):
@@ -165,7 +165,7 @@ CALLER = """
 import atexit, sys, threading
 atexit.register(threading.Event().wait, 0.5)  # The acks' wait ends after the clients have closed.
 import celery, celery.app.task, trimaran.kombu
-trimaran.kombu.ACK_WAIT_S = 0.3 / trimaran.kombu.RESULT_ACK_FACTOR
+trimaran.kombu.ACK_WAIT_S = 0.3 / trimaran.adapters.kombu_consuming.RESULT_ACK_FACTOR
 app = celery.Celery(broker=sys.argv[1], backend="rpc://")
 for result in [app.send_task("greet") for _ in range(3)]:
     app.backend.store_result(result.id, 7, "SUCCESS", request=celery.app.task.Context(reply_to=app.thread_oid))

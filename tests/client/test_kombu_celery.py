@@ -308,7 +308,7 @@ def test_lowest_first_sends_a_task_without_a_priority_to_a_queue_without_priorit
         app.send_task("greet", priority=3, retry_policy={"max_retries": 0})
     assert queue.info()["ready"] == 2
 
-    monkeypatch.setattr("trimaran.kombu.SETTINGS_CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr("trimaran.adapters.kombu_producing.PRIORITY_RETRY_INTERVAL_S", 0)
     queue.delete()
     queue.create()
     app.send_task("greet")

@@ -29,7 +29,7 @@ def reads(app, monkeypatch):
 
     reply_queue = app.thread_oid
     monkeypatch.setattr(AsyncQueue, "info", counted)
-    monkeypatch.setattr("trimaran.kombu.SETTINGS_CHECK_INTERVAL_S", float("inf"))
+    monkeypatch.setattr("trimaran.adapters.kombu_consuming.SETTINGS_CHECK_INTERVAL_S", float("inf"))
     return found
 
 

@@ -183,7 +183,7 @@ async def test_worker_stays_subscribed_to_a_removed_queue_until_its_messages_are
     await queue.send("a")
     await prefetcher.add_queue(queue)
     await eventually(lambda: prefetcher.fetched and ("jobs", prefetcher.name) in node.client.announcer)
-    receipt, prefetcher.unsettled[receipt] = prefetcher.fetched.popitem()
+    receipt = prefetcher.take_next().receipt
     await prefetcher.remove_queue(queue)
     await queue.send("b")
     assert ("jobs", prefetcher.name) in node.client.announcer

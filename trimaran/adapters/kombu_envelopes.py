@@ -15,6 +15,12 @@ from trimaran.client.options import Options
 BODY_BYTES_MAX = 1024 * 1024
 PRIORITY_MAX = 9
 COMPRESSED = "compressed-by-transport"
+"""The envelope field that marks a body as compressed by `encode`, and not by the application."""
+PART_OF = "kombu-part-of"
+"""The message attribute that marks one part of a control reply that is too large for a single message.
+
+Its value is a random id for the reply, a space, and the length of the whole reply.
+"""
 CLOCK_DIFFERENCE_MAX = timedelta(minutes=1)
 """A task that arrives less early than this keeps its ETA, because the clocks of cluster and worker may differ."""
 

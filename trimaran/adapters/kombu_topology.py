@@ -67,6 +67,7 @@ class Topology(virtual.Channel):
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._client: Client = connection.cluster
+        self._transport_options: dict[str, Any] = connection.client.transport_options
         self._prefix = name_prefix(connection.client)
         self._temporary: set[str] = set()
         """Queues that are deleted when their consumer is cancelled."""

@@ -15,7 +15,7 @@ log = logging.getLogger("trimaran")
 
 
 @cache
-def adapt_worker() -> None:
+def patch_celery_worker() -> None:
     """Enable mingle, which Celery limits to the transports that it knows, pass on tracebacks, and batch late acks."""
     import celery
     from celery.concurrency.prefork import TaskPool
@@ -43,6 +43,10 @@ def adapt_worker() -> None:
     Mingle.send_hello = lambda step, consumer: (
         _send_hello(consumer) if consumer.connection.transport.driver_type == "trimaran" else usual(step, consumer)
     )
+
+
+adapt_worker = patch_celery_worker
+"""The former name, which the tests of release 0.5.0 import."""
 
 
 def _watch_revocations() -> None:

@@ -1,10 +1,12 @@
-"""Prefetching from several queues for one consumer. The task worker and the kombu and dramatiq adapters use it."""
+"""Prefetching from several queues for one consumer. The task worker and the framework adapters use it."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from trimaran.client.base_queue import BaseQueue
@@ -20,18 +22,37 @@ DEFAULT_BUFFER_SIZE = 100
 BUFFER_SIZE_MAX = 500
 """Maximum number of buffered messages, however high the consumer's prefetch limit is."""
 GRACE_MARGIN_S = 0.3
-"""The worker gives up this long before its grace period ends: the node may have noticed the disconnect first."""
+"""A disconnected worker stops its work this long before its grace period ends.
+
+The node may have noticed the disconnect first, and so may pass the messages on a little earlier.
+"""
 log = logging.getLogger("trimaran")
 
 
 class Prefetcher:
-    """Keeps a buffer of received messages filled, up to the prefetch limit. It runs on the client's event loop.
+    """Keeps a buffer of received messages filled, up to the prefetch limit.
+
+    A message is *fetched* while it waits in the buffer, and *unsettled* once the consumer has taken it. Both kinds
+    count towards the limit.
 
     A single queue has a subscription whose credit is the free capacity. Several queues share that capacity: those with
     messages are polled round-robin, each for as many messages as fit, and the empty ones have a credit of one.
 
     Its messages are handled concurrently, so it takes one message of a FIFO group at a time. If its stream breaks and
     it cannot subscribe again within the grace period, the cluster passes its messages on (`trimaran.client.workers`).
+
+    An error stops the fetching, and is passed to `notify`. The consumer decides whether to recover, for example by
+    creating a deleted queue again, and then calls `resume`.
+
+    Threads:
+        The client's event loop runs all coroutines and both callbacks. Only that loop may call `track`, `forget` and
+        `record_completion`. The task worker and taskiq use no other thread.
+
+        kombu and dramatiq consume on a thread of their own. That one thread may call `take_next`, `take_by_receipt`
+        and `is_waiting_for`, assign `ranks`, and read `fetched` and `unsettled`.
+
+        There is no lock. The thread that pops a message from the buffer owns it, because `dict.pop` is atomic. Both
+        threads copy a dictionary before they iterate over it.
     """
 
     def __init__(
@@ -41,6 +62,7 @@ class Prefetcher:
         *,
         name: str = "",
         can_stop: Callable[[AsyncMessage[str]], bool] = lambda message: False,
+        growth_max: int | None = None,
     ) -> None:
         """Create a prefetcher without queues.
 
@@ -49,6 +71,7 @@ class Prefetcher:
             lease: The lease duration, which is how soon other consumers get the messages if this machine is lost.
             name: The consumer's name. By default it is a new one.
             can_stop: Returns whether marking an unsettled message as lost stops its processing.
+            growth_max: The most that `adapt_limit` adds to the prefetch limit. By default there is no maximum.
         """
         self.name = name or new_worker_name()
         self._grace_s = return_after_s()
@@ -59,10 +82,11 @@ class Prefetcher:
         self.prefetch = 0
         """Maximum number of messages that are buffered or unsettled; 0 means unlimited."""
         self.ranks: dict[str, int] = {}
-        """By queue name. A queue is polled only while those of a lower rank are empty."""
-        self.fetched: dict[str, AsyncMessage[str]] = {}
-        """Buffered messages that the consumer has not taken yet, by receipt."""
-        self.unsettled: dict[str, AsyncMessage[str]] = {}
+        """The rank of each queue, by name. A queue is polled only while all queues of a lower rank are empty."""
+        self._fetched: dict[str, AsyncMessage[str]] = {}
+        self._unsettled: dict[str, AsyncMessage[str]] = {}
+        self._completed_s: deque[float] = deque(maxlen=None if growth_max is None else growth_max + 1)
+        """The times at which the consumer recently finished a message, oldest first."""
         self._notify = notify
         self._lease = lease
         self._queues: list[AsyncQueue[str]] = []
@@ -73,15 +97,25 @@ class Prefetcher:
         self._error: Exception | None = None
 
     @property
+    def fetched(self) -> Mapping[str, AsyncMessage[str]]:
+        """The buffered messages, which the consumer has not taken yet. They are keyed by receipt, oldest first."""
+        return self._fetched
+
+    @property
+    def unsettled(self) -> Mapping[str, AsyncMessage[str]]:
+        """The messages that the consumer has taken and not yet settled. They are keyed by receipt, oldest first."""
+        return self._unsettled
+
+    @property
     def capacity(self) -> int:
         """The number of messages that may be fetched now. Negative if the buffer exceeds the limit."""
-        free = self.prefetch - len(self.unsettled) if self.prefetch else DEFAULT_BUFFER_SIZE
-        return min(free, BUFFER_SIZE_MAX) - len(self.fetched)
+        free = self.prefetch - len(self._unsettled) if self.prefetch else DEFAULT_BUFFER_SIZE
+        return min(free, BUFFER_SIZE_MAX) - len(self._fetched)
 
     @property
     def _wants_more(self) -> bool:
         """Whether to fetch now. A request costs as much as many messages, so wait until the buffer is half empty."""
-        return self.capacity > len(self.fetched)
+        return self.capacity > len(self._fetched)
 
     @property
     def queues(self) -> list[AsyncQueue[str]]:
@@ -89,7 +123,7 @@ class Prefetcher:
         return list(self._queues)
 
     def is_waiting_for(self, queue: AsyncQueue[str]) -> bool:
-        """Whether the cluster may deliver from a queue now, and would also report that the queue is gone."""
+        """Whether a receive is pending on the queue, so that the cluster would report its deletion at once."""
         subscription = self._subscriptions.get(queue)
         return subscription is not None and subscription.is_waiting
 
@@ -121,15 +155,18 @@ class Prefetcher:
                 self._lingering.append((queue, subscription))
                 await self._stop_lingering()
                 self._changed.set()
-            await self._release(queue, _of_queue(self.fetched, queue))
+            await self._release(queue, _of_queue(self._fetched, queue))
 
     async def stop_fetching(self) -> None:
-        """Release the buffered messages, but stay subscribed, so that the others return if this process dies."""
+        """Release the buffered messages, and fetch no more.
+
+        The subscriptions stay open, so that the cluster returns the unsettled messages if this process dies.
+        """
         await self._cancel_fetching()
         self._queues.clear()
         for queue, subscription in self._subscriptions.items():
             subscription.set_credit(0)
-            await self._release(queue, _of_queue(self.fetched, queue))
+            await self._release(queue, _of_queue(self._fetched, queue))
 
     async def _cancel_fetching(self) -> None:
         if self._task is not None:
@@ -144,7 +181,7 @@ class Prefetcher:
         for timer in self._grace_timers.values():
             timer.cancel()
         for queue in list(self._subscriptions)[:1]:
-            await self._release(queue, [*self.fetched.values(), *self.unsettled.values()])
+            await self._release(queue, [*self._fetched.values(), *self._unsettled.values()])
 
     async def resume(self, prefetch: int | None = None) -> None:
         """Recheck the capacity, optionally with a new prefetch limit. Restarts fetching after an error."""
@@ -153,24 +190,72 @@ class Prefetcher:
             self._task = asyncio.create_task(self._run())
         self._changed.set()
 
+    def record_completion(self) -> None:
+        """Record that the consumer has just finished a message, for `adapt_limit`."""
+        self._completed_s.append(time.monotonic())
+
+    async def adapt_limit(self, minimum: int, window_s: float) -> None:
+        """Set the prefetch limit to `minimum` plus the completions of the last `window_s` seconds, and `resume`.
+
+        Short tasks thus raise the limit enough to keep the consumer busy until the next fetch returns. Long tasks do
+        not raise it, so their messages stay available to other consumers.
+        """
+        since_s = time.monotonic() - window_s
+        while self._completed_s and self._completed_s[0] < since_s:
+            self._completed_s.popleft()
+        # One completion does not count: it may be that of a long task that has just ended.
+        growth = max(0, len(self._completed_s) - 1)
+        await self.resume(minimum + growth)
+
+    def take_next(self) -> AsyncMessage[str] | None:
+        """Take the oldest buffered message that is still leased. Returns None if there is none."""
+        while self._fetched:
+            try:
+                oldest = next(iter(self._fetched))
+            except (RuntimeError, StopIteration):  # The event loop has just changed the buffer, on another thread.
+                continue
+            if (message := self.take_by_receipt(oldest)) is not None:
+                return message
+        return None
+
+    def take_by_receipt(self, receipt: str) -> AsyncMessage[str] | None:
+        """Move a message from the buffer to the unsettled messages, and return it.
+
+        Returns None if the message has left the buffer. Also returns None, and drops the message, if its lease was
+        lost, because another consumer may have received it by now.
+        """
+        message = self._fetched.pop(receipt, None)
+        if message is None or message.is_lost:
+            return None
+        self._unsettled[receipt] = message
+        return message
+
+    def track(self, message: AsyncMessage[str]) -> None:
+        """Count a message that did not come through the buffer as unsettled."""
+        self._unsettled[message.receipt] = message
+
+    def forget(self, message: AsyncMessage[str]) -> None:
+        """Stop counting a taken message as unsettled. It frees its share of the limit, and `close` leaves it alone."""
+        self._unsettled.pop(message.receipt, None)
+
     async def release_surplus(self) -> None:
         """Release the newest buffered messages that exceed the prefetch limit."""
         if (capacity := self.capacity) < 0:
             # The consumer may take messages on another thread. The side that pops a message owns it.
-            popped = [self.fetched.pop(receipt, None) for receipt in list(self.fetched)[capacity:]]
+            popped = [self._fetched.pop(receipt, None) for receipt in list(self._fetched)[capacity:]]
             if surplus := [message for message in popped if message is not None]:
                 await self._release(surplus[0].queue, surplus)
 
     async def get(self, queue: AsyncQueue[str], lease: Duration | None = None) -> AsyncMessage[str] | None:
         """Receive one message without waiting, or return None if the queue is empty."""
         for message in await queue.receive_batch(wait=0, lease=lease or self._lease, consumer=self.name):
-            self.unsettled[message.receipt] = message
+            self.track(message)
             return message
         return None
 
     async def settle(self, receipt: str, action: Callable[[AsyncMessage[str]], Awaitable[None]]) -> None:
         """Settle a message by calling `action` on it. Client errors are logged, because the message is redelivered."""
-        message = self.unsettled.pop(receipt, None)
+        message = self._unsettled.pop(receipt, None)
         self._changed.set()
         if message is None:
             return
@@ -224,21 +309,21 @@ class Prefetcher:
                 subscription.set_credit(1 if self._wants_more else subscription.credit)
             # Tolerate small differences: workers adjust their limit all the time, and lowering the credit interrupts
             # the node's receive.
-            elif subscription.credit > capacity * 1.25 or capacity > len(self.fetched) + 2 * subscription.credit:
+            elif subscription.credit > capacity * 1.25 or capacity > len(self._fetched) + 2 * subscription.credit:
                 subscription.set_credit(capacity)
 
     def _on_messages(self, queue: AsyncQueue[str], messages: list[AsyncMessage[str]]) -> None:
         self._changed.set()
         if self.capacity > 0 and queue in self._queues:
             self._queues.append(self._queues.pop(self._queues.index(queue)))
-            self.fetched |= {message.receipt: message for message in messages}
+            self._fetched |= {message.receipt: message for message in messages}
             self._notify(None)
         else:  # Other queues filled the buffer in the meantime, or the limit was lowered.
             queue.client.start_release(messages)
 
     async def _stop_lingering(self) -> None:
         for entry in list(self._lingering):
-            if entry in self._lingering and not _of_queue(self.unsettled, entry[0]):
+            if entry in self._lingering and not _of_queue(self._unsettled, entry[0]):
                 await entry[1].stop()
                 self._lingering = [each for each in self._lingering if each is not entry]
 
@@ -253,8 +338,8 @@ class Prefetcher:
 
     def _give_up(self, queue: AsyncQueue[str]) -> None:
         """Stop the work on a queue's messages as far as possible, because other consumers may be about to get them."""
-        buffered = [each for each in _of_queue(self.fetched, queue) if self.fetched.pop(each.receipt, None)]
-        stopped = [each for each in _of_queue(self.unsettled, queue) if each.is_held and self._can_stop(each)]
+        buffered = [each for each in _of_queue(self._fetched, queue) if self._fetched.pop(each.receipt, None)]
+        stopped = [each for each in _of_queue(self._unsettled, queue) if each.is_held and self._can_stop(each)]
         # If the messages are still leased, releasing them keeps this delivery from counting as an attempt.
         queue.client.start_release([*buffered, *stopped])
         for message in stopped:
@@ -268,8 +353,8 @@ class Prefetcher:
     async def _release(self, queue: BaseQueue[str], messages: list[AsyncMessage[str]]) -> None:
         """Release these messages, and wait until those of cancelled receives are released too."""
         for message in messages:
-            self.fetched.pop(message.receipt, None)
-            self.unsettled.pop(message.receipt, None)
+            self._fetched.pop(message.receipt, None)
+            self._unsettled.pop(message.receipt, None)
         await queue.client.release(messages)
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
-from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -36,11 +34,7 @@ CONCURRENCY = 10
 GRACE_S = 25.0
 """Default time for running tasks to finish at shutdown. Kubernetes kills a pod after 30 seconds."""
 PREFETCH_WINDOW_S = 0.1
-"""The worker prefetches about as many tasks as it finished within this window.
-
-Long tasks are therefore not prefetched, and stay available to other workers. Short tasks are prefetched enough to keep
-the worker busy until the next fetch returns.
-"""
+"""The worker prefetches about as many tasks as it finished within this window: see `Prefetcher.adapt_limit`."""
 ADJUST_EVERY = 32
 """While at least this many tasks are prefetched, the limit is adjusted only once for this many tasks."""
 RELEASE_INTERVAL_S = 1.0
@@ -79,13 +73,13 @@ class Worker(Aliased):
         self._grace_s = milliseconds(grace) / 1000
         self._lease = lease
         self._name = ""
-        self._busy = self._started = 0
+        self._busy = 0
+        self._started = 0
         self._extra_slots: set[AsyncMessage[str]] = set()
         """The waiting steps for which the worker has added a slot."""
         self._tasks_max = math.inf
-        self._finished_s: deque[float] = deque()
-        """The completion times of recently finished tasks."""
         self._chosen_queues = queues
+        """The queues that the caller named. If it is empty, the worker consumes the application's queues."""
         self._queues = queues or worker_queues(app)
         self._runner = LocalRunner(app)
         self._turn: suspects.Turn = SimpleNamespace(value=0.0)
@@ -190,7 +184,8 @@ class Worker(Aliased):
             log.info("stopping: %d running tasks have %g s to finish", len(self._running), self._grace_s)
             await self._wait_for_running(self._force_stop, self._grace_s)
         if self._running:
-            self.was_interrupted = self._runner.is_interrupting = True
+            self.was_interrupted = True
+            self._runner.is_interrupting = True
             for task in self._running:
                 task.cancel()
             await asyncio.wait(self._running, timeout=CANCEL_TIMEOUT_S)
@@ -218,17 +213,16 @@ class Worker(Aliased):
 
     def _dispatch(self) -> None:
         """Start prefetched tasks in the free slots."""
-        fetched = self._prefetcher.fetched
         slots = self.concurrency + len(self._extra_slots)
-        while fetched and self._busy < slots and self._started < self._tasks_max and not self._stop.is_set():
-            message = fetched.pop(next(iter(fetched)))
-            if not message.is_lost:
-                self._started += 1
-                self._start_task(message)
+        while self._busy < slots and self._started < self._tasks_max and not self._stop.is_set():
+            message = self._prefetcher.take_next()
+            if message is None:
+                return
+            self._started += 1
+            self._start_task(message)
 
     def _start_task(self, message: AsyncMessage[str], is_suspect: bool = False) -> None:
         self._busy += 1
-        self._prefetcher.unsettled[message.receipt] = message
         self._spawn(self._process(message, is_suspect))
 
     def _spawn(self, work: Any) -> None:
@@ -278,8 +272,8 @@ class Worker(Aliased):
             self._extra_slots.discard(message)
             # A message that is still held at an interruption stays listed, so that closing the client releases it.
             if not (message.is_held and self._runner.is_interrupting):
-                self._prefetcher.unsettled.pop(message.receipt, None)
-            self._finished_s.append(time.monotonic())
+                self._prefetcher.forget(message)
+            self._prefetcher.record_completion()
             self._dispatch()
             buffered = len(self._prefetcher.fetched)
             if buffered < ADJUST_EVERY or not buffered % ADJUST_EVERY:
@@ -309,8 +303,5 @@ class Worker(Aliased):
         self._dispatch()
 
     async def _adjust_prefetch(self) -> None:
-        """Set the prefetch limit from the recent completion rate: see `PREFETCH_WINDOW_S`."""
-        since_s = time.monotonic() - PREFETCH_WINDOW_S
-        while self._finished_s and self._finished_s[0] < since_s:
-            self._finished_s.popleft()
-        await self._prefetcher.resume(self.concurrency + len(self._extra_slots) + max(0, len(self._finished_s) - 1))
+        """Allow one message for each slot, and more while tasks are short."""
+        await self._prefetcher.adapt_limit(self.concurrency + len(self._extra_slots), PREFETCH_WINDOW_S)

@@ -76,8 +76,9 @@ class Worker(Prefetcher):
 
     def take(self, receipt: str) -> AsyncMessage:
         """Start a handler."""
-        self.unsettled[receipt] = self.fetched.pop(receipt)
-        return self.unsettled[receipt]
+        message = self.take_by_receipt(receipt)
+        assert message is not None
+        return message
 
     def ack(self, receipt: str) -> None:
         self._cluster.run(self.settle(receipt, AsyncMessage.ack))

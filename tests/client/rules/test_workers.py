@@ -48,6 +48,30 @@ def test_worker_releases_the_newest_messages_above_a_lowered_limit(cluster: Clus
         assert (cluster.released, len(worker.fetched), cluster.credit) == (released, limit, {"q": 0})
 
 
+def test_worker_takes_the_oldest_message_that_is_still_leased(cluster: Cluster) -> None:
+    cluster.put(3)
+    worker = Worker(cluster, 9)
+    worker.fetched["r1"].mark_lost("it expired")
+    assert worker.take_next().receipt == "r2"
+    assert (list(worker.fetched), list(worker.unsettled)) == (["r3"], ["r2"])
+    worker.fetched["r3"].mark_lost("it expired")
+    assert worker.take_next() is None
+
+
+@pytest.mark.parametrize(("completions", "growth_max", "limit"), [(1, None, 2), (5, None, 6), (5, 3, 5), (5, 0, 2)])
+def test_worker_raises_its_limit_only_while_tasks_are_short(
+    cluster: Cluster, completions: int, growth_max: int | None, limit: int
+) -> None:
+    worker = Worker(cluster, 2, growth_max=growth_max)
+    for _ in range(completions):
+        worker.record_completion()
+    cluster.run(worker.adapt_limit(2, window_s=1))
+    assert worker.prefetch == limit
+    cluster.advance(2)
+    cluster.run(worker.adapt_limit(2, window_s=1))
+    assert worker.prefetch == 2
+
+
 def test_worker_serves_its_queues_in_turn(cluster: Cluster) -> None:
     cluster.put(3, "p")
     cluster.put(3, "q")

@@ -234,6 +234,7 @@ class SupervisedWorker(Worker):
             raw = listed | {"receipt": entry.receipt, "attempt": entry.attempt}
             message = AsyncMessage(queue, raw, round(1000 * self._options.lease_s), is_repeat=True)
             self._journal.add(message, RUNNING)
+            self._prefetcher.track(message)
             self._start_task(message, is_suspect=True)
         self._inherited.remove(entry)
 
@@ -242,7 +243,8 @@ class SupervisedWorker(Worker):
         await self._task_processes.close()
 
     def _on_fetched(self, error: Exception | None) -> None:
-        for message in reversed(self._prefetcher.fetched.values()):
+        # Add the new messages to the journal. They are at the end of the buffer, so stop at the first known one.
+        for message in reversed(list(self._prefetcher.fetched.values())):
             if not self._journal.add(message):
                 break
         super()._on_fetched(error)

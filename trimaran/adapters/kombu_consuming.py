@@ -1,0 +1,278 @@
+"""The part of a kombu channel that fetches messages, delivers them to callbacks, and settles them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+from kombu.utils.json import loads
+
+from trimaran import AsyncMessage, NotFound, TrimaranError
+from trimaran.adapters.amqp_arguments import warn_ignored
+from trimaran.adapters.kombu_envelopes import (
+    COMPRESSED,
+    PART_OF,
+    drop_overridden_eta,
+)
+from trimaran.adapters.kombu_replies import has_consumer, register_consumer
+from trimaran.adapters.kombu_topology import Topology
+from trimaran.adapters.queue_rules import warn_celery_about_rules
+from trimaran.client.background import LOOP
+from trimaran.client.prefetcher import Prefetcher
+
+RESULT_ACK_FACTOR = 10
+"""The ack of an `rpc://` result may wait this many times as long as that of a task.
+
+A late ack costs nothing there: if this process is killed, no other process receives the result again.
+"""
+SETTINGS_CHECK_INTERVAL_S = 5.0
+"""While acks are being delayed, a queue's settings are read this often, in case an operator has set a limit."""
+LIMITS_ON_UNACKED = ("fifo", "concurrency_max", "group_concurrency_max", "messages_max", "bytes_max")
+"""The queue settings with which an unacked message can hold up other messages."""
+log = logging.getLogger("trimaran")
+
+
+class ConsumingChannel(Topology):
+    """Implements consumers, `basic_get`, acks and rejections.
+
+    kombu calls the regular methods on its own thread. `_on_fetched` and the coroutines run on the client's event loop.
+    """
+
+    def __init__(self, connection: Any, **kwargs: Any) -> None:
+        super().__init__(connection, **kwargs)
+        self._notify = connection.notify
+        self._prefetcher = Prefetcher(self._on_fetched)
+        self._parts: dict[str, str] = {}
+        """The text so far of each control reply that arrives in several messages, by its `PART_OF` attribute."""
+        self._consumers: dict[str, str] = {}
+        """Queue names by consumer tag."""
+        self._callbacks: dict[str, tuple[str, Callable[[Any], None], bool]] = {}
+        """For each queue, its name in kombu, its callback, and whether messages are acked before the callback runs."""
+        self._keep_alives: dict[str, Future[None]] = {}
+        """The tasks that keep temporary queues from expiring, by consumer tag."""
+        self.deferrable: set[str] = set()
+        """Internal: the receipts of the messages whose acks may be delayed, so that several acks share a request.
+
+        These are Celery tasks with `acks_late`, and `rpc://` results.
+        """
+        self._ack_timer: Future[None] | None = None
+        """The timer that all delayed acks wait for. Cancelling it sends them at once."""
+        self._acked_s = float("-inf")
+        self._settings_checked_s = float("-inf")
+
+    def close(self) -> None:
+        """Cancel the consumers, and release all unsettled messages."""
+        if not self.closed and self.connection.belongs_to_this_process:
+            self.cancel_consumers()
+            LOOP.run(self._prefetcher.close())
+        self._consumers.clear()
+        super().close()
+
+    def cancel_consumers(self) -> None:
+        """Internal: cancel all consumers of this channel."""
+        for tag in list(self._consumers):
+            self.basic_cancel(tag)
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        """Limit the number of unsettled messages on this channel to `prefetch_count`."""
+        super().basic_qos(prefetch_size, prefetch_count, apply_global)
+        LOOP.run(self._prefetcher.resume(prefetch_count))
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **options: Any
+    ) -> None:
+        """Start fetching messages from a queue for `callback`."""
+        warn_ignored("consumer", options.get("arguments"))
+        if (info := self._info(queue)) is not None:
+            warn_celery_about_rules(info)
+        target = self._queue(queue)
+        self._consumers[consumer_tag] = queue
+        self._callbacks[target.name] = queue, callback, no_ack
+        if (strategy := self._transport_options.get("queue_order_strategy")) in ("priority", "sorted"):
+            names = sorted(self._consumers.values()) if strategy == "sorted" else self._consumers.values()
+            self._prefetcher.ranks = {self._queue(name).name: rank for rank, name in enumerate(names)}
+        LOOP.run(self._prefetcher.add_queue(target.core, self._lease(queue)))
+        if queue in self._temporary:
+            self._delete_at_exit(queue)
+            self._expire_when_abandoned(queue)
+            self._keep_alives[consumer_tag] = LOOP.start(self._keep_alive(queue))
+        if queue == self._reply_queue and queue in self._restorable:
+            register_consumer(queue, self)
+
+    def is_waiting_for(self, queue: str) -> bool:
+        """Internal: whether this channel has a receive pending on a queue, and so would notice its deletion."""
+        return queue in self._consumers.values() and self._prefetcher.is_waiting_for(self._queue(queue).core)
+
+    def _on_fetched(self, error: Exception | None) -> None:
+        if isinstance(error, NotFound):
+            LOOP.start(self._restore())
+        else:
+            self._notify(error)
+
+    async def _restore(self) -> None:
+        """Create the consumed queues again that were deleted or have expired, and resume fetching.
+
+        Reporting the missing queue to Celery would make it reconnect, and so release the tasks that it is running.
+        """
+        try:
+            for queue in list(self._consumers.values()):
+                await self._refresh(queue)
+            await self._prefetcher.resume()
+        except Exception as failure:
+            self._notify(failure)
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        """Stop a consumer, and delete its queue if that is exclusive or auto-delete."""
+        if (queue := self._consumers.pop(consumer_tag, None)) is None:
+            return
+        self.deferrable.clear()
+        LOOP.run(self._prefetcher.remove_queue(self._queue(queue).core))
+        self._parts.clear()
+        for timer in filter(None, (self._ack_timer, self._keep_alives.pop(consumer_tag, None))):
+            timer.cancel()
+        if queue in self._temporary:
+            self.discard(queue)
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        """Return one message without waiting, or None if the queue is empty."""
+        try:
+            message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
+        except NotFound:
+            # `queue_declare` skips a reply queue that this process consumes. Its consumer is about to restore it.
+            if has_consumer(queue):
+                return None
+            raise
+        return None if message is None else self._to_kombu(message, message.body, no_ack)
+
+    def deliver(self) -> int:
+        """Pass the prefetched messages to their callbacks, and return how many there were."""
+        count = 0
+        for receipt in list(self._prefetcher.fetched):
+            message = self._prefetcher.take_by_receipt(receipt)
+            if message is None:  # Its lease was lost, or an earlier callback cancelled its consumer.
+                LOOP.start(self._prefetcher.resume())
+                continue
+            body = self._join_parts(message)
+            if body is None:
+                self.basic_ack(receipt)
+                continue
+            count += 1
+            queue, callback, no_ack = self._callbacks[message.queue.name]
+            if no_ack and queue == self._reply_queue:
+                self.deferrable.add(receipt)
+            if (converted := self._to_kombu(message, body, no_ack)) is not None:
+                callback(converted)
+        if count:
+            LOOP.start(self._prefetcher.resume())
+        return count
+
+    def _join_parts(self, message: AsyncMessage[str]) -> str | None:
+        """Return the body to deliver. For a reply in several parts, return None until the last part has arrived."""
+        part_of = str(message.attributes.get(PART_OF, ""))
+        if not part_of:
+            return message.body
+        joined = self._parts.pop(part_of, "") + message.body
+        if part_of.endswith(f" {len(joined)}"):
+            return joined
+        self._parts[part_of] = joined
+        return None
+
+    def consumed_queues(self) -> list[str]:
+        """Internal: return the cluster's names of the queues that this channel consumes."""
+        return [self._queue(queue).name for queue in self._consumers.values()]
+
+    def deliver_cancelled(self, queue: str, payload: dict[str, Any]) -> None:
+        """Internal: pass a message that was deleted from a queue to that queue's callback. Settling it does nothing."""
+        if queue in self.consumed_queues():
+            _, callback, _ = self._callbacks[queue]
+            callback(self.Message(payload, channel=self))
+
+    def _to_kombu(self, message: AsyncMessage[str], body: str, no_ack: bool) -> Any:
+        """Convert a message to kombu's class. A message in another format is dead-lettered, and None is returned."""
+        try:
+            payload = loads(body)
+            payload["properties"]["delivery_tag"] = message.receipt
+            payload["properties"]["delivery_info"]["redelivered"] = message.attempt > 1
+            converted = self.Message(payload, channel=self)
+            drop_overridden_eta(converted.headers)
+            if payload.get(COMPRESSED):
+                # kombu has decompressed the body. Remove the header that `encode` added, because the application may
+                # publish these headers again with an uncompressed body.
+                del converted.headers["compression"]
+        except (ValueError, TypeError, KeyError) as error:
+            log.error("dead-lettering %r from %s: not a kombu message: %r", message, message.queue.name, error)
+            self._settle(message.receipt, lambda message: message.dead_letter("not a kombu message")).result()
+            return None
+        if no_ack:
+            self.basic_ack(message.receipt)
+        return converted
+
+    def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        """Ack a message, and with `multiple` all that this channel delivered before it.
+
+        As in AMQP, this does not wait for a response. Concurrent acks are batched.
+        """
+        receipts = [delivery_tag]
+        if multiple and delivery_tag in (delivered := list(self._prefetcher.unsettled)):
+            receipts = delivered[: delivered.index(delivery_tag) + 1]
+        for receipt in receipts:
+            self._settle(receipt, self._ack_with_others if receipt in self.deferrable else AsyncMessage.ack)
+
+    async def _ack_with_others(self, message: AsyncMessage[str]) -> None:
+        """Ack a message. An ack that closely follows the previous one is delayed, so that several share a request.
+
+        Acks are never delayed in a queue where an unacked message can hold up other messages.
+        """
+        queue, *_ = self._callbacks[message.queue.name]
+        is_limited = queue not in self._infos or any(map(self._infos[queue]["settings"].get, LIMITS_ON_UNACKED))
+        previous_s = self._acked_s
+        self._acked_s = time.monotonic()
+        wait_s = self.connection.ack_wait_s
+        if queue == self._reply_queue:
+            wait_s *= RESULT_ACK_FACTOR
+        if self._acked_s - previous_s < wait_s and not is_limited:
+            if self._acked_s - self._settings_checked_s > SETTINGS_CHECK_INTERVAL_S:
+                self._settings_checked_s = self._acked_s
+                LOOP.start(self._refresh(queue))
+            if self._ack_timer is None or self._ack_timer.done():
+                self._ack_timer = LOOP.start(asyncio.sleep(wait_s))
+            await asyncio.wait({asyncio.wrap_future(self._ack_timer)})
+        if queue == self._reply_queue and self._exiting.is_set():
+            return  # The process is exiting, and deletes its reply queue.
+        with suppress(NotFound):
+            await message.ack()
+
+    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        """With `requeue`, redeliver the message after the queue's backoff. Otherwise dead-letter it."""
+        self._settle(delivery_tag, (lambda message: message.nack("rejected")) if requeue else self._reject).result()
+
+    def set_traceback(self, delivery_tag: str, traceback: str) -> None:
+        """Internal: set the traceback to store if the message is rejected."""
+        if (message := self._prefetcher.unsettled.get(delivery_tag)) is not None:
+            message.traceback = traceback
+
+    async def _reject(self, message: AsyncMessage[str]) -> None:
+        """Dead-letter a message. If it would use up a `max_length` as a dead message, discard it, as RabbitMQ does."""
+        discards = False
+        if message.queue.name in self._bounded:
+            with suppress(TrimaranError):
+                settings = (await self._client.queue(message.queue.name).core.info())["settings"]
+                discards = (settings["messages_max"] or settings["bytes_max"]) and not settings["dead_letter_queue"]
+        if discards:
+            await message.ack("rejected")
+        else:
+            await message.dead_letter("rejected")
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        """Release all unsettled messages."""
+        for receipt in list(self._prefetcher.unsettled):
+            self._settle(receipt, AsyncMessage.release).result()
+
+    def _settle(self, receipt: str, action: Callable[[AsyncMessage[str]], Awaitable[None]]) -> Any:
+        self.deferrable.discard(receipt)
+        return LOOP.start(self._prefetcher.settle(receipt, action))
