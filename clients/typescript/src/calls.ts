@@ -13,14 +13,17 @@ export interface Call {
   signal?: AbortSignal;
   /** The duration of a long poll, which is added to each attempt's timeout. */
   waitMs?: number;
-  /** It doubles with each timeout, up to the client's own, because the nodes may only be slow. */
+  /**
+   * The timeout of the first attempt. The nodes may only be slow, so it doubles after each attempt that times out, up
+   * to the client's `attemptTimeoutMs`.
+   */
   attemptTimeoutMs?: number;
   retryTimeoutMs?: number;
-  /** Since when the call has waited behind others. That counts towards its retry timeout. */
+  /** When the call began to wait behind earlier sends of its group. The retry timeout counts from this time. */
   queuedAt?: number;
-  /** Whether the request may pass those that wait for a connection. */
+  /** Whether the call starts at once, even if the limit on concurrent requests is reached. */
   isUrgent?: boolean;
-  /** Whether this request gets a temporary key. It has no key itself, and does not keep the process alive. */
+  /** Whether the call exchanges a token for a temporary key. It then sends no key, and lets the process exit. */
   isExchange?: boolean;
   /** Called whenever all nodes have failed, before the next round of attempts. */
   onOutage?: (error: TrimaranError) => void;
@@ -39,6 +42,6 @@ export interface Caller {
   call<T>(call: Call): Promise<Result<T>>;
 }
 
-/** By default a POST without an idempotency key, to a `route` below the path of the consumer's queue. */
+/** A consumer's call. By default it is a POST without an idempotency key, to the queue's path followed by `route`. */
 export type Request = Partial<Call> & { route?: string };
 export type Post = <T>(request: Request) => Promise<Result<T>>;

@@ -34,15 +34,16 @@ export class Client {
     }
     const { idempotencyKey, signal } = options;
     const headers = { ...traceHeaders() };
-    // Definitions files neither prune nor reset the resources and settings of programs.
+    // Record a program as the owner, so that applying a definitions file neither deletes nor resets what this creates.
     if (method === "PUT") headers["trimaran-owner"] = "program";
     const given = (body as { wait_ms?: unknown } | undefined)?.wait_ms ?? /[?&]wait_ms=(\d+)/.exec(path)?.[1];
-    // A receive waits for its queue's `wait_ms` by default.
-    const waitMs = Math.min(Math.abs(Number(given ?? (path.endsWith("/receive") ? Infinity : 0))) || 0, WAIT_MS_MAX);
+    // A receive without `wait_ms` waits as long as its queue's setting says, so allow for the longest possible wait.
+    const defaultWaitMs = path.endsWith("/receive") ? WAIT_MS_MAX : 0;
+    const waitMs = Math.min(Math.abs(Number(given ?? defaultWaitMs)) || 0, WAIT_MS_MAX);
     return (await this.#shared.nodes.call<D>({ method, path, body, idempotencyKey, signal, headers, waitMs })).document;
   }
 
-  /** Stop all consumers, and wait for the calls in flight. Those that are left after the timeout reject. */
+  /** Stop all consumers, and wait for the calls in flight. A call that is still running at the timeout rejects. */
   async close({ timeoutMs = STOP_TIMEOUT_MS }: StopOptions = {}): Promise<void> {
     const deadline = performance.now() + checkInteger("timeoutMs", timeoutMs, 0, 2 ** 31 - 1);
     await Promise.all([...this.#shared.consumers].map((consumer) => consumer.stop({ timeoutMs })));

@@ -52,7 +52,12 @@ export function textOf({ body, body_base64 }: DeliveredOut): string {
   return body ?? Buffer.from(body_base64 ?? "", "base64").toString();
 }
 
-/** Typed Python queues, SQS clients and `body_json` do not label their JSON, so objects and arrays are recognized. */
+/**
+ * Return a body as a JSON value, a string or bytes.
+ *
+ * Typed Python queues, SQS clients and `body_json` send JSON without a content type. So a body without a content type
+ * is parsed too, if it looks like a JSON object or array.
+ */
 export function decodeBody(message: DeliveredOut): unknown {
   const type = message.attributes[CONTENT_TYPE];
   if (/^application\/(.*\+)?json\b/i.test(String(type))) return JSON.parse(textOf(message));

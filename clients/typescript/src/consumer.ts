@@ -13,19 +13,19 @@ import { inConsumerSpan, outsideSpans } from "./tracing.js";
 import { abortable, jittered, sleep } from "./waiting.js";
 import type { DeliveredOut, QueueOut, ReceiveIn, ReceivedOut, SendsIn } from "./wire.js";
 
-/** Leases run during a response's transfer, so its size is limited. */
+/** The fields of every receive. The response's size is limited, because its leases run while it is transferred. */
 const POLL = { wait_ms: 10_000, bytes_max: 512 * 1024, one_per_group: true };
-/** With the wait, a poll leaves a frozen node as soon as a send does. */
+/** How long a receive may take beyond its `wait_ms`. The sum equals a send's default timeout on a frozen node. */
 const POLL_TIMEOUT_MS = 5000;
 /** Once handlers have blocked the event loop for this long, leases are extended before the next one starts. */
 const TURN_MS = 20;
 const LEASE_MS = { least: 1000, usual: 30_000, most: 12 * 3_600_000 };
 const NOTE_BYTES_MAX = 64 * 1024;
-/** The request of an ack may have 128 KiB, and quoting a note can double its size. */
+/** The size limit of a note as a JSON string. Escaping can double a note's size, and an ack may have only 128 KiB. */
 const QUOTED_NOTE_BYTES_MAX = 127 * 1024;
 export const STOP_TIMEOUT_MS = 25_000;
 const OUTAGE_REPORT_INTERVAL_MS = 30_000;
-/** A stopping consumer tries each node once to return its messages. Their leases expire otherwise. */
+/** A stopping consumer releases messages with these timeouts: one try at each node. If all fail, the leases expire. */
 const BRIEFLY = { attemptTimeoutMs: 2000, retryTimeoutMs: 0 };
 
 export type Handler<T, R> = (message: Message<T>) => R | Promise<R>;
@@ -120,7 +120,8 @@ export class PollingConsumer<T, R> implements Consumer {
       this.#settler.hasBackoff = Boolean(settings.backoff);
       leases = new Leases(leaseMs, this.#post, this.source.nodes.attemptTimeoutMs, (error) => this.#report(error));
       while (!this.#stopping.signal.aborted) {
-        // A message that is being settled leaves its place to the next, but settling must not fall behind.
+        // A handler's slot is free as soon as it ends, while its ack is still in flight. The second limit stops the
+        // polling if the acks fall behind.
         const free = Math.min(this.#concurrency - this.#running, 2 * this.#concurrency - this.#tasks.size);
         if (free > 0) await this.#poll(leases, free);
         else await new Promise<void>((resolve) => (this.#wake = resolve)).then(() => new Promise(setImmediate));
@@ -157,8 +158,9 @@ export class PollingConsumer<T, R> implements Consumer {
       const receipts = messages.map((message) => message.receipt);
       return this.#settler.release(receipts, BRIEFLY);
     }
-    // A node that is shutting down ends its polls at once.
-    await (result.document.messages.length ? this.#start(leases, result) : sleep(jittered(100), this.#stopping.signal));
+    if (result.document.messages.length) return this.#start(leases, result);
+    // Pause after an empty response. A node that is shutting down ends each poll at once, which would be a busy loop.
+    await sleep(jittered(100), this.#stopping.signal);
   }
 
   async #start(leases: Leases, { document, text, isRepeat, respondedAt }: Result<ReceivedOut>): Promise<void> {
@@ -166,10 +168,12 @@ export class PollingConsumer<T, R> implements Consumer {
     // An older node does not say how much of a retried poll's lease is left, so that lease is extended at once.
     const endsAt = respondedAt + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
     const leased = document.messages.map((raw) => ({ raw, lease: leases.add(raw.receipt, endsAt) }));
+    // The response with its numbers as text, for `attributeTexts`. It is parsed only if a handler reads that property.
     let exact: { messages: { attributes: Record<string, string> }[] } | undefined;
     let turnAt = performance.now();
     for (const [position, { raw, lease }] of leased.entries()) {
-      // This lets the previous handler run up to its first real wait, but keeps quick handlers' acks in one request.
+      // Let the previous handler run until it waits for I/O or a timer. Unlike `setImmediate`, `nextTick` stays in this
+      // turn of the event loop, so the acks of quick handlers still share a request.
       if (position) await new Promise((resolve) => process.nextTick(resolve));
       if (position && performance.now() - turnAt > TURN_MS) {
         await leases.catchUp();
@@ -232,8 +236,10 @@ export class PollingConsumer<T, R> implements Consumer {
         this.#wake?.();
       }
       isHandled = true;
-      // This belongs into the span, because an instrumented `node:http` replaces the headers with the active span's.
-      await (sends.length ? this.#settler.commit(receipt, note, sends) : this.#settler.ack(receipt, note));
+      // Settle inside the consumer's span. An instrumented `node:http` overwrites a request's trace headers with those
+      // of the active span, and the messages of `sendWithAck` must continue this trace.
+      if (sends.length) await this.#settler.commit(receipt, note, sends);
+      else await this.#settler.ack(receipt, note);
     };
     try {
       await inConsumerSpan(this.source.name, raw, handle);
@@ -246,7 +252,10 @@ export class PollingConsumer<T, R> implements Consumer {
     }
   }
 
-  /** The handler's work is done even if its result cannot be stored, so the message is then acked without it. */
+  /**
+   * Encode a handler's result as the note of its ack. If the result cannot be stored, report that and return nothing.
+   * The message is still acked, because the handler's work is done.
+   */
   #noteOf(result: R, id: number): string | undefined {
     try {
       const note = toJson(result);

@@ -30,7 +30,10 @@ export function credentialsOf(key: Key, nodes: Caller, urls: string[]): Credenti
   return { current: () => authorization, discard: () => false };
 }
 
-/** Windows PowerShell writes UTF-16. A token is ASCII, so the position of a zero byte shows the byte order. */
+/**
+ * Decode a token file, which is UTF-16 if Windows PowerShell wrote it. A token is ASCII, so in UTF-16 every second byte
+ * is zero, and the position of the first zero shows the byte order.
+ */
 function decode(content: Buffer): string {
   const zero = content.indexOf(0);
   if (zero < 0 || content.length % 2) return content.toString();
@@ -50,8 +53,9 @@ interface IssuedKey {
   expiresAt: number;
 }
 
-// The program's latest keys, which a client borrows if its own exchange fails. One function may return the tokens of
-// several people, so only clients with the same `key` object share its keys.
+// The latest temporary keys of all clients in this program. A client borrows one if its own exchange fails.
+// Clients with the same token file share their keys. Clients with a token function share them only if they were given
+// the same `key` object, because one function may return the tokens of different users.
 const keysOfFiles = new Map<string, IssuedKey>();
 const keysOfFunctions = new WeakMap<TemporaryKey, Map<string, IssuedKey>>();
 
@@ -60,7 +64,7 @@ class TemporaryKeys implements Credentials {
   readonly #source: TemporaryKey;
   readonly #nodes: Caller;
   readonly #shared: Map<string, IssuedKey>;
-  /** This client's entries in `#shared`, one for each node, so that no key reaches another cluster. */
+  /** The names of this client's entries in `#shared`. Each includes a node's URL, so clusters never share a key. */
   readonly #places: string[];
   #key: IssuedKey | undefined;
   #exchanging: Promise<string> | undefined;
@@ -71,8 +75,12 @@ class TemporaryKeys implements Credentials {
     }
     this.#source = source;
     this.#nodes = nodes;
-    this.#shared = "token" in source ? (keysOfFunctions.get(source) ?? new Map<string, IssuedKey>()) : keysOfFiles;
-    if ("token" in source) keysOfFunctions.set(source, this.#shared);
+    if ("token" in source) {
+      this.#shared = keysOfFunctions.get(source) ?? new Map<string, IssuedKey>();
+      keysOfFunctions.set(source, this.#shared);
+    } else {
+      this.#shared = keysOfFiles;
+    }
     this.#places = urls.map((url) => `${source.id} ${url} ${"token" in source ? "" : source.tokenFile}`);
   }
 
@@ -101,7 +109,8 @@ class TemporaryKeys implements Credentials {
         }
         if (this.#key && performance.now() < this.#key.expiresAt) return this.#key.authorization;
         const isThrottled = error instanceof APIError && error.status === 429;
-        // Once a token has worked, a bad one is an outage of its source, which a consumer must outlast.
+        // If an earlier token has worked, the token's source is probably down for a while. A plain `Error` is retried,
+        // so a consumer keeps running. A `TrimaranError` would stop it.
         if (error instanceof Unavailable || !(this.#key || isThrottled)) throw error;
         throw new Error(`cannot get a temporary key: ${(error as Error).message}`, { cause: error });
       })

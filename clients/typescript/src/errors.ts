@@ -77,7 +77,10 @@ export class DeadLetter extends Error {
   override cause: unknown = (this as Error).cause ?? { trimaran: "DeadLetter" };
 }
 
-/** Restore a `RetryLater` or `DeadLetter` from another thread. Cloning drops an error's class, but keeps its cause. */
+/**
+ * Rebuild a `RetryLater` or `DeadLetter` that was thrown in a worker thread, and return any other error unchanged.
+ * An error loses its class when it is passed between threads, but keeps its `cause`, where both classes put a marker.
+ */
 export function restored(error: unknown): unknown {
   const { cause, message } = Object(error) as { cause?: { trimaran?: string; delayMs: number }; message?: string };
   if (error instanceof RetryLater || error instanceof DeadLetter) return error;

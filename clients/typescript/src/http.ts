@@ -11,7 +11,7 @@ const IDLE_MS = 10_000;
 const PIECE_BYTES = 64 * 1024;
 const WRONG_CA = "check that the CA file has the CA that issued this certificate, or before Node.js 20.18 its root CA";
 const RENEW = "renew the certificate or that of its CA, or correct this machine's clock";
-/** The remedies for the errors of a certificate that no CA file corrects, by their codes. */
+/** The remedies for certificate errors that another CA file would not fix, by Node.js error code. */
 const REMEDIES: Record<string, string> = {
   CERT_HAS_EXPIRED: RENEW,
   CERT_NOT_YET_VALID: RENEW,
@@ -23,11 +23,11 @@ export interface Exchange {
   headers: Record<string, string>;
   body: Buffer | undefined;
   signal: AbortSignal;
-  /** Whether the process may exit meanwhile. */
+  /** Whether the process may exit while this request is in flight. */
   isBackground: boolean;
   /** Called once there is a connection. From then on, a failure leaves the outcome unknown. */
   onConnected: () => void;
-  /** Called whenever a piece of the request has left, or one of the response has arrived. */
+  /** Called whenever a piece of the request has been written, or a piece of the response has arrived. */
   onProgress: () => void;
 }
 
@@ -48,7 +48,8 @@ export class Connections {
   readonly #caRemedy: string;
 
   constructor(ca: Buffer | undefined) {
-    // As with curl, an intermediate CA needs no root. Without `ca`, Node.js 20 would drop NODE_EXTRA_CA_CERTS for that.
+    // `allowPartialTrustChain` lets the CA file hold an intermediate CA without its root, as curl does. It is set only
+    // together with `ca`, because on its own it makes Node.js 20 ignore NODE_EXTRA_CA_CERTS.
     const trust = ca && { ca, allowPartialTrustChain: true };
     this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ...trust });
     this.#caRemedy = ca ? WRONG_CA : "set ca or TRIMARAN_CA to the cluster's ca.crt";
@@ -61,13 +62,15 @@ export class Connections {
       const request = (isSecure ? https : http).request(url, { method, headers, signal, agent }, (response) => {
         const head = { status: response.statusCode ?? 0, headers: response.headers, respondedAt: performance.now() };
         const chunks: Buffer[] = [];
-        response.on("data", (chunk: Buffer) => chunks.push(chunk)).on("error", reject);
-        response.on("end", () => resolve({ ...head, text: String(Buffer.concat(chunks)) })).on("data", onProgress);
+        response.on("data", (chunk: Buffer) => chunks.push(chunk));
+        response.on("data", onProgress);
+        response.on("error", reject);
+        response.on("end", () => resolve({ ...head, text: String(Buffer.concat(chunks)) }));
         onProgress();
       });
       request.on("socket", (socket) => {
         if (isBackground) socket.unref();
-        // Bun does not report a connection.
+        // Bun emits no event when a socket connects, so assume that it has.
         if (request.reusedSocket || process.versions.bun) onConnected();
         else watchConnecting(socket, onConnected);
       });

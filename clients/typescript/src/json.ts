@@ -1,8 +1,11 @@
-/** The JSON of bodies and replies. */
+/** Converts message bodies and handlers' results to JSON, and warns if that loses data. */
 
 import { types } from "node:util";
 
-/** The traces that `JSON.stringify` leaves of a Set, a Map, a Promise, bytes and half a surrogate pair. */
+/**
+ * Matches what `JSON.stringify` writes for a Set, a Map, a Promise, bytes or half a surrogate pair. Only a value whose
+ * JSON matches is encoded a second time, with the slower replacer function.
+ */
 const SUSPECT = /\{\}|\{"type":"Buffer"|\{"0":|\\ud[89a-f]/;
 const warned = new Set<string>();
 
@@ -12,11 +15,14 @@ export function opaqueKind(value: unknown): string | undefined {
   return (value as { [Symbol.toStringTag]?: string })[Symbol.toStringTag];
 }
 
-/** Encode a nested Set as an array and a nested Map as an object, as Python does. Other losses cause a warning. */
+/**
+ * Encode a value as JSON. A nested Set becomes an array and a nested Map an object, as in the Python client. Any other
+ * value whose content JSON would lose causes a warning.
+ */
 export function toJson(root: unknown): string | undefined {
   const plain = JSON.stringify(root) as string | undefined;
   function replace(this: Record<string, unknown>, key: string, value: unknown): unknown {
-    // The root is left alone, because a handler such as `({ id }) => seen.add(id)` returns its Set by accident.
+    // Do not convert a top-level Set or Map: a handler such as `({ id }) => seen.add(id)` returns it by accident.
     if (value !== root && types.isSet(value)) return [...value];
     if (value !== root && types.isMap(value) && [...value.keys()].every((each) => typeof each !== "object"))
       return Object.fromEntries(value as Map<string, unknown>);
@@ -35,7 +41,10 @@ export function toJson(root: unknown): string | undefined {
   }
 }
 
-/** Parse valid JSON, with each number and boolean as its text. A reviver gets that text only from Node.js 21 on. */
+/**
+ * Parse valid JSON, but return each number, boolean and null as its source text, so that large integers keep their
+ * digits. The tokens are quoted before parsing, because a reviver gets the source text only from Node.js 21 on.
+ */
 export function parseAsTexts(json: string): unknown {
   const quoted = (token: string) => (token.startsWith('"') ? token : `"${token}"`);
   return JSON.parse(json.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[\w.+-]+/g, quoted));

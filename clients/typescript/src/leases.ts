@@ -11,7 +11,10 @@ const TICK_MS = 100;
 /** The lease of one message. Times are by `performance.now()`. */
 export class Lease {
   readonly aborter = new AbortController();
-  /** Set once the handler has ended. The lease is still extended, but settling the message ends it too. */
+  /**
+   * Set once the handler has ended. The lease is still extended until the message is settled. A failed extension is
+   * then no longer reported as a lost lease, because the message's own ack or nack may have caused it.
+   */
   isSettling = false;
   /** Whether the handler has read its signal, and so may have ended early because of it. */
   isWatched = false;
@@ -22,7 +25,7 @@ export class Lease {
     public endsAt: number,
     leaseMs: number,
   ) {
-    setMaxListeners(0, this.aborter.signal); // A handler may pass it to many calls.
+    setMaxListeners(0, this.aborter.signal); // A handler may pass the signal to any number of calls.
     this.extendAt = endsAt - (2 * leaseMs) / 3;
   }
 }

@@ -6,7 +6,7 @@ import type { Lease } from "./leases.js";
 import type { SendOptions } from "./options.js";
 import type { DeliveredOut, SendsIn } from "./wire.js";
 
-/** The part of a `Queue` that `sendWithAck` needs. It never calls `send`, which only gives it the type of the bodies. */
+/** The part of a `Queue` that `sendWithAck` needs. `send` is never called: it only supplies the body's type. */
 interface Destination<T> {
   readonly name: string;
   send(body: T, options?: SendOptions): Promise<number>;
@@ -19,13 +19,19 @@ export interface Message<T = unknown> {
   /** The body as it was sent. Integers above 2^53 keep their digits here. */
   readonly text: string;
   readonly attributes: Attributes;
-  /** The attributes as text. Integers above 2^53 keep their digits here. Only a test's own message can lack it. */
+  /**
+   * The attributes as text. Integers above 2^53 keep their digits here. Every received message has this property. It is
+   * optional only so that a test can build a `Message` without it.
+   */
   readonly attributeTexts?: Readonly<Record<string, string>>;
   /** The number of this delivery, starting at 1. */
   readonly attempt: number;
   /** The message as the HTTP API returned it, with its group, key, routing key and times. */
   readonly raw: Readonly<DeliveredOut>;
-  /** Aborts when the lease is lost, or when `stop` runs out of time. If it was read, there is then no ack. */
+  /**
+   * Aborts when the lease is lost, or when `stop` runs out of time. If the handler has read this property and the
+   * signal aborts, the message is not acked, because the handler may have returned early.
+   */
   readonly signal: AbortSignal;
   /** Send a message if and only if this one is acked. */
   sendWithAck<S>(queue: Destination<S>, body: NoInfer<S>, options?: MessageOptions): void;

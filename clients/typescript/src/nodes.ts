@@ -9,9 +9,12 @@ import { APIError, type Outcome, TrimaranError, Unavailable } from "./errors.js"
 import { Connections, type Response, Untrusted } from "./http.js";
 import { Semaphore, abortable, jittered, linked, sleep, withTimeout } from "./waiting.js";
 
-/** Further requests wait, so that a burst of sends does not use up the file descriptors. */
+/** The limit on concurrent requests. Further ones wait, so that a burst of sends cannot use up the file descriptors. */
 const REQUESTS_MAX = 64;
-/** A request counts once for each such part of its body, so that a slow link is not split between many large ones. */
+/**
+ * A request counts towards `REQUESTS_MAX` once for every this many bytes of its body. Fewer large requests then run at
+ * once, so each gets enough of a slow link to finish.
+ */
 const WEIGHT_BYTES = 32 * 1024;
 const PAUSE_MS = { first: 100, longest: 2000 };
 
@@ -40,11 +43,11 @@ interface Progress {
 export class Nodes implements Caller {
   readonly #connections: Connections;
   readonly #calls = new Map<AbortController, Promise<unknown>>();
-  /** In order of preference. A node that fails moves to the end. */
+  /** The nodes' URLs, in order of preference. A node that fails moves to the end. */
   readonly #urls: string[];
   readonly #credentials: Credentials | undefined;
   readonly #requests = new Semaphore(REQUESTS_MAX);
-  /** The failures since the latest response of a working node. */
+  /** The latest failure of each node, by URL. It is cleared whenever any node responds with a status below 500. */
   #outage: Record<string, string> = {};
   readonly attemptTimeoutMs: number;
   readonly #retryTimeoutMs: number;
@@ -79,7 +82,7 @@ export class Nodes implements Caller {
       timer = setTimeout(abortAll); // The application may react with further calls.
     };
     let timer = setTimeout(abortAll, timeoutMs);
-    // In a series of calls, the next one starts before the immediate.
+    // The application may start a call as soon as the previous one ends. Wait for an immediate to see that call too.
     while (this.#calls.size) await Promise.allSettled(this.#calls.values()).then(() => setImmediate());
     clearTimeout(timer);
     this.#connections.closeIdle();
@@ -100,7 +103,8 @@ export class Nodes implements Caller {
     const deadline = calledAt + (call.waitMs ?? 0) + (call.retryTimeoutMs ?? this.#retryTimeoutMs);
     const attempt = () => this.#attempt<T>(call, progress);
     const inTurn = (hasWaited: boolean) => {
-      // In an outage, the requests that have waited for a connection must not each take their turn at timing out.
+      // If all nodes are failing, and this call has waited behind others until after its deadline, fail it without an
+      // attempt. Otherwise the waiting calls would time out one after another, and the last would be very late.
       const isLate = performance.now() > deadline && this.#urls.every((url) => url in this.#outage);
       if (isLate && (hasWaited || call.queuedAt)) throw new Unavailable(progress.outcome, { ...this.#outage });
       return attempt();
@@ -108,7 +112,9 @@ export class Nodes implements Caller {
     for (let pauseMs = PAUSE_MS.first; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS.longest)) {
       Object.assign(progress, { untried: new Set(this.#urls), untrusted: 0, throttled: undefined });
       while (progress.untried.size && !progress.throttled) {
-        const isNext = progress.outcome === "unknown"; // A repetition must not wait until its key is forgotten.
+        // A call that may have taken effect goes to the front of the waiting calls. Its retry must reach the cluster
+        // while that still remembers the idempotency key.
+        const isNext = progress.outcome === "unknown";
         const result = await (call.isUrgent ? attempt() : this.#requests.run(call.signal, weight, isNext, inTurn));
         if (result) return result;
       }
@@ -136,12 +142,14 @@ export class Nodes implements Caller {
         const key = isBackground ? undefined : this.#credentials?.current();
         if (key) headers.authorization = typeof key === "string" ? key : await abortable(key, signal);
         const exchange = { method, headers, body, signal, isBackground, onConnected, onProgress };
-        // Bun does not report that a request was aborted.
+        // `abortable` is needed for Bun, whose requests emit no error when their signal aborts.
         return abortable(this.#connections.exchange(new URL(url + call.path), exchange), signal);
       });
     } catch (error) {
-      if (error instanceof APIError) throw new APIError(error.status, error.problem, outcome); // from the exchange
-      // A caller whose own deadline is shorter than the attempt's must leave a frozen node too.
+      // An `APIError` here means that the exchange of the token for a temporary key was refused.
+      if (error instanceof APIError) throw new APIError(error.status, error.problem, outcome);
+      // The caller has aborted while the response was outstanding, so prefer another node from now on. Otherwise a
+      // caller whose deadline is shorter than the attempt's timeout would try the same frozen node every time.
       if (call.signal?.aborted && performance.now() - startedAt > (call.waitMs ?? 0)) this.#demote(url);
       if (call.signal?.aborted || (error instanceof TrimaranError && !(error instanceof Unavailable))) throw error;
       if (error instanceof DOMException && progress.timeoutMs < this.attemptTimeoutMs)
@@ -168,8 +176,11 @@ export class Nodes implements Caller {
   }
 
   #fail(url: string, progress: Progress, cause: unknown): void {
-    const first: unknown = cause instanceof AggregateError ? cause.errors[0] : cause; // one for each address of a name
-    progress.failures[url] = this.#outage[url] = first instanceof Error ? first.message : String(first);
+    // If a host name has several addresses, Node.js reports an `AggregateError` with an error for each.
+    const first: unknown = cause instanceof AggregateError ? cause.errors[0] : cause;
+    const reason = first instanceof Error ? first.message : String(first);
+    progress.failures[url] = reason;
+    this.#outage[url] = reason;
     this.#demote(url);
   }
 
@@ -180,7 +191,8 @@ export class Nodes implements Caller {
 
 function encode({ method, path, body, headers: extra, idempotencyKey }: Call): Pick<Progress, "body" | "headers"> {
   const headers: Record<string, string> = { "user-agent": "trimaran-typescript", ...extra };
-  // Deno would ask for a permission to read the host name.
+  // Name this process for the list of live consumers. Deno is left out, because it would prompt for the permission to
+  // read the host name.
   if (/\/(receive|extend)$/.test(path) && !("Deno" in globalThis)) {
     headers["trimaran-process"] = `${process.pid}@${encodeURI(hostname())}`;
   }
@@ -196,14 +208,14 @@ function encode({ method, path, body, headers: extra, idempotencyKey }: Call): P
   };
 }
 
-/** Decode a response. That of a proxy is converted to the API's error format. */
+/** Decode a response's JSON. A proxy's error page is converted to the API's error format. */
 function decode(url: string, { status, headers, text }: Response): object | undefined {
   if (!text && status < 300) return undefined;
   try {
     const document: unknown = JSON.parse(text);
     if (typeof document === "object" && document) return document;
   } catch {
-    // It is a proxy's page.
+    // The text is not JSON, so it probably comes from a proxy.
   }
   const remedy = "Check that the route is one of the JSON API, and that urls or TRIMARAN_URL points to the nodes";
   if (status < 300) throw new APIError(status, { title: `${url} did not respond with JSON`, remedy }, "unknown");

@@ -10,7 +10,10 @@ import { sleep, withTimeout } from "./waiting.js";
 import type { EndOut } from "./wire.js";
 
 const STEP_MS = { least: 500, most: 15_000 };
-/** Each long poll for a reply holds a connection. Further requests look for their replies at growing intervals. */
+/**
+ * The most calls of `request` that wait for their reply with a long poll, each of which holds a connection. Further
+ * calls check for their reply at growing intervals.
+ */
 const LONG_POLLS_MAX = 128;
 
 /** @internal */
@@ -50,11 +53,11 @@ export class Queue<T = unknown, R = unknown> {
     return this.#shared.sender.send(`${this.#path}/messages`, encodeMessage(body, options), options);
   }
 
-  /** Send a message, and return its handler's result. Rejects with `NoReply` if the message was sent but has none. */
+  /** Send a message, and return its handler's result. Rejects with `NoReply` if it was sent but got no reply. */
   async request(body: T, options: RequestOptions = {}): Promise<R> {
     const timeoutMs = checkInteger("timeoutMs", options.timeoutMs ?? 30_000, 1, 2 ** 31 - 1);
     const message = encodeMessage(body, { ...options, ttlMs: options.ttlMs ?? timeoutMs });
-    // A frozen node may take only a part of the time, even during the wait for the reply.
+    // Limit each attempt and each long poll to a part of the timeout, so that a frozen node leaves time to try another.
     const stepMs = Math.min(Math.max(Math.ceil(timeoutMs / 6), STEP_MS.least), STEP_MS.most);
     let id = 0;
     try {

@@ -11,7 +11,10 @@ import type { NackIn, ResultsOut, SendsIn } from "./wire.js";
 const REASON_BYTES_MAX = 1000;
 /** A traceback has at most 8 errors of 2,000 bytes each, which fits the nodes' limit. */
 const TRACEBACK = { errorsMax: 8, bytesEach: 2000 };
-/** Without a pause, a handler that always fails would get its message hundreds of times a second. */
+/**
+ * The delay before a failed message is redelivered, if its queue has no backoff. Without it, a handler that always
+ * fails would get its message hundreds of times a second.
+ */
 const RETRY_DELAY_MS = 1000;
 
 export class Settler {
@@ -36,7 +39,7 @@ export class Settler {
       result = this.post({ route: "/ack", body: { receipts: [receipt], notes: { [receipt]: note } } });
     }
     const { document, isRepeat } = await result;
-    // An earlier attempt, whose response was lost, also makes the receipt stale.
+    // After a retry, a stale receipt is no error: the earlier attempt, whose response was lost, may have acked it.
     if (document.results[position]?.status !== "acked" && !isRepeat) throw lostBeforeAck();
   }
 
@@ -63,7 +66,7 @@ export class Settler {
     const traceback = error instanceof RetryLater ? "" : tracebackOf(error);
     await this.post({ route: "/nack", body: traceback ? { ...body, traceback } : body }).catch((refusal: unknown) => {
       if (!traceback || !(refusal instanceof APIError)) throw refusal;
-      return this.post({ route: "/nack", body }); // Nodes up to release 0.4.0 refuse the field.
+      return this.post({ route: "/nack", body }); // Nodes up to release 0.4.0 refuse a nack with a traceback.
     });
   }
 
@@ -87,24 +90,31 @@ function lostBeforeAck(): LeaseLost {
   return new LeaseLost("The message's lease was lost before its ack, so it may be processed again.");
 }
 
-/** The stacks of an error and its causes. `inspect` would add their properties, which often hold credentials. */
+/**
+ * Return the stacks of an error and its causes. This avoids `util.inspect`, which would add the errors' properties.
+ * Those often hold credentials.
+ */
 function tracebackOf(error: unknown): string {
   const errors = new Set(error instanceof Error ? [error] : []);
   const stacks: string[] = [];
   try {
     for (const each of errors) {
       const stack = (each.stack ?? String(each)).replace(each.message, (text) => text.slice(0, 400));
-      if (stacks.push(Buffer.from(stack).toString("utf8", 0, TRACEBACK.bytesEach)) === TRACEBACK.errorsMax) break;
+      stacks.push(Buffer.from(stack).toString("utf8", 0, TRACEBACK.bytesEach));
+      if (stacks.length === TRACEBACK.errorsMax) break;
       const members: unknown[] = each instanceof AggregateError ? each.errors : [];
       for (const cause of [each.cause, ...members]) if (cause instanceof Error) errors.add(cause);
     }
   } catch {
-    // A getter has thrown, which must not prevent the nack.
+    // A getter of the application's error has thrown. Send the nack with the stacks collected so far.
   }
   return stacks.join("\nCaused by: ");
 }
 
-/** Older nodes refuse a nack whose reason is too long or is not valid Unicode. The buffer repairs the latter. */
+/**
+ * Return the reason for a nack. Older nodes refuse a reason that is too long or is not valid Unicode, so it is cut, and
+ * encoded as UTF-8, which replaces any half of a surrogate pair.
+ */
 function reasonOf(error: unknown): string {
   const text = error instanceof DeadLetter ? error.message : error instanceof Error ? String(error) : inspect(error);
   return Buffer.from(text).toString("utf8", 0, REASON_BYTES_MAX);

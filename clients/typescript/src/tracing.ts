@@ -26,7 +26,7 @@ export function traceHeaders(): Record<string, string> {
   return tracestate ? { traceparent, tracestate } : { traceparent };
 }
 
-/** Run `work` without the caller's span, which would otherwise be the parent of a consumer's every request. */
+/** Run `work` outside the caller's span. Otherwise that span would be the parent of every request that `work` makes. */
 export function outsideSpans<T>(work: () => T): T {
   return api ? api.context.with(api.ROOT_CONTEXT, work) : work();
 }

@@ -29,7 +29,7 @@ export async function linked<T>(controller: AbortController, parent: AbortSignal
   try {
     if (parent) setMaxListeners(Infinity, parent); // Any number of calls may share a signal.
   } catch {
-    // A polyfill has no limit.
+    // `setMaxListeners` refuses a polyfilled signal, which has no limit on listeners anyway.
   }
   parent?.addEventListener("abort", abort);
   try {
@@ -50,7 +50,9 @@ export function withTimeout<T>(
   const controller = new AbortController();
   const timer = setTimeout(() => controller.abort(new DOMException(`timed out after ${ms} ms`, "TimeoutError")), ms);
   if (isBackground) timer.unref();
-  const restart = () => controller.signal.aborted || timer.refresh();
+  const restart = () => {
+    if (!controller.signal.aborted) timer.refresh();
+  };
   return linked(controller, parent, () => work(controller.signal, restart)).finally(() => clearTimeout(timer));
 }
 
@@ -60,18 +62,20 @@ export class Semaphore {
 
   constructor(private free: number) {}
 
+  /** Run `work` once there is capacity. With `isNext`, it goes to the front of the waiting tasks. */
   async run<T>(signal: AbortSignal, weight: number, isNext: boolean, work: (hasWaited: boolean) => Promise<T>) {
     const mustWait = this.free <= 0;
     const turn = new Promise((resolve) => {
       const start = () => resolve((this.free -= weight));
-      if (mustWait) this.#waiting[isNext ? "unshift" : "push"](start);
-      else start();
+      if (!mustWait) start();
+      else if (isNext) this.#waiting.unshift(start);
+      else this.#waiting.push(start);
     });
     try {
       if (mustWait) await abortable(turn, signal);
       return await work(mustWait);
     } finally {
-      // An aborted task passes its turn on when that comes.
+      // A task that was aborted while it waited is still in the list. When its turn comes, it frees its weight at once.
       void turn.then(() => {
         this.free += weight;
         while (this.free > 0 && this.#waiting.length) this.#waiting.shift()?.();
