@@ -86,7 +86,7 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    if name.startswith("Async"):
+    if name.startswith("Async"):  # Import aiohttp now, so that the first request does not stall the event loop.
         import_module("trimaran.client.preloading").preload()
     module = next((module for module, names in _MODULES.items() if name in names), "trimaran.client.errors")
     return getattr(import_module(module), name)

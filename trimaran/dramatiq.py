@@ -54,7 +54,8 @@ class TrimaranBroker(Broker):
             with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         middleware: dramatiq middleware. Defaults to dramatiq's standard set.
-        **options: Arguments of the Redis and RabbitMQ brokers, such as `namespace`. Ignored ones log a warning.
+        **options: Arguments of the Redis and RabbitMQ brokers, such as `namespace`. Any that has no effect here
+            logs a warning.
     """
 
     def __init__(
@@ -188,7 +189,10 @@ class _Consumer(Consumer):
         return None
 
     def _take_back(self, proxy: Any) -> AsyncMessage[Any] | None:
-        """Free the place of a message. Returns None if an earlier consumer received it, and released it on closing."""
+        """Return the message behind a proxy that dramatiq has finished with, so that another can be passed on.
+
+        Returns None if an earlier consumer received the message. That consumer released it when it was closed.
+        """
         message = self._passed.pop(proxy.receipt, None)
         if not self._wakeup.is_set():
             self._wakeup.set()
@@ -205,7 +209,10 @@ class _Consumer(Consumer):
             LOOP.start(self._keep_acking())
 
     async def _keep_acking(self) -> None:
-        """Ack finished messages until there is a pause. Waking the event loop for each would cost more than a task."""
+        """Ack the finished messages every `ACK_INTERVAL_S`, until an interval passes in which none finishes.
+
+        The worker threads thus need not wake the event loop for each message, which costs more than a short task.
+        """
         while self._finished:
             self._is_acking = True
             try:
@@ -214,8 +221,8 @@ class _Consumer(Consumer):
                     await self._prefetcher.refill()
                     await asyncio.sleep(ACK_INTERVAL_S)
             finally:
-                # A thread that still saw True has appended its message without waking the loop, so the outer loop
-                # checks again.
+                # A worker thread may append a message just before this line. It still sees `_is_acking` as True, and
+                # starts no new run, so the outer loop checks again.
                 self._is_acking = False
 
     async def _ack_finished(self) -> None:
@@ -228,7 +235,8 @@ class _Consumer(Consumer):
         if (received := self._take_back(message)) is not None:
             reason = "rejected" if error is None else f"{type(error).__name__}: {describe_error(error, format)}"
             received.traceback = "" if error is None else format_traceback(error)
-            received.logs_failure = error is None  # dramatiq logs exceptions, and knows which ones are expected.
+            # dramatiq logs an exception itself, unless the actor declares it as expected. Do not log it again.
+            received.logs_failure = error is None
             in_background(self._dead_letter(received, reason))
 
     async def _dead_letter(self, message: AsyncMessage[Any], reason: str) -> None:

@@ -50,7 +50,8 @@ def trimaran_client(
 ) -> Iterator[TestClient]:
     """Provide a client for an empty in-process cluster.
 
-    It sets `TRIMARAN_URL`, and with `trimaran_grants` also `TRIMARAN_KEY`, so that new clients use them too.
+    The fixture sets `TRIMARAN_URL`, so that the clients which your code creates use this cluster too. With
+    `trimaran_grants`, it also sets `TRIMARAN_KEY` to a key with those grants.
     """
     from trimaran.testing import InMemoryCluster
 

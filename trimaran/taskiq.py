@@ -52,7 +52,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         prefetch: How many tasks a worker fetches ahead. It fetches more while tasks are short, unless this is 1.
         other_queues: The queues that a task's label `queue_name` can select. Results are also looked up in them.
-        **options: Arguments of taskiq-redis and taskiq-aio-pika, and `namespace`. Ignored ones log a warning.
+        **options: Arguments of taskiq-redis and taskiq-aio-pika, and `namespace`. Any that has no effect here
+            logs a warning.
     """
 
     def __init__(
@@ -151,7 +152,10 @@ async def _start(prefetcher: BrokerPrefetcher) -> None:
 
 
 async def _ack(prefetcher: BrokerPrefetcher, message: AsyncMessage[Any]) -> None:
-    """Ack a task. Without a result it may not have run yet, and then the ack must be durable before it does."""
+    """Ack a task, in the background if it has a result.
+
+    A task without a result may be acked before it runs. It must not start until the cluster has confirmed that ack.
+    """
     await prefetcher.ack(message, wait=message.result is None)
 
 
@@ -159,7 +163,9 @@ class TrimaranResults(AsyncResultBackend[Any]):
     """The broker's default result backend, which stores each result as the note of an ack.
 
     That is normally the ack of the task's message. If the task was acked earlier, the result passes through a second
-    queue, `NAME-results`, under the task's id. Progress is the member `progress` of the note of the task's message.
+    queue, `NAME-results`, under the task's id.
+
+    A task's progress is stored in its message's note too, as the JSON field `progress`.
     """
 
     def __init__(self, broker: TrimaranBroker) -> None:
@@ -250,10 +256,11 @@ class TrimaranResults(AsyncResultBackend[Any]):
             except NotFound:
                 continue
             except AccessDenied:
-                if queue in queues:  # A key for the task queue alone is enough unless tasks are acked early.
+                # The access key needs no rights on `NAME-results`, which is used only if tasks are acked early.
+                if queue in queues:
                     raise
                 continue
-            # Such a note only reports progress, and must not be taken for a result.
+            # A note that begins with the field `progress` holds no result.
             if status.get("note", "").startswith('{"progress":'):
                 del status["note"]
             if "note" in status or status["state"] == "dead" or status["fate"]["event"] not in ("acked", "forgotten"):

@@ -1,4 +1,4 @@
-"""Translation of the URLs, arguments and message options of dramatiq's and taskiq's Redis and RabbitMQ brokers."""
+"""Lets the dramatiq and taskiq brokers accept the URLs and arguments that were written for Redis or RabbitMQ."""
 
 import re
 from collections.abc import Sequence
@@ -10,7 +10,10 @@ from trimaran.client.options import Options
 
 PRIORITY_MAX = 9
 ENVIRONMENTS = {"db": "0", "virtual_host": "", "virtualhost": "", "namespace": "dramatiq"}
-"""The arguments that separate environments, with their defaults. Other values become a prefix of all queue names."""
+"""The arguments with which Redis and RabbitMQ users keep environments apart, and the default of each.
+
+A value other than the default becomes a prefix of all queue names.
+"""
 REMEDIES = {
     "host|port|(unix_socket_)?path|client|parameters|connection_pool|.*sentinel.*|master_name|.*startup_nodes": (
         "List the nodes in urls=, and separate environments with namespace="
@@ -30,20 +33,23 @@ REMEDIES = {
         "Remove it: the client manages its connections, retries and failover"
     ),
 }
-"""The replacement for each pattern of names. The first match applies."""
+"""The advice in the warning about an ignored argument, by a regular expression for its name. The first match wins."""
 
 
 def translate_arguments(urls: str | Sequence[str] | None, arguments: dict[str, Any]) -> tuple[str, str]:
-    """Return the node URLs and the prefix of queue names. Warns of ignored arguments, without their secret values."""
+    """Return the node URLs and the prefix of queue names.
+
+    Each ignored argument causes a warning. The warning omits the value, which may be a secret.
+    """
     given = dict(arguments)
     urls = given.pop("url", None) or urls or ""
-    given.pop("confirm_delivery", None)  # Every send is confirmed.
+    given.pop("confirm_delivery", None)  # This needs no warning, because Trimaran confirms every send.
     nodes = []
     for url in re.split(r",|;(?=\s*https?://)", urls) if isinstance(urls, str) else urls:
         node, _, query = url.partition("?")
         nodes.append(node)
         given |= parse_qsl(query)
-        if re.search(r"[^/]/(\d+|%2[Ff])/?$", node):
+        if re.search(r"[^/]/(\d+|%2[Ff])/?$", node):  # The path looks like a Redis database or an AMQP virtual host.
             warn_once("The path of a node's URL is a proxy's prefix, not a database or virtual host. Use namespace=.")
     names = [(str(given.pop(name, "") or "").strip("/"), default) for name, default in ENVIRONMENTS.items()]
     for name, value in given.items():
@@ -56,7 +62,7 @@ def translate_arguments(urls: str | Sequence[str] | None, arguments: dict[str, A
 
 
 def message_options(key: str, delay_s: float | None, priority: int) -> Options:
-    """Return the options for a task. A negative delay means now, and a priority is clamped to its range."""
+    """Return the send options for a task. A negative delay becomes 0, and the priority is clamped to 0 to 9."""
     options = Options(key=key)
     if delay_s is not None:
         options["delay"] = max(0, delay_s)

@@ -41,7 +41,8 @@ def other_databases(own: str | None = None) -> dict[str, DjangoDatabase]:
     databases = {}
     for alias in settings.DATABASES:
         if alias not in relayed:
-            with suppress(ValueError, ImproperlyConfigured):  # `Outbox` warns about such a database.
+            # Skip a database that the relay does not support. `Outbox` warns if a row is written to it.
+            with suppress(ValueError, ImproperlyConfigured):
                 databases[alias] = DjangoDatabase(alias, read_only=True)
     return databases
 

@@ -1,4 +1,4 @@
-"""The body and the send options of the message that carries a kombu envelope."""
+"""Converts a kombu envelope, which is a task's body with its headers and properties, to a Trimaran message."""
 
 from base64 import b64decode, b64encode
 from contextlib import suppress
@@ -22,11 +22,17 @@ PART_OF = "kombu-part-of"
 Its value is a random id for the reply, a space, and the length of the whole reply.
 """
 CLOCK_DIFFERENCE_MAX = timedelta(minutes=1)
-"""A task that arrives less early than this keeps its ETA, because the clocks of cluster and worker may differ."""
+"""The tolerated difference between the clocks of the cluster and the worker.
+
+If a task arrives more than this before its ETA, an operator must have rescheduled it.
+"""
 
 
 def encode(message: dict[str, Any]) -> str:
-    """Return the envelope as ASCII. If it is too large, its body is compressed, which kombu itself reverses."""
+    """Return the envelope as JSON text.
+
+    If the envelope is too large for a message, its body is compressed. The receiving kombu decompresses it.
+    """
     text: str = dumps(message)
     if len(text) <= BODY_BYTES_MAX or message["headers"].get("compression"):
         return text
@@ -54,7 +60,9 @@ def send_options(message: dict[str, Any], priority: int, transport_options: dict
         )
     if priority == PRIORITY_MAX and int(properties["priority"]) > PRIORITY_MAX:
         warn_once("Trimaran treats priorities above 9 as 9. Use the priorities 0 to 9.")
-    if priority := PRIORITY_MAX - priority if order == "lowest_first" else priority:
+    if order == "lowest_first":
+        priority = PRIORITY_MAX - priority
+    if priority:
         options["priority"] = priority
     expires_in_worker = "task" in headers and headers.get("expires") and transport_options.get("revoke_expired")
     if (expiration := properties.get("expiration")) is not None and not expires_in_worker:
@@ -79,5 +87,5 @@ def drop_overridden_eta(headers: dict[str, Any]) -> None:
 
 
 def task_key(task_id: object) -> str:
-    """Return the key of a task's messages, or an empty string if the id is too long for one."""
+    """Return a task's id as a message key, or an empty string if the id is too long to be a key."""
     return str(task_id) if len(str(task_id).encode()) <= KEY_BYTES_MAX else ""

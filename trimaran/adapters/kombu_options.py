@@ -1,4 +1,4 @@
-"""The settings of a kombu connection. Those of the Redis and AMQP transports take effect, or cause one warning."""
+"""Reads the settings of a kombu connection, and warns about Redis and AMQP settings that have no effect here."""
 
 import ssl
 from typing import Any
@@ -11,15 +11,20 @@ CHOICES = {
     "priority_order": ("highest_first", "lowest_first"),
     "queue_order_strategy": ("round_robin", "priority", "sorted"),
 }
-EFFECTIVE = {
+"""The allowed values of the transport options that select a behaviour."""
+SUPPORTED = {
     "transport option": "key queue_name_prefix virtual_host_as_prefix revoke_expired confirm_publish "
     # kombu's retry policy
     "max_retries interval_start interval_step interval_max connect_retries_timeout errback callback retry_errors",
     "connection parameter": "transport hostname port userid password virtual_host ssl connect_timeout",
     "ssl option": "ca_certs",
 }
-ALWAYS_MET = {"cert_reqs": ssl.CERT_REQUIRED, "check_hostname": True, "server_hostname": None, "heartbeat": 120}
-"""Values that need no warning. Celery passes that heartbeat by default."""
+"""For each kind of setting, the names that take effect, separated by spaces."""
+HARMLESS_VALUES = {"cert_reqs": ssl.CERT_REQUIRED, "check_hostname": True, "server_hostname": None, "heartbeat": 120}
+"""Ignored settings that cause no warning if they have these values.
+
+The TLS values describe what the client does anyway. Celery passes a heartbeat of 120 unless it is configured otherwise.
+"""
 _REMEDIES = {
     "Use the transport option queue_name_prefix": "global_keyprefix fanout_prefix virtual_host",
     "Every queue has the priorities 0 to 9. For the order of Redis, set the transport option priority_order to "
@@ -42,7 +47,10 @@ REMEDIES = {name: remedy for remedy, names in _REMEDIES.items() for name in name
 
 
 def url_parts(connection: Any) -> list[dict[str, Any]]:
-    """Return the parts of each URL of a connection, in an order that kombu's failover does not change."""
+    """Return the parsed broker URLs of a connection, followed by the parameters with which it was created.
+
+    The order stays the same when kombu fails over to another URL.
+    """
     if without_scheme := [address for address in connection.alt if "://" not in address]:
         raise ValueError(f"every broker URL must start with trimaran://, but got {without_scheme[0]}")
     return [*map(parse_url, connection.alt), connection._initial_params]
@@ -79,8 +87,8 @@ def _virtual_hosts(connection: Any) -> list[str]:
 
 def _warn(kind: str, settings: dict[str, Any]) -> None:
     for name, value in list(settings.items()):
-        plain = name.removeprefix("ssl_")  # Redis has the same ssl options as AMQP, with this prefix.
+        plain = name.removeprefix("ssl_")  # The Redis transport calls `ca_certs` `ssl_ca_certs`, and so on.
         choices = CHOICES.get(name, ())
-        if not (name in EFFECTIVE[kind].split() or value in choices or (plain, value) in ALWAYS_MET.items()):
+        if not (name in SUPPORTED[kind].split() or value in choices or (plain, value) in HARMLESS_VALUES.items()):
             remedy = f"Use one of {', '.join(choices)}" if choices else REMEDIES.get(plain, "Remove it")
             warn_once(f"Trimaran ignores the {kind} {name}. {remedy}.")

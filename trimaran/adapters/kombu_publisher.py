@@ -1,4 +1,7 @@
-"""Publishing in the background, for Celery's events and control replies. A worker sends those on its main loop."""
+"""Publishes Celery's events and control replies in the background.
+
+A worker sends them from its main loop, which would stop dispatching tasks while it waited for the cluster.
+"""
 
 import asyncio
 import atexit
@@ -23,7 +26,7 @@ FLUSH_TIMEOUT_S = 2.0
 
 
 class Publisher:
-    """Publishes messages in order. In an outage it keeps the newest ones, and retries."""
+    """Buffers messages, and publishes them in order. In an outage it retries, and a full buffer drops the oldest."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -31,7 +34,8 @@ class Publisher:
         self._waiting: deque[tuple[str, dict[str, Any]]] = deque(maxlen=BUFFER_SIZE)
         self._sending = asyncio.Lock()
         self._is_scheduled = False
-        self._drains: deque[Future[None]] = deque(maxlen=2)  # One is sending, and one waits for the lock.
+        self._drains: deque[Future[None]] = deque(maxlen=2)
+        """The latest runs of `_drain`. At most two are unfinished: one that sends, and one that waits for the lock."""
         _PUBLISHERS.add(self)
 
     def publish(self, topic_path: str, message: dict[str, Any]) -> None:
@@ -44,7 +48,10 @@ class Publisher:
             self._drains.append(LOOP.start(self._drain()))
 
     def flush(self) -> None:
-        """Wait briefly for the buffered messages, and then stop sending. A forked child leaves them alone."""
+        """Wait up to `FLUSH_TIMEOUT_S` for the buffered messages to be sent, and then stop sending.
+
+        In a forked child this does nothing, because the parent sends the messages.
+        """
         try:
             if self._drains and self._process == os.getpid():
                 self._drains[-1].result(FLUSH_TIMEOUT_S)

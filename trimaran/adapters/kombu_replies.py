@@ -1,8 +1,10 @@
-"""Saves the request with which Celery's `rpc://` backend declares its reply queue before every task.
+"""Avoids a request for each task: Celery's `rpc://` backend declares its reply queue before every send.
 
-That declaration only matters if the queue was deleted. While the process consumes the queue, the cluster reports a
-deletion to that consumer, which creates the queue again, so the declaration can be skipped. A task that is sent in
-between may finish before the queue is back. Its worker therefore sends the result again a little later.
+The declaration only matters if the queue was deleted. It is skipped while this process consumes the queue, because the
+cluster then reports a deletion to the consumer, and the consumer creates the queue again.
+
+A task may finish after the deletion, but before the queue exists again. So a worker that finds the reply queue missing
+sends the result again a little later.
 """
 
 from __future__ import annotations
@@ -20,18 +22,24 @@ from trimaran.client.errors import NotFound, TrimaranError
 RESEND_DELAYS_S = (0.25, 2.0)
 """The pauses before further attempts to send a result. A consumer restores its queue within milliseconds."""
 RESENDS_MAX = 100
-"""The number of results that may wait at once. Most missing queues belong to callers that have exited."""
+"""The maximum number of results that wait to be sent again. Further results are dropped.
+
+Most missing reply queues belong to callers that have exited, so their results could never be delivered.
+"""
 
 
 class ReplyConsumer(Protocol):
     """A channel that consumes a reply queue."""
 
     def is_waiting_for(self, queue: str) -> bool:
-        """Whether it waits for messages of the queue, so that it would notice the queue's deletion at once."""
+        """Whether the channel has a receive pending on the queue, and so would notice its deletion at once."""
 
 
 _CONSUMERS: WeakValueDictionary[tuple[int, str], ReplyConsumer] = WeakValueDictionary()
-"""By process id and queue name. A forked child inherits the entries, but not their connections."""
+"""The channel that consumes each reply queue, by process id and queue name.
+
+The key has the process id because a forked child inherits this dictionary, but not the parent's connections.
+"""
 _RESENDING: set[object] = set()
 os.register_at_fork(after_in_child=_RESENDING.clear)
 
@@ -66,7 +74,7 @@ async def _resend(send: Callable[[], Awaitable[object]]) -> None:
             with suppress(NotFound):
                 await send()
                 return
-    except TrimaranError:  # The task is done, and nothing is left that could handle the error.
+    except TrimaranError:  # The task has already finished, so there is no caller to raise the error to.
         return
     finally:
         _RESENDING.discard(send)

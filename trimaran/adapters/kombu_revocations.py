@@ -1,6 +1,8 @@
-"""Cancels the delayed messages of revoked Celery tasks, which could otherwise outlast Celery's memory of them.
+"""Deletes the delayed messages of revoked Celery tasks.
 
-Celery forgets a revocation after three hours. On Redis, a worker sees a delayed task again within one, and discards it.
+Celery revokes a task by having its workers remember the id for three hours, and discard the task when it arrives. The
+cluster holds a delayed task until it is due, which may be after the workers have forgotten the id. The task would then
+run. Redis does not have this problem, because by default it redelivers a delayed task to a worker every hour.
 """
 
 import asyncio
@@ -17,16 +19,22 @@ from trimaran.client.errors import AccessDenied, NotFound, TrimaranError, Unavai
 from trimaran.client.queues import AsyncQueue
 
 RECHECK_AFTER_S = 3600.0
-"""When to look again, for a task that is sent after its revocation, such as a retry or the next step of a chain."""
+"""The delay before a second search for a revoked task.
+
+A message may be sent after its task was revoked, for example as a retry or as the next step of a chain.
+"""
 log = logging.getLogger("trimaran")
 
 
 class Revocations:
-    """Cancels revoked tasks in the queues of one worker. It works in the background, and outlasts reconnections."""
+    """Searches the queues of one worker for revoked tasks, and deletes their delayed messages.
+
+    Each search runs in the background with a client of its own, so it continues when the worker reconnects.
+    """
 
     def __init__(self, consumer: Any) -> None:
         self._consumer = consumer
-        self._turn = asyncio.Lock()
+        self._searching = asyncio.Lock()
         self._keys: set[str] = set()
         """The message keys that the next search looks for."""
         self._queues: set[str] = set()
@@ -53,7 +61,7 @@ class Revocations:
         self._keys |= keys
 
     async def _search(self) -> None:
-        async with self._turn, self._create_client().core as client:
+        async with self._searching, self._create_client().core as client:
             keys = self._keys
             self._keys = set()
             for name in list(self._queues):
@@ -73,12 +81,12 @@ class Revocations:
             return
         for key in keys:
             for found in await queue.find(key):
-                if found["state"] != "delayed":  # It is on its way to a worker, which discards it.
+                if found["state"] != "delayed":  # A worker soon receives a ready task, and discards it itself.
                     continue
                 if (payload := _task_payload(found, key)) is None:
                     continue
                 try:
-                    with suppress(NotFound):  # Another worker was first.
+                    with suppress(NotFound):  # Another worker has already deleted the message.
                         await queue.cancel(found["message_id"])
                         self._consumer.call_soon(self._report, queue.name, key, payload)
                 except AccessDenied:
@@ -91,14 +99,20 @@ class Revocations:
                     )
 
     def _report(self, queue: str, task_id: str, payload: dict[str, Any]) -> None:
-        """Let Celery discard a cancelled task, and so store its state, fail its chord, and send its event."""
+        """Pass a deleted task to Celery, which discards it as revoked.
+
+        Celery then stores the task's state, fails its chord and sends its event, as for any revoked task.
+        """
         tasks = self._consumer.task_consumer
         if tasks is not None and task_id in self._consumer.controller.state.revoked:
             tasks.channel.deliver_cancelled(queue, payload)
 
 
 def _task_payload(message: dict[str, Any], task_id: str) -> dict[str, Any] | None:
-    """Decode a listed message if it is this task. Another producer's message may have the same key."""
+    """Return the kombu envelope of a message, or None if the message is not the task `task_id`.
+
+    The message was found by its key, but a producer other than Celery may have used the same key.
+    """
     with suppress(ValueError, TypeError, KeyError):
         payload: dict[str, Any] = loads(message["body"])
         if task_key(payload["headers"]["id"]) == task_id:

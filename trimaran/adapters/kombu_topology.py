@@ -33,7 +33,11 @@ from trimaran.client.threads import call_in_thread
 NO_KEY = "-"
 """Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
 LITERAL_KEY = "amqp-routing-key"
-"""The attribute that repeats a routing key with `*` or `#`. No pattern matches only that key, but a filter does."""
+"""The message attribute that holds a copy of the routing key, if that key contains `*` or `#`.
+
+A direct exchange must match such a key literally. A pattern would treat those characters as wildcards, so the binding
+filters on this attribute instead.
+"""
 EXPIRY = "delete_unused_after"
 NEWER_SETTINGS = {
     "count_only_ready": "In queues that are created before the cluster's upgrade is finished, `max_length` also counts "
@@ -43,8 +47,10 @@ NEWER_SETTINGS = {
 """The settings that a cluster may not know yet, newest first, with the warning for their omission."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
+"""How often a consumer looks for a deleted queue that its access key may not create."""
 DISCARD_TIMEOUT_S = 3.0
 ABANDONED_AFTER_S = 3600
+"""The cluster deletes a temporary queue that has been unused for this long, as when its consumer was killed."""
 KEEP_ALIVE_INTERVAL_S = ABANDONED_AFTER_S / 4
 BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
 """The names of the subscriptions that `queue_bind` creates."""
@@ -72,12 +78,18 @@ class Topology(virtual.Channel):
         self._temporary: set[str] = set()
         """Queues that are deleted when their consumer is cancelled."""
         self._restorable: dict[str, dict[str, Any]] = {}
-        """The settings of the declared queues that their consumer creates again: expiring ones, and Celery's."""
+        """The declared settings of the queues that a consumer creates again if it finds them missing.
+
+        These are the queues that expire when unused, and Celery's task queues.
+        """
         self._bounded: set[str] = set()
         """The cluster's names of the queues that were declared with a maximum length."""
         self._reply_queue: str | None = None
+        """The queue in which Celery's `rpc://` backend collects results, if this channel has declared it."""
         self._renewed_s: dict[str, float] = {}
+        """When this channel last created each queue or restarted its expiry timer."""
         self._infos: dict[str, dict[str, Any]] = {}
+        """The description of each queue, as it was last read from the cluster."""
 
     # Queues
 
@@ -142,21 +154,30 @@ class Topology(virtual.Channel):
         self._renewed_s[queue] = time.monotonic()
 
     def _renew(self, queue: str, expiry_s: float) -> None:
-        """Make a declaration count as a use of the queue. The cluster's grace period covers those that are skipped."""
+        """Restart the expiry timer of a queue that was declared again, as RabbitMQ does.
+
+        Frequent declarations are skipped. That is safe, because the cluster adds a grace period to the expiry.
+        """
         if time.monotonic() - self._renewed_s.get(queue, float("-inf")) >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
             with suppress(AccessDenied):  # This key may only send.
                 self._queue(queue).create(delete_unused_after=expiry_s)
             self._renewed_s[queue] = time.monotonic()
 
     def _expire_when_abandoned(self, queue: str) -> None:
-        """Make the cluster delete a temporary queue if its consumer is killed. Until it has one, it must stay."""
+        """Give a temporary queue an expiry, so that the cluster deletes it if its consumer is killed.
+
+        This is not done at the declaration, because an auto-delete queue must stay until it has had a consumer.
+        """
         if (info := self._info(queue)) and not info["settings"].get(f"{EXPIRY}_ms"):
             with suppress(APIError):
                 self._queue(queue).create(delete_unused_after=ABANDONED_AFTER_S)
                 self._restorable.get(queue, {})[EXPIRY] = ABANDONED_AFTER_S
 
     async def _keep_alive(self, queue: str) -> None:
-        """Use a temporary queue until cancelled. A busy consumer without a stream makes no request to it."""
+        """Periodically restart the expiry timer of a temporary queue, until cancelled.
+
+        A consumer that polls over HTTP makes no requests while it is busy, so its queue would look abandoned.
+        """
         while True:
             await asyncio.sleep(KEEP_ALIVE_INTERVAL_S)
             with suppress(TrimaranError):
@@ -191,7 +212,7 @@ class Topology(virtual.Channel):
             LOOP.run(self._delete(queue))
 
     def discard(self, queue: str) -> None:
-        """Internal: delete a temporary queue without waiting out an outage. It then expires instead."""
+        """Internal: delete a temporary queue. In an outage, stop trying soon, and leave the queue to expire."""
         with suppress(TimeoutError, Unavailable):
             LOOP.run(asyncio.wait_for(self._delete(queue), DISCARD_TIMEOUT_S))
 
@@ -319,7 +340,7 @@ class Topology(virtual.Channel):
 
 
 def _warn_of_differences(info: dict[str, Any], settings: dict[str, Any]) -> None:
-    """Warn if an existing queue lacks declared settings. Those that an older node does not know are not compared."""
+    """Warn if an existing queue's settings differ from the declared ones. Settings that the node lacks are skipped."""
     stored = info["settings"]
     declared = {name: value for name, value in encode_settings(settings).items() if name in stored}
     if missing := differences(stored, declared):
@@ -345,12 +366,12 @@ def is_celery_event_exchange(exchange: str) -> bool:
 
 
 def _is_celery_task_queue(queue: str) -> bool:
-    """Return whether a Celery application of this process has the queue. Its worker would exit if it were missing."""
+    """Return whether this is a task queue of a Celery application in this process."""
     return any(queue in app.amqp.queues for app in _celery_apps() if "amqp" in vars(app))
 
 
 def _is_celery_reply_queue(queue: str) -> bool:
-    """Return whether this is the queue in which `rpc://` collects this thread's results. No other process reads it."""
+    """Return whether this is the private queue in which Celery's `rpc://` backend collects this thread's results."""
     return any(app.thread_oid == queue for app in _celery_apps())
 
 

@@ -1,4 +1,4 @@
-"""Wakes kombu's event loop from another thread. Its own `call_soon` does that only since kombu 5.7."""
+"""Wakes kombu's event loop, the hub, from another thread. Before kombu 5.7, `Hub.call_soon` does not wake it."""
 
 import socket
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing import Any
 
 
 class HubWaker:
-    """Runs a callback on the loop after `wake`. Several calls of `wake` may share one run."""
+    """Runs a callback on the hub after each `wake`. Calls of `wake` in quick succession may cause only one run."""
 
     def __init__(self, hub: Any, callback: Callable[[], None]) -> None:
         self._hub = hub
@@ -18,12 +18,12 @@ class HubWaker:
         hub.add_reader(self._reader, self._on_readable)
 
     def wake(self) -> None:
-        """End the loop's wait. Any thread may call this."""
+        """Make the hub run the callback soon. Any thread may call this."""
         with suppress(OSError):  # The socket is closed, or so full that the loop wakes anyway.
             self._writer.send(b"\0")
 
     def close(self) -> None:
-        """Leave the loop. A forked child must not call this, because it shares the parent's poller."""
+        """Unregister from the hub. A forked child must not call this, because it shares its parent's poller."""
         if self._reader.fileno() in self._hub.readers:
             self._hub.remove(self._reader)
         self._writer.close()

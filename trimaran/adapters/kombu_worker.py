@@ -1,4 +1,8 @@
-"""Adapts Celery's worker: its acks, its failures, its revocations, and mingle, in which a new worker learns of them."""
+"""Patches Celery's worker for this transport.
+
+Mingle is the step at start-up in which a worker sends a `hello` command, and the other workers reply with the ids of
+revoked tasks.
+"""
 
 import logging
 from contextlib import suppress
@@ -10,13 +14,19 @@ from trimaran.adapters.versions import warn_if_too_old
 
 REPLY_TIMEOUT_S = 3.0
 HELLO_IDS_MAX = 20_000
-"""The number of revoked ids that fit in a command. Replies have no such limit."""
+"""The most revoked ids that a `hello` carries, so that it fits into one message. A larger reply is sent in parts."""
 log = logging.getLogger("trimaran")
 
 
 @cache
 def patch_celery_worker() -> None:
-    """Enable mingle, which Celery limits to the transports that it knows, pass on tracebacks, and batch late acks."""
+    """Install these patches, once in each process:
+
+    - A failed task passes its traceback to the channel, which stores it if the message is rejected.
+    - The acks of tasks with `acks_late` may be delayed, so that several share a request.
+    - Revoking a task deletes its delayed message.
+    - Mingle is enabled. Celery enables it only for the transports that it knows.
+    """
     import celery
     from celery.concurrency.prefork import TaskPool
     from celery.signals import task_received
@@ -24,19 +34,21 @@ def patch_celery_worker() -> None:
     from celery.worker.request import Request
 
     def on_failure(request: Any, exc_info: Any, *args: Any, **kwargs: Any) -> Any:
-        with suppress(AttributeError):  # The message came by another transport.
+        with suppress(AttributeError):  # The channels of other transports have no `set_traceback`.
             request.message.channel.set_traceback(request.message.delivery_tag, exc_info.traceback)
         return usual_on_failure(request, exc_info, *args, **kwargs)
 
     def on_received(sender: Any, request: Any, **_: Any) -> None:
-        # In other pools, the next task could block or kill the process that holds the ack.
+        # Delay acks only in the prefork pool. Other pools run tasks in this process, so the next task could block or
+        # kill it before the delayed ack is sent.
         if request.task.acks_late and isinstance(sender.pool, TaskPool) and sender.prefetch_multiplier != 1:
             with suppress(AttributeError):
                 request.message.channel.deferrable.add(request.message.delivery_tag)
 
     warn_if_too_old(celery)
     task_received.connect(on_received, weak=False)
-    usual_on_failure, Request.on_failure = Request.on_failure, on_failure
+    usual_on_failure = Request.on_failure
+    Request.on_failure = on_failure
     _watch_revocations()
     usual = Mingle.send_hello
     Mingle.compatible_transports = {*Mingle.compatible_transports, "trimaran"}
@@ -50,7 +62,11 @@ adapt_worker = patch_celery_worker
 
 
 def _watch_revocations() -> None:
-    """Cancel the delayed tasks whose revocation a worker hears, or knows when it begins to consume a queue."""
+    """Make the worker delete the delayed messages of revoked tasks.
+
+    It searches for a task when it receives the command to revoke it. It searches for all tasks that it knows to be
+    revoked when it starts, and when it begins to consume a further queue.
+    """
     from celery.signals import worker_ready
     from celery.worker.consumer import Consumer
     from celery.worker.control import Panel
@@ -83,7 +99,10 @@ def _watch_revocations() -> None:
 
 
 def _send_hello(consumer: Any) -> dict[str, Any]:
-    """Return the other workers' replies. Unlike Celery's version, this counts them, and never stops the worker."""
+    """Send mingle's `hello`, and return the other workers' replies.
+
+    Unlike Celery's version, this returns as soon as every worker has replied, and only logs a failure.
+    """
     app = consumer.app
     replies: dict[str, Any] = {}
     if not app.conf.worker_enable_remote_control:
@@ -92,7 +111,8 @@ def _send_hello(consumer: Any) -> dict[str, Any]:
         with app.connection_for_read() as connection:
             expected = connection.channel().count_bound_queues(app.control.mailbox.exchange.name)
             if expected and 0 < (count := _ask(consumer, connection, expected, replies)) < expected:
-                # This worker hears no commands yet, so it has missed the revocations during the wait for a dead one.
+                # A worker did not reply, so the wait lasted until the timeout. This worker receives no commands yet,
+                # and has missed any revocation during that wait. Ask the workers that did reply again.
                 _ask(consumer, connection, count, replies)
     except Exception as error:  # For example, access is denied, or another application replies with pickle.
         log.warning("mingle failed, so this worker may run revoked tasks (--without-mingle skips it): %s", error)
@@ -108,7 +128,8 @@ def _ask(consumer: Any, connection: Any, expected: int, replies: dict[str, Any])
         replies.update(reply)
         count += 1
         if count == expected:
-            raise TimeoutError  # This ends kombu's wait. Its `limit` counts batches of replies instead.
+            # End kombu's wait for replies. Its argument `limit` cannot do that, because it counts batches of replies.
+            raise TimeoutError
 
     inspect = consumer.app.control.inspect(timeout=REPLY_TIMEOUT_S, callback=on_reply, connection=connection)
     inspect.hello(consumer.hostname, list(consumer.controller.state.revoked)[-HELLO_IDS_MAX:])

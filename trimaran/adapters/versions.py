@@ -1,4 +1,7 @@
-"""Warnings about a framework that is too old. Without Trimaran's extra, no installer checks its version."""
+"""Warns if a task framework is too old for its adapter.
+
+pip checks the framework's version only if Trimaran was installed with an extra, such as `trimaran[celery]`.
+"""
 
 import re
 from types import ModuleType

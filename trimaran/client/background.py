@@ -215,7 +215,10 @@ def _start_task(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, 
             result.cancel()
         error = None if task.cancelled() else task.exception()
         if result.set_running_or_notify_cancel():
-            result.set_result(task.result()) if error is None else result.set_exception(error)
+            if error is None:
+                result.set_result(task.result())
+            else:
+                result.set_exception(error)
         LOOP.on_finished()
 
     def on_result_done(done: Future[T]) -> None:

@@ -26,7 +26,7 @@ ACKS_BYTES_MAX = 100_000
 NEW_FIELDS = ("bytes_max", "one_per_group")
 """The fields of a receive that nodes up to release 0.2.0 refuse."""
 OLD_NODE_S = 60.0
-"""How long those fields, or tracebacks, are omitted after a refusal."""
+"""After an older node has refused `NEW_FIELDS` or a nack's traceback, requests omit them for this long."""
 _CREATED_BY = {"queue-not-found": "create()", "push-target-not-found": "set_push_target(url)"}
 
 
@@ -66,7 +66,10 @@ class BaseQueue(Generic[T]):
         self._omits_tracebacks_until_s = 0.0
 
     async def post_nack(self, params: dict[str, Any], traceback: str) -> Response:
-        """Internal: send a nack. If a node up to release 0.4.0, or a proxy, refuses its traceback, omit that."""
+        """Internal: send a nack with a traceback. If the nack is refused, send it again without the traceback.
+
+        Nodes up to release 0.4.0 do not know the field, and a proxy may refuse its size or content.
+        """
         if not traceback or time.monotonic() < self._omits_tracebacks_until_s:
             return await self.post("nack", params, deduplicate=False)
         try:

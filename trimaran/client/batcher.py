@@ -24,8 +24,8 @@ _INVALID_INDEX = re.compile(r"^\$\.messages\[(\d+)\]")
 class Batcher(Generic[A, B]):
     """Combines individually submitted items into calls of `send_batch`. It never waits for a batch to fill.
 
-    Items with the same non-empty `group` keep their order. They are never in two batches that are in flight together,
-    because a large or repeated request can be overtaken.
+    Items with the same non-empty `group` keep their order: only one batch with items of a group is in flight at a time.
+    Otherwise a later batch could overtake an earlier one that is large or has to be retried.
     """
 
     def __init__(
@@ -75,7 +75,8 @@ class Batcher(Generic[A, B]):
     async def _drain(self) -> None:
         try:
             groups = set[str]()
-            # If the next item must wait for its group, the task that has that group in flight sends it.
+            # This loop also ends if another task has a batch in flight with the next item's group. That task then
+            # sends the item, after its batch.
             while batch := self._next_batch(groups):
                 self._groups_in_flight |= groups
                 try:
@@ -135,7 +136,9 @@ class Batcher(Generic[A, B]):
                 if invalid is not None:
                     _fail([batch.pop(int(invalid[1]))], rejection)
                     continue
-                if rejection.outcome == "unknown":  # Other batches have other idempotency keys, and could duplicate it.
+                if rejection.outcome == "unknown":
+                    # An earlier attempt may have stored the batch. Sending its items in smaller batches, which get new
+                    # idempotency keys, could store them twice.
                     _fail(batch, rejection)
                     return
                 first, *batch = batch

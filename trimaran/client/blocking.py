@@ -44,8 +44,8 @@ class Client(Aliased):
         stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
             `TRIMARAN_STREAM`, then to true.
         failure_delay: On a queue without `backoff`, how long a message waits after its `with` block first fails. The
-            delay then doubles, up to 15 seconds. By default, delays begin at the sixth failure, and only on a queue
-            without `attempts_max`. 0 turns them off.
+            delay then doubles, up to 15 seconds. 0 turns the delays off. Without this argument, delays begin at the
+            sixth failure, and only on a queue without `attempts_max`.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.

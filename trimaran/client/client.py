@@ -13,14 +13,14 @@ from trimaran.client.base_client import BaseClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
-from trimaran.client.preloading import preload_if_private
+from trimaran.client.preloading import preload_if_only_root_can_import
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.schedules import AsyncSchedule
 from trimaran.client.topics import AsyncTopic
 from trimaran.client.tracing import current_trace
 from trimaran.client.transport.settings import wants_stream
 
-preload_if_private()
+preload_if_only_root_can_import()
 
 T = TypeVar("T")
 RETRY_TIMEOUT_S = 60.0
@@ -48,8 +48,9 @@ class AsyncClient(BaseClient, Aliased):
         stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
             `TRIMARAN_STREAM`, then to true.
         failure_delay: On a queue without `backoff`, how long a message waits after its `with` block first fails. The
-            delay then doubles, up to 15 seconds. By default, delays begin at the sixth failure, only on a queue
-            without `attempts_max`, and are shorter than the `wait` of `receive_batch`. 0 turns them off.
+            delay then doubles, up to 15 seconds. 0 turns the delays off. Without this argument, delays begin at the
+            sixth failure, and only on a queue without `attempts_max`. They then also stay shorter than the `wait` of
+            `receive_batch`.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.

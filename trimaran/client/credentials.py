@@ -14,7 +14,7 @@ KEY_VARIABLE = "TRIMARAN_KEY"
 KEY_ID_VARIABLE = "TRIMARAN_KEY_ID"
 TOKEN_FILE_VARIABLE = "TRIMARAN_TOKEN_FILE"
 _FILE_BYTES_MAX = 128 * 1024
-"""More than a node accepts as a token, also in UTF-16."""
+"""The most that is read from a token file. The longest token that a node accepts fits, even in UTF-16."""
 _JWT = re.compile(r"[\w=-]+\.[\w=-]+\.[\w=-]*", re.ASCII)
 _JWT_IN_TEXT = re.compile(r"eyJ[\w=-]+\.eyJ", re.ASCII)
 """The header and the claims are JSON objects, so their Base64 begins with `eyJ`."""
@@ -32,7 +32,7 @@ class TemporaryKey:
         key_id: The id of an access key that trusts the token.
         token_file: The path of a file with the token. It is read for every exchange.
         token: Instead of a file, a function that returns a current token. It is called in a thread, so it may block.
-            Clients that are given the same `TemporaryKey` share a key while the function fails.
+            If it fails, a client borrows the temporary key of another client with the same `TemporaryKey` object.
 
     Raises:
         ValueError: `key_id` is malformed, or there is not exactly one of `token_file` and `token`.
@@ -53,17 +53,21 @@ class TemporaryKey:
             raise ValueError("token must be a function that returns a current token, because tokens expire")
         if _JWT_IN_TEXT.search(str(self.token_file)):
             raise ValueError(f"token_file or {TOKEN_FILE_VARIABLE} is a token: give the path of a file that holds it")
-        # One function may return the tokens of several people, so it does not identify a source.
-        self._name_source(os.urandom(16).hex())
+        # Give each object its own id. One token function may return the tokens of different users, so two objects with
+        # the same function must not share their temporary keys.
+        self._set_function_id(os.urandom(16).hex())
 
-    def _name_source(self, function_name: str) -> None:
-        """Name the token function for `_source`. Copies of this object keep the name, also in other processes."""
-        vars(self)["_function_name"] = function_name
+    def _set_function_id(self, function_id: str) -> None:
+        """Set the id that stands for the token function in `_sharing_id`.
+
+        The id is stored in the object, so a copy that is pickled for another process has the same id.
+        """
+        vars(self)["_function_id"] = function_id  # The dataclass is frozen, so an assignment would raise.
 
     @property
-    def _source(self) -> str:
-        """Identifies the credentials whose clients may use each other's temporary keys."""
-        name = f"file {os.fspath(self.token_file)}" if self.token_file else vars(self).get("_function_name", id(self))
+    def _sharing_id(self) -> str:
+        """The access key's id, with the token's file or function. Clients with the same value share temporary keys."""
+        name = f"file {os.fspath(self.token_file)}" if self.token_file else vars(self).get("_function_id", id(self))
         return f"{self.key_id} {name}"
 
     def __repr__(self) -> str:

@@ -41,12 +41,14 @@ class _Cycle(NamedTuple):
         """Return the value of a number or a name, or None if the field does not allow it."""
         if text.upper() in self.names:
             return self.first + self.names.index(text.upper())
-        end = self.first + self.length + (self.names is _DAYS)  # Sunday is both 0 and 7
+        end = self.first + self.length
+        if self.names is _DAYS:
+            end += 1  # Sunday is both 0 and 7.
         return int(text) if text.isdigit() and self.first <= int(text) < end else None
 
 
 _CYCLES = (_Cycle(0, 60), _Cycle(0, 60), _Cycle(0, 24), _Cycle(1, 31), _Cycle(1, 12, _MONTHS), _Cycle(0, 7, _DAYS))
-"""The cycle of each of `FIELDS`."""
+"""The values that each field allows, in the order of `FIELDS`."""
 
 
 class ScheduleError(Exception):
@@ -77,14 +79,17 @@ def normalize(expression: str) -> str:
             raise ScheduleError("cron", field.start(), f"{field[0]} is not a valid {name}") from error
     text = " ".join(field[0] for field in fields)
     with suppress(CronSimError):
-        # This searches 50 years, in which every combination of days occurs.
+        # Look for a first occurrence. `cronsim` searches 50 years, in which every date falls on every day of the week.
         if next(CronSim(text, datetime(2000, 1, 1)), None):
             return text
     raise ScheduleError("cron", fields[-3].start(), "this never fires: no month has such a day")
 
 
 def without_wraps(expression: str, *, only_ends: bool = False) -> str:
-    """Rewrite ranges that wrap around, which `cronsim` rejects, as lists of their values or only of their ends."""
+    """Rewrite each range that wraps around as a list, because `cronsim` rejects such ranges.
+
+    `FRI-MON` becomes `FRI,SAT,SUN,MON`. With `only_ends` it becomes `FRI,MON`, which is enough to check the syntax.
+    """
     fields = expression.split()
     if len(fields) not in (5, 6):
         return expression

@@ -1,4 +1,6 @@
-"""Compares the settings that a program declares for a queue with the stored ones, and words the commands to apply them.
+"""Compares the settings that a program declares for a queue with those that the cluster has stored.
+
+It also builds the `trimaran queues` commands with which an operator can apply the declared settings.
 
 All settings here have the names and units of the HTTP API.
 """
@@ -16,12 +18,15 @@ NESTED_DEFAULTS: dict[str, dict[str, Any]] = {
     "rate": _RATE_DEFAULTS,
     "group_rate": _RATE_DEFAULTS,
 }
-"""The defaults within the settings that are objects. Responses omit the fields that have them."""
+"""The default fields of each setting whose value is an object. A node's response omits a field that has its default."""
 
 
 def differences(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the change that gives a queue the declared settings. It keeps the tags that are not declared."""
-    change = {name: value for name, value in declared.items() if not _has(name, stored.get(name), value)}
+    """Return the declared settings that differ from the stored ones.
+
+    Setting `tags` replaces all of a queue's tags, so the returned tags include the stored ones that are not declared.
+    """
+    change = {name: value for name, value in declared.items() if not _matches(name, stored.get(name), value)}
     if change.get("tags"):
         change["tags"] = {**stored.get("tags", {}), **change["tags"]}
     return change
@@ -38,8 +43,11 @@ def create_command(queue: str, settings: Mapping[str, Any]) -> str:
     return shlex.join(["trimaran", "queues", "create", queue, *flags])
 
 
-def _has(name: str, stored: object, declared: object) -> bool:
-    """Whether a stored value is the declared one. Stored tags, and a schedule's message, may have further fields."""
+def _matches(name: str, stored: object, declared: object) -> bool:
+    """Whether the stored value of a setting matches the declared value.
+
+    Stored tags, and the stored message of a schedule, still match if they have fields that are not declared.
+    """
     if not (isinstance(stored, Mapping) and isinstance(declared, Mapping)):
         return stored == declared
     if defaults := NESTED_DEFAULTS.get(name):

@@ -10,14 +10,19 @@ from trimaran.client.errors import APIError
 from trimaran.client.nodes import Nodes
 
 IMMEDIATE_RETRIES = 5
-"""By default this many failures are retried at once. Programs and their tests rely on that."""
+"""By default, a message is redelivered without a delay after this many failures.
+
+Existing programs and their tests expect a failed message to come back at once.
+"""
 FIRST_DELAY_S = 0.1
 DELAY_S_MAX = 15.0
 POLL_MARGIN_S = 0.5
-"""A default delay is this much shorter than the wait of the receive that delivered the message. A loop that ends at the
-first empty receive then still gets the message again.
+"""A default delay is at least this much shorter than the `wait` of the receive that delivered the message.
+
+Some programs call `receive_batch` until it returns nothing. With a longer delay, they would stop before the retry.
 """
 SETTINGS_AGE_S_MAX = 10.0
+"""How long the queue's settings are cached."""
 
 
 class FailureDelays:
@@ -34,7 +39,7 @@ class FailureDelays:
         self._read_s = -math.inf
 
     async def after(self, attempt: int, receive_wait_s: float) -> float | None:
-        """Return the delay after a failed attempt, or None to leave it to the queue. Raises `Unavailable`."""
+        """Return the delay after a failed attempt, or None if the queue's settings apply. Raises `Unavailable`."""
         is_default = self._first_s is None
         first_s = FIRST_DELAY_S if is_default else self._first_s
         doublings = attempt - 1 - (IMMEDIATE_RETRIES if is_default else 0)
@@ -44,7 +49,7 @@ class FailureDelays:
         if time.monotonic() - self._read_s > SETTINGS_AGE_S_MAX:
             try:
                 self._settings = (await self._nodes.request("GET", self._path)).document["settings"]
-            except APIError:  # A nack's delay replaces the queue's backoff, so it must not be a guess.
+            except APIError:  # The queue may have a backoff, which a delay in the nack would override.
                 return None
             self._read_s = time.monotonic()
         if self._settings.get("backoff") is not None or (is_default and self._settings.get("attempts_max")):

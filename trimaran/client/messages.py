@@ -123,7 +123,7 @@ class AsyncMessage(BaseMessage[T]):
     starts_span = True
     """Internal: whether the block runs in a span. The task worker starts its own."""
     receive_wait_s = math.inf
-    """Internal: how long the receive that delivered the message would have waited. An iterator waits for ever."""
+    """Internal: the `wait` of the `receive_batch` call that returned this message. It is infinite for `receive`."""
     _may_be_acked = False
     """Whether an ack's outcome is still unknown. A failed extension then does not show a lost lease."""
 
@@ -382,7 +382,7 @@ class AsyncMessage(BaseMessage[T]):
 
 
 def describe_error(error: BaseException, describe: Callable[[object], str] = repr) -> str:
-    """Return the `repr` or the `str` of an exception, or the name of its class if that raises."""
+    """Return `describe(error)`. If the exception's `__repr__` or `__str__` raises, return the name of its class."""
     try:
         return describe(error)
     except Exception:

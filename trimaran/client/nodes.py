@@ -1,4 +1,4 @@
-"""The layer above the transports. Each request is retried across the nodes under one key, so it takes effect once."""
+"""Sends each request to a node, and retries it on the others. All attempts have the same idempotency key."""
 
 from __future__ import annotations
 
@@ -41,9 +41,12 @@ is then shortened by up to half, so that clients that failed together do not ret
 """
 _jitter = random.SystemRandom().uniform  # An application may have seeded the shared generator.
 REPEAT_S_MAX = 270.0
-"""How long a write with an unknown outcome is safe to repeat. A busy cluster remembers its key for five minutes."""
+"""How long a write with an unknown outcome can be retried without the risk that it takes effect twice.
+
+A busy cluster remembers an idempotency key for only five minutes. A later retry logs a warning.
+"""
 QUEUE_WAIT_S_MAX = 20.0
-"""A receive without `wait_ms` waits as long as its queue's setting says, which is at most this."""
+"""The highest `wait_ms` setting that a queue can have. A receive without its own `wait_ms` may take this long."""
 LOG_OUTAGE_AFTER_S = 1.0
 """Longer outages are logged, so that a program that is retrying does not appear to hang."""
 ENCODING_ERRORS = (TypeError, UnicodeEncodeError, OverflowError, RecursionError)
@@ -67,7 +70,10 @@ class RequestOptions(TypedDict, total=False):
     only_new: bool
     """Whether to fail if the resource already exists."""
     by_program: bool
-    """Whether definitions files must leave the created resource and the changed settings alone."""
+    """Whether to record a program as the owner of what the request creates or sets.
+
+    Applying a definitions file then neither deletes that resource nor resets those settings.
+    """
     trace: dict[str, str] | None
     """W3C Trace Context headers."""
     response_timeout_s: float
@@ -170,17 +176,19 @@ class Nodes:
             with attempts as url:
                 if self.temporary_keys is not None:
                     attempts.authorize(await self.temporary_keys.get(connections.http, url))
-                transport = connections if self._uses_stream and not attempts.stays else connections.http
+                transport = connections if self._uses_stream and not attempts.keeps_node else connections.http
                 document = await transport.send(url, request)
                 if not (request.wait_until_s and attempts.continue_poll(document)):
                     self._has_logged_outage = False
                     return Response(document, attempts.unknown_s < math.inf)
 
     def perform_blocking(self, request: Request, direct: DirectConnection) -> Any:
-        """Like `perform`, but in the caller's thread where possible. Returns only the document.
+        """Like `perform`, but on the connection `direct`, in the caller's thread. Returns only the response's body.
 
-        The retries use `direct` too. The other transports are imported when they are first used, and a deployment may
-        have removed their files by the time that a node fails.
+        The request moves to the background loop if it needs a new temporary key, or if `direct` cannot serve the URL.
+
+        Ordinary retries stay on `direct`. The background loop would have to import aiohttp, and in a long-running
+        process a deployment may have removed those files by the time that a node fails.
         """
         attempts = _Attempts(self, request)
         while True:
@@ -219,18 +227,24 @@ class Nodes:
 class _Attempts:
     """The retry policy for one request. It does no I/O, so it serves both blocking and asynchronous code.
 
-    Each attempt is a block, `with attempts as url:`. Its failure is suppressed if another attempt should follow.
+    The caller makes each attempt inside `with attempts as url:`. If another attempt should follow, the `with` statement
+    suppresses the exception, and the caller loops.
     """
 
     pause_s: float | None = None
     """How long to wait before the next attempt."""
-    stays = False
+    keeps_node = False
     """Whether the next attempt goes to the same node, at once and by HTTP, because the node was not at fault."""
     unknown_s = math.inf
-    """The start of the first attempt that may have taken effect."""
-    _count = _untrusted = 0
+    """When the first attempt with an unknown outcome began. It is infinite if no attempt can have taken effect."""
+    _count = 0
+    """The number of failed attempts."""
+    _untrusted = 0
+    """The number of attempts that failed because the node's certificate could not be verified."""
     _first_failure_s = 0.0
-    _was_refused = _has_warned = False
+    _key_was_refused = False
+    """Whether the current node has already refused a temporary key as expired."""
+    _has_warned = False
 
     def __init__(self, nodes: Nodes, request: Request) -> None:
         self._nodes = nodes
@@ -241,11 +255,11 @@ class _Attempts:
         self.key: IssuedKey | None = None
         self.pause_s = None
         self._started_s = time.monotonic()
-        if self._started_s > self.unknown_s + REPEAT_S_MAX and not self._has_warned and _needs_its_key(self._request):
+        if self._started_s > self.unknown_s + REPEAT_S_MAX and not self._has_warned and _can_duplicate(self._request):
             self._has_warned = True
             cause = "is retried so late that the cluster may have forgotten its key, so it may take effect twice"
             log.warning("POST %s %s. Use a retry_timeout of at most 240 s, or a dedup_id", self._request.path, cause)
-        if not self.stays:
+        if not self.keeps_node:
             self._url = self._nodes.urls[0]
         return self._url
 
@@ -257,13 +271,14 @@ class _Attempts:
                 self._fail_over(error)
             case TransportUnusableError():
                 self.unknown_s = min(self.unknown_s, self._started_s)
-                self.stays = True
+                self.keeps_node = True
             case APIError() if error.error_type == KEY_EXPIRED and self.key and self._nodes.temporary_keys:
                 self._nodes.temporary_keys.discard(self.key)
-                if self._was_refused:  # Even a new key has expired, so the nodes' clocks may differ.
+                if self._key_was_refused:  # The node has refused a new key too, so its clock may be wrong.
                     self._fail_over(RetryableError(str(error), rejection=error))
                 else:
-                    self.stays = self._was_refused = True
+                    self.keeps_node = True
+                    self._key_was_refused = True
             case _:
                 if isinstance(error, APIError) and self._outcome == "unknown":
                     error.outcome = "unknown"
@@ -276,17 +291,21 @@ class _Attempts:
         self._request.headers["Authorization"] = key.authorization
 
     def continue_poll(self, document: Any) -> bool:
-        """If the node has ended a long poll only because its key expired, plan the rest of it, and return True."""
+        """Return whether a long poll must be sent again, and if so, shorten its wait to the time that is left.
+
+        A node ends a long poll early, without messages, when the poll's temporary key expires.
+        """
         request = self._request
         now_s = time.monotonic()
         if not (self.key and self.key.expires_s <= now_s < request.wait_until_s) or (document or {}).get("messages"):
             return False
-        wait_ms = round(1000 * (request.wait_until_s - now_s))  # The idempotency key does not cover the wait.
+        # A node ignores `wait_ms` when it compares requests with the same idempotency key, so the key can stay.
+        wait_ms = round(1000 * (request.wait_until_s - now_s))
         request.path, is_in_query = re.subn(r"(?<=[?&]wait_ms=)\d+", str(wait_ms), request.path)
         if not is_in_query:
             request.data = self._nodes._codec.encode(self._nodes._codec.decode(request.data) | {"wait_ms": wait_ms})
-        self.stays = True
-        self._was_refused = False
+        self.keeps_node = True
+        self._key_was_refused = False
         return True
 
     @property
@@ -299,8 +318,10 @@ class _Attempts:
         shown = without_password(self._url)
         self._failures[shown] = str(failure)
         self._count += 1
-        self._untrusted += failure.is_untrusted
-        self.stays = self._was_refused = False
+        if failure.is_untrusted:
+            self._untrusted += 1
+        self.keeps_node = False
+        self._key_was_refused = False
         if failure.is_unknown:
             self.unknown_s = min(self.unknown_s, self._started_s)
         self.pause_s = failure.pause_s
@@ -326,13 +347,17 @@ class _Attempts:
             log.warning("%s; retrying for up to %g s. %s: %s", cause, nodes.retry_timeout_s, shown, failure)
 
 
-def _needs_its_key(request: Request) -> bool:
-    """Whether a repetition could create duplicates. That of a receive only leases other messages."""
+def _can_duplicate(request: Request) -> bool:
+    """Whether a retry could create duplicates once the cluster has forgotten the request's idempotency key.
+
+    A receive cannot: its retry would only lease other messages.
+    """
     return request.method == "POST" and "Idempotency-Key" in request.headers and not request.path.endswith("/receive")
 
 
 def _demote(urls: list[str], url: str) -> None:
-    """Move a failed node to the end. Another thread could see an empty list during `list.sort`."""
+    """Move a failed node to the end of `urls`."""
+    # Do not use `urls.sort`: the list appears empty to other threads while it is sorted in place.
     urls[:] = sorted(urls, key=url.__eq__)
 
 

@@ -1,4 +1,4 @@
-"""CA files in any Unicode encoding and with any line ending, and the TLS contexts of all outgoing connections."""
+"""Creates the TLS contexts of all outgoing connections. A CA file may have any Unicode encoding and line ending."""
 
 from __future__ import annotations
 
@@ -25,8 +25,9 @@ def as_ascii(content: bytes) -> bytes:
 def accept_company_cas(context: ssl.SSLContext) -> ssl.SSLContext:
     """Make a context verify certificates as curl does, on every version of Python, and return it.
 
-    A trusted intermediate CA then needs no root, and vouches only for what it has issued. Before 3.13, Python demands
-    the root. From 3.13 on, it demands extensions that many private CAs lack, such as the key usage.
+    Python's defaults refuse many company CAs. Before Python 3.13, trusting an intermediate CA is not enough: the CA
+    file must have the root too. From 3.13 on, certificates need extensions that many private CAs omit, such as the key
+    usage. This lifts both demands. Trusting an intermediate CA does not extend trust to the rest of its root.
     """
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -44,19 +45,23 @@ def context_trusting(ca_file: str | Path | None) -> ssl.SSLContext:
 
 
 def shared_system_context() -> ssl.SSLContext:
-    """Return the replacement for aiohttp's default context. It is shared, because the system's CAs are slow to load."""
+    """Return a context that trusts the system's CAs. All callers share it, because those CAs are slow to load."""
     return _system_context(os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR"))
 
 
 @lru_cache(maxsize=1)
 def _system_context(*_locations: str | None) -> ssl.SSLContext:
+    """Create the shared context. The arguments are only the cache's key, so that changed variables take effect."""
     context = context_trusting(None)
     context.set_alpn_protocols(["http/1.1"])
     return context
 
 
 def certificate_remedy(error: BaseException, ca_advice: str, *, has_ca_file: bool) -> str:
-    """Return the remedy for a certificate that failed verification. `ca_advice` says how to name a CA file."""
+    """Return the remedy for a certificate that failed verification.
+
+    `ca_advice` is the remedy if no CA file is set. It names the caller's own flag or setting for that file.
+    """
     code = getattr(error, "verify_code", None)
     if code in _HOSTNAME_MISMATCH:
         return "use a host name or address that the certificate lists"

@@ -51,8 +51,8 @@ class Prefetcher:
         kombu and dramatiq consume on a thread of their own. That one thread may call `take_next`, `take_by_receipt`
         and `is_waiting_for`, assign `ranks`, and read `fetched` and `unsettled`.
 
-        There is no lock. The thread that pops a message from the buffer owns it, because `dict.pop` is atomic. Both
-        threads copy a dictionary before they iterate over it.
+        There is no lock. The thread that pops a message from the buffer owns it, because `dict.pop` is atomic. Code
+        that loops over the fetched or unsettled messages must copy them first.
     """
 
     def __init__(
@@ -281,7 +281,8 @@ class Prefetcher:
                     raise error
                 if self._lingering:
                     await self._stop_lingering()
-                if not self._subscriptions and not self._lingering:  # The owner may never call `close`.
+                if not self._subscriptions and not self._lingering:
+                    # No queue is left. End this task now, because the consumer may never call `close`.
                     self._task = None
                     return
                 if len(self._subscriptions) == 1 or not await self._poll():

@@ -85,14 +85,14 @@ class AsyncQueue(BaseQueue[T], Aliased):
         return self
 
     async def declare(self, **settings: Unpack[Settings]) -> Self:
-        """Internal: the name under which task frameworks call `create`."""
+        """Internal: the same as `create`. The task worker and the framework adapters call this method."""
         return await self.create(**settings)
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.
 
-        Concurrent sends without an `idempotency_key` are batched into shared requests. With asyncio, those of one
-        `group` are stored in the order of the calls.
+        Concurrent sends without an `idempotency_key` are batched into shared requests. With asyncio, concurrent sends
+        to the same `group` are stored in the order of the calls.
 
         Args:
             body: The body, of the queue's body type.

@@ -43,7 +43,8 @@ class Receiver(Generic[T]):
         self._error: Exception | None = None
         self._streak = 0
         self._taken_s = 0.0
-        self._is_closed = self._is_waiting = False
+        self._is_closed = False
+        self._is_waiting = False
         self._away_timer: asyncio.TimerHandle | None = None
 
     def take(self) -> AsyncMessage[T] | None:

@@ -34,7 +34,10 @@ URGENT_RETRY_S = 0.1
 USUAL_RETRY_S = 5.0
 """The interval between those attempts at other times."""
 RESTART_INTERVAL_S = (0.5, 1.0)
-"""The range of the least time between two starts in an outage. A short `retry_timeout` provides no pause itself."""
+"""In an outage, a subscription restarts no sooner than a random time in this range after its previous start.
+
+Without this pause, a consumer with a short `retry_timeout` would retry in a busy loop.
+"""
 
 
 def receive_params(lease: Duration, consumer: str = "", where: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -73,9 +76,11 @@ class Subscription(Generic[T]):
         self._stays_subscribed = "return_after_ms" in params
         self._accepted: tuple[Stream, int] | None = None
         """The latest subscription that a node has accepted with `return_after_ms`."""
-        self._urgent_until_s = self._restart_s = -math.inf
         self._is_absent = False
-        """Whether that subscription has ended, so that a node may end the leases under this consumer's name."""
+        """Whether the `_accepted` subscription has ended, so that a node may end this consumer's leases."""
+        self._urgent_until_s = -math.inf
+        self._restart_s = -math.inf
+        """The earliest time for the next start: see `RESTART_INTERVAL_S`."""
         self.credit = 0
         """The number of messages that are still to be delivered."""
         self._task: asyncio.Task[None] | None = None
@@ -86,7 +91,7 @@ class Subscription(Generic[T]):
 
     @property
     def is_waiting(self) -> bool:
-        """Whether it has credit on a stream, whose node reports at once if the queue is deleted."""
+        """Whether the subscription has credit on a stream. The node then reports a deletion of the queue at once."""
         return self._pushing is not None and self.credit > 0
 
     def set_credit(self, credit: int) -> None:

@@ -8,7 +8,10 @@ _WORDING_OF_OLD_NODES = {
     "workflow-invalid": ("detail", "bytes_max of queue", "bytes-max"),
     "unauthorized": ("remedy", "HTTP Basic", "key-required"),
 }
-"""Nodes up to release 0.4.0 send no subtype. For each type: a member, a phrase in it, and the subtype that it means."""
+"""How to recognize a subtype in the errors of nodes up to release 0.4.0, which do not send one.
+
+Each error type maps to a field of the error, a phrase to look for in that field, and the subtype that the phrase means.
+"""
 
 
 def subtype_of(problem: Mapping[str, Any]) -> str:

@@ -2,8 +2,10 @@
 
 gevent replaces threads with greenlets. asyncio keeps the running loop per thread, so a loop in a greenlet would make
 the whole process look asynchronous, which Django's ORM and `asyncio.run` reject. The client therefore uses a real
-thread, and greenlets wait for it through their hub. eventlet's locks, such as those of `logging`, fail between real
-threads, so there the loop stays in a greenlet, and is hidden from the others.
+thread, and greenlets wait for it through their hub.
+
+Under eventlet a real thread is not possible, because eventlet's locks, such as those of `logging`, do not work between
+real threads. The loop then runs in a greenlet, and `isolate_loop` hides it from the other greenlets.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ def isolate_loop() -> None:
     asyncio._set_running_loop(None)
 
     def on_switch(event: str, greenlets: tuple[object, object]) -> None:
-        if own in greenlets:
+        if own in greenlets:  # Control enters or leaves the loop's greenlet: swap the running loop with the hidden one.
             hidden.append(asyncio._get_running_loop())
             asyncio._set_running_loop(hidden.pop(0))
         if previous is not None:

@@ -11,7 +11,8 @@ PART_BYTES_MAX = 2000
 def format_traceback(error: BaseException) -> str:
     """Format an exception with its causes, and without local variables. Returns "" if it was never raised.
 
-    If the text is too long, each stack loses its middle frames: the first have the application, and the last the error.
+    If the text is too long, frames are removed from the middle of each stack. The first frames show the application's
+    entry point, and the last ones show where the error was raised.
     """
     trace = error.__traceback__
     if trace is None and error.__cause__ is None:
@@ -20,7 +21,7 @@ def format_traceback(error: BaseException) -> str:
         while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith("trimaran."):
             trace = trace.tb_next
         parts = [shorten(part, PART_BYTES_MAX) for part in format_exception(type(error), error, trace)]
-    except Exception:  # An exception's attributes can run any code, and must not prevent the nack.
+    except Exception:  # Formatting runs the exception's own code. A failure there must not prevent the nack.
         return ""
     runs = [list(run) for _, run in groupby(parts, lambda part: part.lstrip(" |").startswith('File "'))]
     for kept in (len(parts), 32, 16, 8, 4):

@@ -460,7 +460,7 @@ def _check_order(config: Config) -> None:
 
 
 def decode_path(kind: type, value: Any) -> Path:
-    """The decoding hook for the only type in `Config` that msgspec lacks."""
+    """Decode a `Path` for msgspec, which supports all other types in `Config` itself."""
     if kind is Path and isinstance(value, str) and value:
         return Path(value)
     raise ValueError("expected a path")

@@ -26,7 +26,7 @@ from trimaran.api.push.allow_list import AllowList
 from trimaran.node.config import FIELDS, LEGACY_SETTINGS, Config, ConfigError, check, decode_path, flag
 
 RENAMED_SETTINGS = {"room_reserve_bytes": "disk_reserve_bytes", "under_way_bytes_max": "in_flight_bytes_max"}
-"""Former names of settings, with their current names. The former ones are accepted, but never listed."""
+"""The current name of each renamed setting, by its former name. Former names still work, but no help lists them."""
 
 
 def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
@@ -54,11 +54,12 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None,
 def _build(given: Mapping[str, tuple[Any, str]], environment: Mapping[str, str]) -> Config:
     values = {name: _convert(name, value, source) for name, (value, source) in given.items()}
     if "http" not in values and in_container(environment):
-        # A published port does not lead to the container's loopback address.
+        # Listen on all interfaces, because a port that Docker publishes cannot reach the container's loopback address.
         values = {"http": "*:7700", "plain_http": "https_cert" not in values} | values
     if not values.get("raft"):
         own = values.get("peers", {}).get(values.get("node", FIELDS["node"].default))
-        values |= {"raft": own} if own else {}
+        if own:
+            values["raft"] = own
     config = Config(**values)
     check(config)
     return config
@@ -109,7 +110,7 @@ def _convert(name: str, value: Any, source: str) -> Any:
 
 
 def _parse_text(name: str, kind: Any, text: str) -> Any:
-    """Parse a setting's value as it was typed. Raises `ValueError`."""
+    """Parse a setting's value from text, such as that of a flag or an environment variable. Raises `ValueError`."""
     if kind in (Path, Path | None):
         return str(parse_path(text))
     if name == "peers":

@@ -54,15 +54,22 @@ from trimaran.node.service_state import ServiceState
 
 FLOW_FILE = "flow.db"
 OWN_DESCRIPTORS = 64
-"""File descriptors that a gateway needs in addition to its client connections: for its files, its links to up to 24
-replicas, and a few connections beyond the limit.
+"""The fewest file descriptors that a gateway needs in addition to its client connections.
+
+They cover its files, its links to up to 24 replicas, and a few connections that it accepts only to refuse them.
 """
 FILE_DESCRIPTORS = 32
-"""The part of those for files, pipes and listening sockets. An idle gateway uses about half of it."""
+"""The share of `OWN_DESCRIPTORS` that is for files, pipes and listening sockets. An idle gateway uses about half."""
 WANTED_DESCRIPTORS = FILE_DESCRIPTORS + 2 * SPARE_MAX + 4096
-"""What it reserves if the system allows: enough for the links of the largest cluster."""
+"""The file descriptors that a gateway asks the system for, in addition to its client connections.
+
+They are enough for the links to all replicas of the largest cluster.
+"""
 STUCK_CPU_S = 120.0
-"""The watchdog's limit. In an overloaded gateway, one iteration of the loop may serve every connection."""
+"""The CPU time that one iteration of the event loop may use before the watchdog treats the gateway as stuck.
+
+The limit is high because, under overload, a single iteration may serve every open connection.
+"""
 
 _log = structlog.get_logger()
 
@@ -126,7 +133,7 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     address = Address.parse(config.http)
     client.shard_0.links.report_consumers = server.consumers.report
     await server.start(address.host, address.port)
-    if config.liveness_port:  # It stays open until the process exits.
+    if config.liveness_port:  # This listener is never closed, so that probes still succeed during a shutdown.
         await listen_for_probes(address.host, config.liveness_port)
     tasks = [forever(collect_all_when_idle(lambda: client.submitted)), forever(track_start_times(client))]
     tasks += [forever(collect_periodically()), forever(_send_heartbeats(client, gateway.number))]

@@ -259,7 +259,8 @@ def _children(
         msgspec.structs.replace(gateway, number=n, state_descriptor=state_descriptor) for n in range(config.gateways)
     ]
     inherited = () if state_descriptor is None else (state_descriptor,)
-    # The clients of a single node have no other, so it serves them while its pusher drains.
+    # In a cluster of one node, clients cannot fail over. So at a shutdown, its gateways keep serving until the pusher
+    # has finished its deliveries.
     child = partial(Child, descriptors=inherited, stops_last=bool(config.push_allow) and len(config.members) == 1)
     return [
         replica_child(shard),

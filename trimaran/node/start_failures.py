@@ -19,8 +19,9 @@ _VALIDITY_ERRORS = (9, 10)
 def exit_code(error: Exception, config: Config, seal_key: Path) -> int:
     """Return 2 if the operator must correct a setting or the contents of a key or certificate, and otherwise 1.
 
-    A port may become free, an address may appear, a disk may be mounted late, and NTP may set the clock. Another
-    program may still have to write a key, or renew a certificate.
+    Exit code 1 means that a later start may succeed without the operator. For example, a port may become free, a disk
+    may be mounted late, or NTP may set the clock. A missing key file or an expired certificate also gives 1, because
+    another program may be about to write it.
     """
     files: list[Path | None]
     match error:

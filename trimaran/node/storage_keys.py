@@ -70,7 +70,7 @@ def describe_keys(config: Config, conversion_error: str) -> NodeKeys | None:
         configured = [key.id for key in read_keys(config.storage_key)]
         file_error = ""
     except StorageKeyError as error:
-        if lacks_descriptors(error):
+        if lacks_descriptors(error):  # The process is out of file descriptors, so the key file may well be intact.
             return None
         configured = []
         file_error = str(error)

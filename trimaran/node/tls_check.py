@@ -26,6 +26,7 @@ class TlsFileCheck:
         self._passed: list[object] = []
         """The time and the state of the files at the last check that succeeded."""
         self._found: list[Notice] = []
+        """The result of the last check. It is reused if a check fails only for lack of file descriptors."""
 
     def notices(self) -> list[Notice]:
         """Return a critical problem if the files are unusable."""

@@ -82,7 +82,7 @@ class OutboxJob(Generic[T, H]):
 
     @staticmethod
     def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> OutboxJob[T, Job[T]]:
-        """Return a handle for a job that any process has put into the outbox. `queue` is that of `Task.job`."""
+        """Return a handle for a job that any process has put into the outbox. See `Task.job` for `queue`."""
         return OutboxJob(PendingRef.of(task, job_id, queue))
 
     def relayed(self, timeout: Duration | None = None) -> H:
@@ -114,7 +114,7 @@ class AsyncOutboxJob(Generic[T, H]):
 
     @staticmethod
     def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> AsyncOutboxJob[T, AsyncJob[T]]:
-        """Return a handle for a job that any process has put into the outbox. `queue` is that of `Task.job`."""
+        """Return a handle for a job that any process has put into the outbox. See `Task.job` for `queue`."""
         return AsyncOutboxJob(PendingRef.of(task, job_id, queue))
 
     async def relayed(self, timeout: Duration | None = None) -> H:

@@ -59,7 +59,8 @@ def open_database(database: object, *, read_only: bool = False) -> Database:
 class _Destination:
     def __init__(self, sender: Sender) -> None:
         self.sender = sender
-        self.backoff_s = self.due_s = 0.0
+        self.backoff_s = 0.0
+        self.due_s = 0.0
         self.warning = _Warning()
 
 
@@ -113,6 +114,7 @@ class Relay:
         self._database_warning = _Warning()
         self._lag_warning = _Warning()
         self._unreachable: dict[str, bool] = {}
+        """The last result of `Store.unreachable_tables`. Only tables that are not in it yet cause a warning."""
         self._tables_listed_s = -math.inf
 
     @property
@@ -226,7 +228,8 @@ class Relay:
             self._lag_warning.log("outbox: lag=%.0fs parked=%d; see `trimaran outbox status`", *self._lag)
         if self._measured_s - self._tables_listed_s >= LOG_INTERVAL_S:
             self._tables_listed_s = self._measured_s
-            known, self._unreachable = self._unreachable, await store.unreachable_tables()
+            known = self._unreachable
+            self._unreachable = await store.unreachable_tables()
             if names := ", ".join(name for name in self._unreachable if name not in known):
                 log.warning("outbox: this relay may not see the rows of %.500s; see `trimaran outbox status`", names)
 

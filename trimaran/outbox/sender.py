@@ -64,8 +64,12 @@ class Sender:
         self._stopping = stopping
         self._has_workflows = destination.startswith(WORKFLOWS)
         self._name = destination.partition("/")[2]
-        self._rows_max = self._rows_limit = 1 if self._has_workflows else BATCH_ROWS_MAX
-        """It halves after a rejection and doubles after a success, which isolates an invalid row."""
+        self._rows_limit = 1 if self._has_workflows else BATCH_ROWS_MAX
+        self._rows_max = self._rows_limit
+        """The current batch size, up to `_rows_limit`.
+
+        It halves after a rejection and doubles after a success, which isolates an invalid row.
+        """
         self._confirmed_key = ""
         """The key of the last confirmed batch. A lock can keep its rows for longer than the cluster keeps a key."""
         self._held: dict[int, APIError] = {}

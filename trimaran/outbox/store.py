@@ -242,7 +242,11 @@ class Store:
         return self._database.dialect == "postgresql" and (await self._run("SELECT pg_is_in_recovery()"))[0][0]
 
     async def unreachable_tables(self) -> dict[str, bool]:
-        """Return the outbox tables that are in other schemas or have row-level security, and whether they have it."""
+        """Return the outbox tables whose rows this relay may not see.
+
+        A table's name maps to True if row-level security applies to it. It maps to False if the only obstacle is that
+        the schema search path does not lead to it.
+        """
         sql = f"""
             SELECT quote_ident(nspname) || '.{ROWS}', row_security_active(pg_class.oid)
             FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
@@ -250,7 +254,7 @@ class Store:
                 AND (row_security_active(pg_class.oid) OR NOT pg_table_is_visible(pg_class.oid)) ORDER BY 1"""
         try:
             return {row[0]: row[1] for row in await self._run(sql)} if self._database.dialect == "postgresql" else {}
-        except DatabaseError:  # A relay needs no access to the catalog.
+        except DatabaseError:  # The relay's role may be unable to read the catalog, which must not stop the relay.
             return {}
 
     async def count(self, table: str) -> int | None:

@@ -74,8 +74,8 @@ class App(Aliased):
             with `TRIMARAN_TOKEN_FILE`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         queue: The queue for tasks that do not name one.
-        queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`. A
-            `dead_letter_queue` is created too, and workers consume it only if a task uses it.
+        queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`. A queue that
+            is named as a `dead_letter_queue` is created too. Workers consume it only if a task has it as its `queue`.
         middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
         enqueue_timeout: How long enqueuing may block while the cluster is down, before it raises `Unavailable`. By
             default, it retries for a minute.
@@ -133,7 +133,7 @@ class App(Aliased):
         """Point the application at another cluster. Existing jobs use that cluster too."""
         self.urls = urls
         self.logged_warnings: set[str] = set()
-        """Internal: the warnings about declarations that this process has logged for this cluster."""
+        """Internal: the warnings about queues and schedules that were already logged, so that none is repeated."""
         self.collisions = Collisions()
         """Internal: detects unique keys that several tasks use."""
         self.client = Client(urls, key=self.key, ca=self._ca, retry_timeout=self._retry_timeout_s)

@@ -24,9 +24,9 @@ def queues(app: App) -> dict[str, dict[str, Any]]:
 
 
 def grants(app: App, programs: Collection[Program]) -> dict[str, list[str]]:
-    """Return the name patterns for each role that a key needs for these programs."""
+    """Return the roles that an access key needs to run `programs`, each with the queues or schedules it must cover."""
     patterns: dict[str, list[str]] = {}
-    if "producer" in programs or app.outbox is not None:  # A worker relays the outbox.
+    if "producer" in programs or app.outbox is not None:  # With an outbox, the worker sends its rows too.
         patterns["producer"] = task_queues(app)
     if "worker" in programs:
         patterns["consumer"] = task_queues(app)

@@ -1,7 +1,7 @@
 """Creates an application's queues, and gives them the settings that it declares.
 
-In production, the access key often may not do that. The application then runs with the stored settings, and logs one
-warning for each queue that differs, with the command that corrects it.
+In production, the access key often may not create or change queues. The application then runs with the stored settings.
+It logs one warning for each queue whose settings differ, with the command that corrects them.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ DEFAULT_QUEUE_SETTINGS: Settings = {
 }
 """Default settings for new task queues. They stop a task that always fails from being retried forever."""
 DEFAULT_LEASE_WARNING_S = 15 * 60
-"""After this time, the cluster reports an attempt as hung, unless the queue's settings allow more."""
+"""The cluster reports a task as hung once it has run for this long, unless its queue sets another `lease_warning`."""
 LEASE_WARNING_MARGIN_S = 60
+"""The worker sets a queue's `lease_warning` this much higher than the longest timeout of its tasks."""
 log = logging.getLogger("trimaran")
 
 
@@ -40,11 +41,11 @@ class Application(Protocol):
     logged_warnings: set[str]
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
-        """Call `set_up_queue`. A subclass may do something else."""
+        """Create or update a queue. `App` calls `set_up_queue`, but an application's subclass may override that."""
 
 
 def dead_letter_queues(app: Application) -> dict[str, str]:
-    """Return the queues that receive dead letters, each with one of the queues whose dead letters it receives."""
+    """Map the name of each dead-letter queue to a queue that sends dead letters to it (the last, if several do)."""
     return {target: name for name, settings in app.queues.items() if (target := settings.get("dead_letter_queue"))}
 
 
@@ -64,7 +65,10 @@ def is_unused_default(app: Application, name: str) -> bool:
 
 
 def declared_settings(app: Application, name: str) -> Settings:
-    """Return the settings that `App(queues=)` gives a queue. A FIFO queue needs a FIFO dead-letter queue."""
+    """Return the settings that `App(queues=)` gives a queue.
+
+    The dead-letter queue of a FIFO queue also gets `fifo`, because the cluster requires that.
+    """
     declared = app.queues.get(name, {})
     source = dead_letter_queues(app).get(name)
     if source is not None and app.queues[source].get("fifo"):
@@ -78,7 +82,10 @@ def attempts_needed(app: Application, name: str) -> int:
 
 
 def lease_warning_needed_s(app: Application, name: str) -> float | None:
-    """Return a `lease_warning` after the timeouts of a queue's tasks; None if the default or a declared one applies."""
+    """Return the `lease_warning` with which none of a queue's tasks is reported as hung before its timeout.
+
+    Returns None if the cluster's default is long enough, or if the application declares the setting itself.
+    """
     timeout_s = max((task.timeout_s or 0 for task in app.tasks.values() if task.queue == name), default=0)
     if timeout_s < DEFAULT_LEASE_WARNING_S or "lease_warning" in app.queues.get(name, {}):
         return None
@@ -95,7 +102,10 @@ def final_settings(app: Application, name: str) -> dict[str, Any]:
 
 
 async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Sequence[str] = ()) -> list[str]:
-    """Set up the queues of a worker, which are `chosen` or else all, and return those that it must consume."""
+    """Set up the `chosen` queues, or by default all of `worker_queues`, and return the names of those to consume.
+
+    The default queue is left out if no task uses it and the access key cannot set it up.
+    """
     names = []
     for name in chosen or worker_queues(app):
         try:
@@ -122,13 +132,16 @@ async def set_up_queue(app: Application, queue: AsyncQueue[Any]) -> None:
 async def _set_up_task_queue(app: Application, queue: AsyncQueue[Any]) -> None:
     await _declare(app, queue)
     if (lease_warning_s := lease_warning_needed_s(app, queue.name)) is not None:
-        await _allow_duration(app, queue, lease_warning_s)
+        await _set_lease_warning(app, queue, lease_warning_s)
     declared = declared_settings(app, queue.name)
     app.attempt_limits[queue.name] = await allow_attempts(queue, attempts_needed(app, queue.name), declared)
 
 
 async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) -> None:
-    """A failure is not fatal, because dead letters stay in their own queue while this one is missing."""
+    """Create or update a dead-letter queue.
+
+    A refusal is only logged. No message is lost: dead letters stay in their source queue while this queue is missing.
+    """
     try:
         await _declare(app, queue)
     except APIError as refusal:
@@ -136,7 +149,11 @@ async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) ->
 
 
 async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
-    """Create a queue, or give it the declared settings. If the cluster refuses, the queue must at least exist."""
+    """Create a queue, or give it the declared settings.
+
+    If the access key may not do that, or the cluster is full, an existing queue is used as it is. A missing queue is
+    then an error.
+    """
     declared = declared_settings(app, queue.name)
     try:
         await _create_or_update(queue, declared)
@@ -163,7 +180,10 @@ async def _create_or_update(queue: AsyncQueue[Any], declared: Settings) -> None:
 
 
 async def _with_attempts_tag(queue: AsyncQueue[Any], declared: Settings) -> Settings:
-    """Declared tags replace all stored ones, so add the one in which workers keep the queue's own `attempts_max`."""
+    """Return the declared settings, with the queue's stored `DEFAULT_ATTEMPTS_TAG` added to their tags.
+
+    Setting `tags` replaces all stored tags, and would otherwise delete that tag.
+    """
     if "tags" not in declared:
         return declared
     stored = (await queue.info())["settings"].get("tags", {})
@@ -184,9 +204,10 @@ async def _stored_settings(app: Application, queue: AsyncQueue[Any], refusal: AP
     return stored
 
 
-async def _allow_duration(app: Application, queue: AsyncQueue[Any], lease_warning_s: float) -> None:
-    """Keep the cluster from reporting an attempt as hung before its timeout."""
-    stored_ms = (await queue.info())["settings"].get("lease_warning_ms")  # None before level 11
+async def _set_lease_warning(app: Application, queue: AsyncQueue[Any], lease_warning_s: float) -> None:
+    """Set a queue's `lease_warning` if it has none. Log a warning if the setting stays below a task's timeout."""
+    # The value is 0 if the queue uses the default, and None if the cluster is below level 11 and lacks the setting.
+    stored_ms = (await queue.info())["settings"].get("lease_warning_ms")
     if stored_ms == 0:
         with suppress(APIError):  # The access key may not allow the change.
             await queue.declare(lease_warning=lease_warning_s)

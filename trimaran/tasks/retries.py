@@ -5,7 +5,7 @@ needs more attempts, the worker raises the queue's limit. It keeps the former li
 without their own `attempts` are not affected.
 
 A queue that has neither `attempts_max` nor `backoff` would retry a failing task without a pause. The worker then
-applies the backoff of a new task queue itself, but no limit.
+delays the retries itself, with the default backoff of task queues. It does not limit their number.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class AttemptLimits(NamedTuple):
 
     @property
     def backoff_s(self) -> float | None:
-        """The first delay of tasks without their own backoff, or None if the queue decides it."""
+        """The delay before the first retry of a task without its own backoff. None leaves the delay to the queue."""
         return None
 
     @classmethod
@@ -62,7 +62,10 @@ class AttemptLimits(NamedTuple):
         return cls.of(settings) if has_policy or given.keys() & {"attempts_max", "backoff"} else _NoPolicy()
 
     def change_to_allow(self, attempts: int, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the settings that allow a task this many attempts, and keep the limit of the others; or none."""
+        """Return the settings to change so that the queue allows `attempts`. They are empty if it already does.
+
+        The change raises `attempts_max`, and stores the former limit in a tag, for the tasks without their own limit.
+        """
         if not 0 < self.highest < attempts:
             return {}
         tags = {**settings.get("tags", {}), DEFAULT_ATTEMPTS_TAG: f"{self.default} of {attempts}"}
@@ -70,6 +73,8 @@ class AttemptLimits(NamedTuple):
 
 
 class _NoPolicy(AttemptLimits):
+    """The limits of a queue that has neither `attempts_max` nor `backoff`. The worker supplies the backoff."""
+
     backoff_s = DEFAULT_BACKOFF_S
 
 
@@ -123,7 +128,7 @@ class RetryPolicy:
 
 
 def has_attempts_tag(settings: Mapping[str, Any]) -> bool:
-    """Whether a queue's settings include the tag with the limit for tasks that have none of their own."""
+    """Whether a queue has `DEFAULT_ATTEMPTS_TAG`, which a worker adds when it raises the queue's `attempts_max`."""
     return DEFAULT_ATTEMPTS_TAG in settings.get("tags", {})
 
 

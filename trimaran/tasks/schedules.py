@@ -55,7 +55,7 @@ async def _try_storing(client: AsyncClient, name: str, schedule: TaskSchedule) -
 
 
 def _remedy(name: str, schedule: TaskSchedule) -> str:
-    if schedule.priority:  # `schedules set` has no flag for it.
+    if schedule.priority:  # The command `trimaran schedules set` has no flag for a priority.
         return "run: trimaran needs MODULE:APP | trimaran apply -"
     request = schedule.request()
     words = ["trimaran", "schedules", "set", name, request["queue"], request["message"]["body"], "--overlap", "skip"]
@@ -121,7 +121,7 @@ async def _read(client: AsyncClient, name: str) -> dict[str, Any]:
 
 
 async def _store(client: AsyncClient, name: str, schedule: TaskSchedule, stored: dict[str, Any]) -> None:
-    """Write the schedule if the code differs from it, keeping the settings that only an operator can make."""
+    """Write a schedule if it differs from the `stored` one. An operator's `paused` and `catch_up` are kept."""
     request = schedule.request()
     if differences(stored, request):
         kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}

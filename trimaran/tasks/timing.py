@@ -21,11 +21,12 @@ def schedule_times(cron: str, time_zone: str, every: Duration | None) -> dict[st
 
 
 def _cron_times(cron: str, time_zone: str) -> dict[str, Any]:
-    from trimaran.client import cron_syntax  # most programs need neither it nor `cronsim`
+    from trimaran.client import cron_syntax  # Imported here, because most programs have no cron schedule.
 
     zone = cron_syntax.canonical_zone(time_zone)
     try:
-        # Only the cluster checks the length, and the inside of wrapping ranges, so existing programs still import.
+        # This check is more lenient than the cluster's: it ignores the expression's length, and checks only the ends of
+        # a range that wraps around. A stricter check would make existing programs fail when they define their tasks.
         cron_syntax.normalize(cron_syntax.without_wraps(cron, only_ends=True))
         cron_syntax.check_zone(zone)
     except cron_syntax.ScheduleError as error:

@@ -11,27 +11,35 @@ DAY_S = 86_400
 
 
 def _read() -> tuple[float, float | None]:
-    """Return the real time, and how far a frozen clock is ahead of it. Another thread may start or end a freeze."""
-    monotonic = time.monotonic
+    """Return the real monotonic time, and how far freezegun's clock is ahead of it (None if time is not frozen)."""
+    monotonic = time.monotonic  # Read this only once, because another thread may start or end a freeze.
     freezegun = sys.modules.get("freezegun.api")
     if freezegun is None or monotonic is not getattr(freezegun, "fake_monotonic", None):
         return monotonic(), None
     real_s = freezegun.real_monotonic()
-    with suppress(IndexError):  # The freeze is just ending.
-        if (lead_s := monotonic() - real_s) > DAY_S:  # Callers that freezegun ignores get the real time.
+    with suppress(IndexError):  # freezegun raises this if another thread is just ending the freeze.
+        # A frozen clock counts from 1970, so it is far ahead. A small lead means that freezegun's ignore list covers
+        # this caller, and that it has returned the real time.
+        if (lead_s := monotonic() - real_s) > DAY_S:
             return real_s, lead_s
     return real_s, None
 
 
 def keep_loop_running() -> None:
-    """Give the running event loop the real time, as freezegun's `real_asyncio` does, unless it has its own clock."""
+    """Make the running event loop use the real time, so that its timers still fire during a freeze.
+
+    A loop that has a clock of its own, such as uvloop, is left unchanged.
+    """
     loop = asyncio.get_running_loop()
     if type(loop).time is asyncio.BaseEventLoop.time:
         vars(loop).setdefault("time", lambda: _read()[0])
 
 
 class Clock:
-    """Monotonic time that follows the ticks of a frozen clock, but not its jumps at the start and the end."""
+    """A monotonic clock that keeps running during a freeze, and also advances when a test moves the frozen time on.
+
+    It does not jump when a freeze starts or ends.
+    """
 
     def __init__(self) -> None:
         self._ticked_s = 0.0

@@ -29,7 +29,7 @@ class AsyncTestClient(AsyncClient):
     url: str
     """The cluster's URL, for other clients and libraries."""
     application_key: str | None
-    """The access key that has the cluster's `grants`, as ID:SECRET. It is None without `grants`."""
+    """The access key with the `grants` given to `InMemoryCluster`, as ID:SECRET. It is None if none were given."""
 
     async def advance_time(self, duration: Duration) -> None:
         """Advance the cluster's clock. See `TestClient.advance_time`."""
@@ -53,7 +53,7 @@ class TestClient(BlockingClient):
     url: str
     """The cluster's URL, for other clients and libraries."""
     application_key: str | None
-    """The access key that has the cluster's `grants`, as ID:SECRET. It is None without `grants`."""
+    """The access key with the `grants` given to `InMemoryCluster`, as ID:SECRET. It is None if none were given."""
 
     def advance_time(self, duration: Duration) -> None:
         """Advance the cluster's clock. Delays elapse, leases expire, and schedules send the messages that are due.

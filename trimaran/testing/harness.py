@@ -98,7 +98,8 @@ class Harness:
                 queues = await set_up_worker_queues(app, client)
                 await sync_schedules(app, client)
                 if self._keeps_worker and self.keys.application is not None:
-                    # The worker would notice a missing role only in the background. The queues are still empty.
+                    # Receive once from each queue, so that a key that may not consume fails the test here, and not in
+                    # the worker's background task. The queues are still empty, so this takes no job.
                     for name in queues:
                         await client.queue(name, str).receive_batch(wait=0)
         except BaseException:

@@ -229,7 +229,7 @@ class Node:
     """The shard, and an HTTP server for it on a free loopback port."""
 
     def __init__(self, *, has_keys: bool = False) -> None:
-        """`has_keys` gives the node the seal key that it needs to store access keys."""
+        """Create the node. With `has_keys`, it gets a temporary seal key, which it needs to store access keys."""
         self.shard = _Shard()
         self._files = ExitStack()
         seal_key = None

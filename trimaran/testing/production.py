@@ -17,11 +17,14 @@ class Keys(NamedTuple):
 
     admin: str
     application: str | None
-    """None if the cluster has no keys."""
+    """The key with the application's grants. It is None if no grants were given, so that the cluster has no keys."""
 
 
 class Production:
-    """See `InMemoryCluster` for the arguments. Raises `TypeError` or `ValueError` if a grant is invalid."""
+    """The grants and the definitions file that a test cluster takes from the application's production setup.
+
+    See `InMemoryCluster` for the arguments. An invalid grant raises `TypeError` or `ValueError`.
+    """
 
     def __init__(self, grants: Sequence[str] | None, definitions: str | PathLike[str] | None) -> None:
         if isinstance(grants, str):
@@ -31,13 +34,16 @@ class Production:
         self.grants = None if grants is None else join_grants(split_grants(map(read_grant, grants)))
         self._definitions = definitions
 
-    async def set_up(self, url: str, unused_key: str) -> Keys:
-        """Prepare an empty cluster. `unused_key` is the key for clients while the cluster has none."""
+    async def set_up(self, url: str, placeholder_key: str) -> Keys:
+        """Apply the definitions to an empty cluster, create its access keys, and return them.
+
+        Clients present `placeholder_key` until the first key exists. A cluster without keys does not check it.
+        """
         if self._definitions is not None:
-            await asyncio.to_thread(_apply, Path(self._definitions), url, unused_key)
+            await asyncio.to_thread(_apply, Path(self._definitions), url, placeholder_key)
         if self.grants is None:
-            return Keys(unused_key, None)
-        admin = await _create_key(url, unused_key, {"roles": ["admin"]})
+            return Keys(placeholder_key, None)
+        admin = await _create_key(url, placeholder_key, {"roles": ["admin"]})
         return Keys(admin, await _create_key(url, admin, {"grants": self.grants}))
 
 

@@ -1,4 +1,4 @@
-"""The interface of the transports: one attempt at one node, and the meaning of its response or failure."""
+"""What all transports share: the request, and the conversion of a response or a failure to a result or an error."""
 
 import errno
 import socket
@@ -22,14 +22,17 @@ CONNECT_TIMEOUT_S = 2.0
 RESPONSE_TIMEOUT_S = 15.0
 """Response timeout, in addition to any long-poll time. It exceeds the time for which a node holds a request."""
 PIECE_BYTES = 64 * 1024
-"""Large requests are sent in pieces, so that their progress is visible."""
+"""A large request is written in pieces of this size. Each piece restarts the timeout, so a slow upload can finish."""
 JSON = "application/json"
 MSGPACK = "application/msgpack"
 _TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
-"""Windows lacks this option. Python builds for old Linux systems lack only the constant."""
+"""The socket option that limits unsent data in the kernel, or None where it does not exist, as on Windows.
+
+Linux has the option even if Python was built without the constant. Its number there is 25.
+"""
 
 
-@dataclass(slots=True, repr=False)  # The headers may hold a temporary key.
+@dataclass(slots=True, repr=False)  # A `repr` would show the temporary key in the headers.
 class Request:
     """An encoded request. Every attempt sends the same bytes under the same idempotency key."""
 
@@ -42,11 +45,14 @@ class Request:
     wait_until_s: float = 0.0
     """For a long poll, the monotonic time at which its wait ends."""
     token: bytes = b""
-    """A secret in `data`. Errors quote the response of a server that is not a node, which may quote the request."""
+    """The OIDC token in `data`, if there is one. It is removed from the response before an error can quote it.
+
+    A server that is not a node, such as a proxy, may repeat the request in its error page.
+    """
 
 
 class Transport(Protocol[T_co]):
-    """A way to reach a node. It never retries, and leaves the choice of the node and the key to `Nodes`."""
+    """Sends one request to one node. It never retries: `Nodes` does that, and chooses the node and the access key."""
 
     def send(self, url: str, request: Request) -> T_co:
         """Return the decoded response, or an awaitable of it. Raises `RetryableError` and `APIError`."""
@@ -71,7 +77,11 @@ class RetryableError(Exception):
 
 
 class TransportUnusableError(Exception):
-    """The stream has ended, or only aiohttp can read the response. The node may have completed the request."""
+    """This transport cannot complete the request, so it must be sent to the same node again through aiohttp.
+
+    Either the stream has ended, or the direct connection cannot parse the response. In both cases the request may have
+    taken effect.
+    """
 
 
 def limit_unsent(connection: Any) -> None:
@@ -108,7 +118,7 @@ def failure(status: int, problem: dict[str, Any], retry_after_s: float | None) -
 def connection_failure(
     error: BaseException, *, is_connecting: bool = False, has_ca_file: bool = False
 ) -> RetryableError:
-    """Return the exception for a failed connection. Once it is open, the request may have taken effect."""
+    """Return the exception for a connection error. Unless it occurred while connecting, the outcome is unknown."""
     detail = describe(error, is_connecting=is_connecting, has_ca_file=has_ca_file)
     return RetryableError(detail, is_unknown=not is_connecting, is_untrusted=isinstance(error, ssl.CertificateError))
 
@@ -116,7 +126,8 @@ def connection_failure(
 def describe(error: BaseException, *, is_connecting: bool = False, has_ca_file: bool = False) -> str:
     """Describe a connection error for the user, with a remedy where possible.
 
-    A blocking send calls this in the caller's thread, where a signal handler could interrupt an import of aiohttp.
+    This function must not import aiohttp. A blocking send calls it in the application's thread, where a signal handler
+    could interrupt the import.
     """
     match error:
         case ssl.SSLCertVerificationError():

@@ -1,4 +1,7 @@
-"""A client's connections on one event loop, and the choice between the stream and HTTP. This imports aiohttp."""
+"""A client's connections on one event loop, and the choice between the stream and HTTP for each request.
+
+Importing this module imports aiohttp, which is slow: see `trimaran.client.preloading`.
+"""
 
 import asyncio
 import math
@@ -29,7 +32,7 @@ _FRAMES = {
     ("topics", "messages"): "publish",
 }
 _OPTIONS = {"Idempotency-Key": "idempotency_key", "traceparent": "traceparent", "tracestate": "tracestate"}
-"""The option of a frame for each HTTP header."""
+"""For each HTTP header that a stream supports, the name of the frame option that carries its value."""
 
 
 def _frame_for(request: Request) -> tuple[str, str, bytes] | None:
@@ -50,7 +53,10 @@ def _frame_for_post(path: str) -> tuple[str, str] | None:
 
 
 class Connections:
-    """An HTTP pool, and one stream to the node that the client prefers. `on_node_failure` is called with a URL."""
+    """An HTTP connection pool, and one stream to the node that the client prefers.
+
+    `on_node_failure` is called with a node's URL when a stream finds that the node has failed.
+    """
 
     def __init__(self, settings: Settings, keys: TemporaryKeys | None, on_node_failure: Callable[[str], None]) -> None:
         self.loop = asyncio.get_running_loop()
@@ -70,7 +76,7 @@ class Connections:
             kind, name, body = frame
             # The first request opens no stream, because many clients make only one.
             if self._has_requested and (stream := self._stream(url)).is_open and kind not in stream.missing_features:
-                # A large request would delay the acks and lease extensions behind it.
+                # A large request goes over HTTP. On the stream, it would delay the acks and lease extensions behind it.
                 size = len(body) + len(request.path) + sum(map(len, request.headers.values()))
                 if size < min(MESSAGE_BYTES_MAX, stream.message_bytes_max // 2):
                     options = {_OPTIONS[name]: value for name, value in request.headers.items() if name in _OPTIONS}

@@ -1,4 +1,7 @@
-"""A connection in the caller's thread, which saves a blocking send two switches between threads."""
+"""An HTTP connection that a blocking send uses in the caller's thread.
+
+It avoids the two thread switches to the background loop and back.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ from trimaran.client.transport.settings import Settings
 IDLE_S = 15.0
 """An idle connection is replaced after this time, because a firewall may have dropped it silently."""
 LONG_LIVED_S = 1.0
-"""A program that still sends this long after its first send counts as a service."""
+"""A program that still sends this long after its first send counts as long-running: see `_preload_if_long_lived`."""
 HEAD_BYTES_MAX = 64 * 1024
 _PLAIN_URL = re.compile(r"[\w.:/\[\]-]+", re.ASCII)
 """A URL without credentials, and without characters that need encoding."""
@@ -33,6 +36,7 @@ class DirectConnection:
     """One keep-alive HTTP connection to the preferred node, used by one caller at a time."""
 
     makes_retries = True
+    """Whether retries use this connection too. If false, they move to the background loop."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -95,7 +99,10 @@ class DirectConnection:
         return attempts.interpret(url, request, status, fields, body)
 
     def _preload_if_long_lived(self) -> None:
-        """A script with a few sends never needs the other transports. A service may, after its files are gone."""
+        """Import the other transports once the program has been sending for `LONG_LIVED_S`.
+
+        A short script never needs them. A service may need them much later, when a deployment has removed its files.
+        """
         if self._preload_at_s is None:
             self._preload_at_s = time.monotonic() + LONG_LIVED_S
         elif self._preload_at_s <= time.monotonic():
@@ -153,7 +160,10 @@ def _owner() -> int | None:
 
 
 def read_response(recv: Callable[[int], bytes]) -> tuple[int, dict[str, str], bytes]:
-    """Read plain HTTP/1.1 with a Content-Length. Returns the status, the headers in lower case, and the body."""
+    """Read a response, and return its status, its headers by lower-case name, and its body.
+
+    Raises `TransportUnusableError` unless the response is uncompressed HTTP/1.1 with a Content-Length.
+    """
     data = recv(65536)
     while (end := data.find(b"\r\n\r\n")) < 0:
         if len(data) > HEAD_BYTES_MAX or not b"HTTP/1.1 ".startswith(data[:9]):
@@ -166,7 +176,7 @@ def read_response(recv: Callable[[int], bytes]) -> tuple[int, dict[str, str], by
     return status, fields, body[:length]
 
 
-@lru_cache(maxsize=8)  # Successive responses mostly have the same head.
+@lru_cache(maxsize=8)  # Successive responses mostly have the same status line and headers.
 def _parse_head(head: bytes) -> tuple[int, dict[str, str], int]:
     first, *lines = head.decode("latin-1").split("\r\n")
     fields = {name.lower(): value.strip() for name, _, value in [line.partition(":") for line in lines]}

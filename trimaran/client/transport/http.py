@@ -16,7 +16,7 @@ from trimaran.client.transport.settings import Settings
 
 
 class _Upload(aiohttp.Payload):
-    """A request body that reports each piece that the connection has taken."""
+    """A request body that is written in pieces, and calls `on_progress` after each piece."""
 
     _autoclose = True
 
@@ -54,7 +54,11 @@ class HttpTransport:
         self.session = aiohttp.ClientSession(headers=settings.headers, connector=connector, timeout=timeout)
 
     async def send(self, url: str, request: Request) -> Any:
-        """Make one attempt. Its timeout restarts with every piece, so that a slow link is not taken for a dead node."""
+        """Make one attempt.
+
+        The timeout restarts whenever a piece of the request or the response is transferred, so that a slow link is not
+        mistaken for a dead node.
+        """
 
         def restart_timeout() -> None:
             with suppress(RuntimeError):  # The request has already ended.

@@ -1,6 +1,9 @@
-"""The latest temporary keys of the whole program, with which a new client works while there is no token.
+"""A cache of the latest temporary keys that any client in this program has obtained.
 
-They are only in memory. A forked process inherits them, and `multiprocessing` sends them through its pipe to a new one.
+A client that cannot get a key of its own, for example because its token source is down, borrows one from here.
+
+The keys are never written to disk. A forked child inherits them, and `multiprocessing` sends them to a spawned child
+through a pipe.
 """
 
 from __future__ import annotations
@@ -8,24 +11,34 @@ from __future__ import annotations
 from typing import TypeAlias
 
 Key: TypeAlias = tuple[float, str, str, int]
-"""The expiry by the machine's monotonic clock, the id, the secret and the lifetime in milliseconds."""
+"""A temporary key: its expiry by the machine's monotonic clock, its id, its secret, and its lifetime in milliseconds.
+
+The expiry comes first, so `max` picks the key that is valid for longest.
+"""
 Keys: TypeAlias = dict[tuple[str, str], Key]
-"""By the token's source and a node's URL, so that no key reaches another identity or cluster."""
+"""Temporary keys by `TemporaryKey._sharing_id` and node URL.
+
+A client thus never borrows a key that was issued for another identity, or by another cluster.
+"""
 ENTRIES_MAX = 256
 _keys: Keys = {}
 
 
 def all_keys() -> Keys:
-    """Return a copy of the keys. Expired ones are included, because they show that their source has worked."""
-    remember({})
+    """Return a copy of the cache.
+
+    Expired keys are included. They show that the token once worked, so that a failure now is probably temporary.
+    """
+    remember({})  # This adds any keys that were inherited from a parent process.
     return _keys.copy()
 
 
 def remember(keys: Keys) -> None:
-    """Keep each key, unless the known one lasts longer. Any thread may call this."""
+    """Add keys to the cache. A cached key that expires later is not replaced. Any thread may call this."""
     from multiprocessing import current_process  # slow to import, and most programs have no temporary key
 
-    # `multiprocessing` passes this dictionary to child processes, whatever the start method. It has no public name.
+    # `multiprocessing` copies the private dictionary `_config` to each child process, whatever the start method. Take
+    # the parent's keys from it, and put this process's cache there for its own children.
     inherited = getattr(current_process(), "_config", {})
     of_parent = inherited.get(__name__, _keys)
     inherited[__name__] = _keys
@@ -37,5 +50,5 @@ def remember(keys: Keys) -> None:
 
 
 def expire(key_id: str) -> None:
-    """Stop offering a key that a node has refused."""
+    """Mark a key that a node has refused as expired, so that no other client borrows it."""
     _keys.update({place: (0.0, *key[1:]) for place, key in all_keys().items() if key[1] == key_id})

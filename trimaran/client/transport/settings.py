@@ -15,12 +15,12 @@ from trimaran.client.pem import context_trusting
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
 """The addresses of `trimaran local`."""
 SECRET_CHARACTERS_MIN = 32
-"""An invalid URL of this length may be a key, so no error quotes it."""
+"""Errors do not quote an invalid URL of at least this length, because it may be an access key in the wrong place."""
 _SWITCH = dict.fromkeys(("", "1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 
 
 class Settings:
-    """The URLs, headers and certificates that all transports use. Creating it raises `ValueError`."""
+    """The URLs, headers and certificates that all transports use. Raises `ValueError` if any is invalid."""
 
     def __init__(
         self, urls: str | None, access_key: str | TemporaryKey | None, ca_file: str | None, media_type: str
@@ -61,7 +61,7 @@ class Settings:
 
 
 def process_header() -> dict[str, str]:
-    """Return the header that identifies this process in the list of live consumers. A fork changes it."""
+    """Return the header that names this process in the list of live consumers. Do not cache it across a fork."""
     return {"Trimaran-Process": f"{os.getpid()}@{re.sub('[^!-~]', '?', socket.gethostname())[:64]}"}
 
 

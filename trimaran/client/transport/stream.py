@@ -30,7 +30,10 @@ IDLE_S = 60.0
 """A stream without subscriptions is closed after this time, or up to twice as long, without a request."""
 CLOSE_TIMEOUT_S = 1.0
 MESSAGE_BYTES_MAX = 256 * 1024
-"""The node responds only to whole WebSocket messages, so a larger one would hide the progress of a slow upload."""
+"""The largest WebSocket message that the client sends.
+
+The node responds only once it has a whole message. On a slow link, a larger message could time out during its upload.
+"""
 FEATURES = frozenset({"one_per_group", "return_after_ms", "silence_ms", "complete", "input"})
 """The fields of a subscription, and the frames, that are sent only to a node whose hello lists them."""
 _ARRAY_HEADER_BYTES = 5
@@ -75,16 +78,19 @@ class Stream:
         """The loop time from which another stream to this URL may be opened."""
         self.node_has_streams = False
         """Whether the node is known to be of a release with streams, even if a proxy refuses them."""
-        self.message_bytes_max = self._frames_max = 0
+        self.message_bytes_max = 0
+        self._frames_max = 0
         self.missing_features = FEATURES
         self._heard_s = -math.inf
         self._loop = asyncio.get_running_loop()
         self._ids = count(1)
         self._requests: dict[int, asyncio.Future[Any]] = {}
         self._timeouts: dict[int, tuple[float, float]] = {}
-        """The start and the timeout of each request. They share one timer, because timers are costly."""
+        """The start time and the timeout of each request in flight, by request number."""
         self._timer: asyncio.TimerHandle | None = None
+        """The timer that checks all `_timeouts`. A timer for each request would cost more CPU time."""
         self._check_s = math.inf
+        """The loop time at which `_timer` fires."""
         self._subscriptions: dict[int, _Listener] = {}
         self._frames: list[bytes] = []
         self._credits: list[bytes] = []
@@ -172,6 +178,7 @@ class Stream:
             self.task.cancel()
 
     def _check_by(self, due_s: float) -> None:
+        """Make sure that the timeouts are checked at `due_s` or earlier."""
         if due_s < self._check_s:
             if self._timer is not None:
                 self._timer.cancel()
@@ -179,6 +186,7 @@ class Stream:
             self._timer = self._loop.call_at(due_s, self._time_out)
 
     def _time_out(self) -> None:
+        """Fail the requests whose timeout has passed, and set the timer for the others."""
         self._check_s = math.inf
         for number, (started_s, timeout_s) in self._timeouts.items():
             if (due_s := max(started_s, self._heard_s) + timeout_s) > self._loop.time():
@@ -258,18 +266,22 @@ class Stream:
         raise _RefusedError(f"HTTP {status}")
 
     async def _watch_input(self, _session: object, _context: object, upgrade: Any) -> None:
-        """Count the parts of a WebSocket message as progress, because aiohttp reports only whole ones."""
+        """Hook into the upgraded connection, so that any received bytes restart the requests' timeouts.
+
+        aiohttp reports only whole WebSocket messages. Without the hook, a slow download would look like a silent node.
+        """
 
         def on_data(data: bytes) -> None:
             self._heard_s = self._loop.time()
             parse(data)
 
         if upgrade.response.status == 101:
-            with suppress(AttributeError, NotImplementedError):  # The connection has ended, or cannot be watched.
+            # These errors mean that the connection has already ended, or that its transport lacks `set_protocol`.
+            with suppress(AttributeError, NotImplementedError):
                 protocol = upgrade.response.connection.protocol
                 parse = protocol.data_received
                 protocol.data_received = on_data
-                protocol.transport.set_protocol(protocol)  # uvloop caches the method
+                protocol.transport.set_protocol(protocol)  # uvloop caches `data_received` until this is called.
 
     async def _read_hello(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         if socket.protocol != SUBPROTOCOL:
@@ -280,7 +292,9 @@ class Stream:
                 self.missing_features = FEATURES.difference(hello.get("features", ()))
                 self.message_bytes_max = limits["message_bytes_max"] - _ARRAY_HEADER_BYTES
                 self._frames_max = limits["frames_max"]
-                self.is_open = self.has_opened = self.node_has_streams = True
+                self.is_open = True
+                self.has_opened = True
+                self.node_has_streams = True
                 self.opening_done.set()
                 self._handle(frames)
             case [("hello", _, _), *_]:
@@ -326,7 +340,9 @@ class Stream:
             await self.request("auth", {"key_id": latest.id, "secret": latest.secret})
             self._key = latest
 
-        with suppress(APIError, TransportUnusableError):  # A token of another holder, for example, needs a new stream.
+        # The node may refuse the new key, for example if the token now names another subject. A new stream is then
+        # needed, so retire this one.
+        with suppress(APIError, TransportUnusableError):
             await keys.follow(http, key, present)
         self.retire()
 

@@ -1,8 +1,9 @@
 """Exchanges a client's token for temporary keys, and renews them before they expire.
 
 There is no timer. A request that finds the key due starts a renewal and goes on with the old key, and an open stream
-waits for each renewal. An idle client therefore makes no exchange. A client whose exchange fails borrows the
-key of another client of the program.
+waits for each renewal. An idle client therefore makes no exchange.
+
+If an exchange fails, the client borrows a key that another client in the program has obtained: see `program_keys`.
 """
 
 from __future__ import annotations
@@ -98,7 +99,11 @@ class TemporaryKeys:
         return issued
 
     async def follow(self, http: Http, key: IssuedKey, present: Callable[[IssuedKey], Awaitable[None]]) -> None:
-        """Renew `key` for a connection that outlives it, and `present` each successor until the node accepts it."""
+        """Keep a long-lived connection supplied with valid keys, until cancelled.
+
+        `key` is the connection's current key. Each new key is passed to `present`, which sends it to the node. If that
+        raises `RetryableError`, it is called again after a pause.
+        """
         while True:
             if (latest := self._key) is not None and latest is not key:
                 try:
@@ -157,7 +162,8 @@ class TemporaryKeys:
         try:
             return await self._exchange(http, url)
         except RetryableError:
-            # This node may be frozen, so the request takes a borrowed key to the next one, if there is one.
+            # `_borrow` also stores the key for later attempts. If there are other nodes, raise even with a borrowed
+            # key: this node may be frozen, and the error makes the request move on to the next node.
             if (key := self._borrow()) is None or len(self._urls) > 1:
                 raise
             return key
@@ -171,9 +177,13 @@ class TemporaryKeys:
             raise RetryableError(f"cannot get a temporary key: {denied}") from denied
 
     def _borrow(self) -> IssuedKey | None:
-        """Use the program's latest key, if it is valid. Even an expired one sets `_renew_s`: a token has worked."""
+        """Adopt and return the latest key that another client has obtained, or return None if there is no valid one.
+
+        Even an expired key sets `_renew_s`. That records that the token once worked, so later failures are retried.
+        """
         known = program_keys.all_keys()
-        latest = max(filter(None, (known.get((self._credentials._source, url)) for url in self._urls)), default=None)
+        candidates = [known.get((self._credentials._sharing_id, url)) for url in self._urls]
+        latest = max(filter(None, candidates), default=None)
         if latest is None:
             return None
         key = IssuedKey(*latest[1:], expires_s=latest[0])
@@ -195,7 +205,7 @@ class TemporaryKeys:
         self._renew_s = started_s + key.lifetime_ms / 1000 * _random.uniform(*RENEWAL_SHARES)
         self._has_warned = False
         shared = key.expires_s, key.id, key.secret, key.lifetime_ms
-        program_keys.remember({(self._credentials._source, each): shared for each in self._urls})
+        program_keys.remember({(self._credentials._sharing_id, each): shared for each in self._urls})
         return key
 
 

@@ -1,4 +1,8 @@
-"""Locks the rows of a session's changed objects before an outbox row takes its id, which orders their messages."""
+"""Keeps the messages about one database row in the order of the transactions that changed it.
+
+The relay sends outbox rows in the order of their ids. So a transaction must lock the rows that it changes before it
+inserts its outbox row. A concurrent transaction on the same rows then waits, and its outbox row gets a higher id.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +13,16 @@ from sqlalchemy.orm import InstanceState, Session
 
 
 def lock_changed_rows(session: Session) -> None:
-    """Flush the session, or only lock the rows if a flush would fail. From SQLAlchemy 2.1, the insert flushes."""
+    """Lock the rows of the objects that the session has changed or deleted.
+
+    A flush normally does that. But a flush would fail if a new object still lacks a required value, so the rows are
+    then locked with a query. From SQLAlchemy 2.1 on, nothing is needed, because the outbox's insert flushes by itself.
+    """
     if not (__version__.startswith("2.0.") and session.autoflush and (session.new or session.dirty or session.deleted)):
         return
     if not any(_lacks_required_value(inspect(each)) for each in session.new):
-        session.query(literal(1)).all()  # Unlike `flush`, the autoflush of a query is allowed in a flush event.
+        # Run a query for the sake of its autoflush. `session.flush()` would raise inside a handler of a flush event.
+        session.query(literal(1)).all()
         return
     changed = [each for each in session.dirty if session.is_modified(each, include_collections=False)]
     states = [inspect(each) for each in (*changed, *session.deleted)]
@@ -24,6 +33,7 @@ def lock_changed_rows(session: Session) -> None:
 
 
 def _lacks_required_value(state: InstanceState[Any]) -> bool:
+    """Whether a new object has no value for a NOT NULL column that neither a default nor the flush would fill."""
     related = [each for each in state.mapper.relationships if state.dict.get(each.key) is not None]
     set_by_flush = {state.mapper.version_id_col, *(column for each in related for column in each.local_columns)}
 

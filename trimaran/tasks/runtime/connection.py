@@ -34,9 +34,13 @@ def connection_for_supervisor(app: App) -> dict[str, Any]:
 
 
 def share_keys(key: str | TemporaryKey | None) -> None:
-    """Give the application's token function one name in all processes of a worker, so that they share its keys."""
+    """Let all processes of a worker borrow each other's temporary keys.
+
+    Each process imports the application itself, so the token function would get a different random id in each. This
+    replaces that id with a fixed one.
+    """
     if isinstance(key, TemporaryKey):
-        key._name_source("application")
+        key._set_function_id("application")
 
 
 def _call(pickled: bytes, path: list[str]) -> str:

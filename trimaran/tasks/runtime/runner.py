@@ -95,7 +95,8 @@ class LocalRunner:
             # The task raised this `TimeoutError` itself.
             if not timeout.expired():
                 raise
-            if stack := self.threads.stack_of(work):  # A coroutine's place is in the traceback of its cancellation.
+            # Record where a blocking task is stuck. For a coroutine, the traceback of its cancellation shows that.
+            if stack := self.threads.stack_of(work):
                 error.add_note(stack)
             raise TimeoutError(f"the task exceeded its timeout of {call.task.timeout_s:g} s") from error
 

@@ -60,7 +60,10 @@ class _Process:
     def __init__(self, child: Child, journal: Journal) -> None:
         self.child = child
         self.journal = journal
-        self.is_loaded = self.is_ready = self.is_leaving = self.has_stopped = False
+        self.is_loaded = False
+        self.is_ready = False
+        self.is_leaving = False
+        self.has_stopped = False
         self.heard_s = -math.inf
         self.grace_end_s = math.inf
         self.extended_s = -math.inf
@@ -86,7 +89,8 @@ class Supervisor:
         self._client: AsyncClient | None = None
         self._stopping = asyncio.Event()
         self._source_changed = asyncio.Event()
-        self._has_been_ready = self._was_interrupted = False
+        self._has_been_ready = False
+        self._was_interrupted = False
         self._error: Exception | None = None
         self._heard_s = time.monotonic()
         self._stats = monitoring.Stats()
@@ -183,7 +187,8 @@ class Supervisor:
             match await process.child.events.get():
                 case ("heartbeat", running, stats):
                     process.running = running
-                    process.heard_s = self._heard_s = time.monotonic()
+                    self._heard_s = time.monotonic()
+                    process.heard_s = self._heard_s
                     if stats is not None:
                         self._stats.merge(stats)
                 case ("keys", keys):
@@ -198,7 +203,8 @@ class Supervisor:
                         if previous is not None:
                             await previous.close()
                 case ("ready", queues):
-                    process.is_ready = self._has_been_ready = True
+                    process.is_ready = True
+                    self._has_been_ready = True
                     # A reload replaces the client, so the presence must then be announced again.
                     if self._options.reload or process.journal not in self._presence:
                         await self._stay_present(process.journal, queues)

@@ -4,7 +4,9 @@ The worker process sends `("run", queue, message, lease_ms)`. The task process r
 settles the message, calls the failure hooks, and responds with `("ended", name, outcome, duration_s, is_reusable)`.
 Around the function it sends `("calling", limit_s)` and `("returned",)`. If the process dies or exceeds `limit_s`, the
 worker process records the failure instead. It sends `("waiting",)` if a workflow's next step cannot be sent yet.
-Shortly before a regular function's timeout, it sends `("stuck", remaining_s, stack)` for the failure's traceback.
+
+Shortly before a regular function times out, the task process sends `("stuck", remaining_s, stack)`. If the worker
+process then has to kill it, that stack becomes part of the failure's traceback.
 """
 
 from __future__ import annotations
@@ -142,8 +144,9 @@ class TaskProcesses:
             match event:
                 case ("calling", limit_s):
                     leases.recheck(message)
-                case ("stuck", limit_s, stack):
-                    pass
+                case ("stuck", remaining_s, stuck_at):
+                    limit_s = remaining_s
+                    stack = stuck_at
                 case ("returned",):
                     # Stop extending the lease: an extension that arrives after the child's nack would lease the message
                     # again.
@@ -207,7 +210,8 @@ class _Runner(LocalRunner):
             return await super().run_async(call, coroutine)
 
     async def run_blocking(self, call: Call, function: Callable[[], Any]) -> Any:
-        with self._calling(limit_s := call.task.timeout_s):
+        limit_s = call.task.timeout_s
+        with self._calling(limit_s):
             work = self.start_blocking(function)
             if limit_s:
                 lead_s = min(limit_s / 10, 1.0)

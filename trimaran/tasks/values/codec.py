@@ -27,8 +27,8 @@ class Previous:
         return "PREVIOUS"
 
 
-class _NeedsShape(Exception):
-    """The value contains a `TaskFailed`, which has a shape, but no form in JSON."""
+class _ContainsTaskFailed(Exception):
+    """The value contains a `TaskFailed`, which plain JSON cannot hold. It must be sent with its type information."""
 
 
 class _UnsupportedHint(Exception):
@@ -69,7 +69,7 @@ class ValueCodec:
     def _encode_checked(self, value: Any) -> tuple[str, Shape | None]:
         try:
             text = msgspec.json.encode(value, enc_hook=_encode_custom).decode()
-        except _NeedsShape:
+        except _ContainsTaskFailed:
             return self._encode_with_shape(value, None)
         mismatch = None
         try:
@@ -125,7 +125,7 @@ def _encode_custom(value: Any) -> Any:
     if isinstance(value, Previous):
         raise TypeError("PREVIOUS can only be a whole argument of a step in a workflow")
     if type(value) is TaskFailed:
-        raise _NeedsShape
+        raise _ContainsTaskFailed
     return encode_model(value)
 
 

@@ -27,9 +27,15 @@ FORGOTTEN = "it is not stored: its queue was deleted, or it finished longer ago 
 IN_OUTBOX = "it may still be in the outbox: check that its transaction has committed, and see `trimaran outbox status`"
 RELAY_POLL_S = 0.2
 CANCEL_WAIT_S = 10.0
-"""How long `cancel` waits for a relay. One that has died is replaced in half of this time."""
+"""How long `cancel` waits for a relay to send a workflow that is still in an outbox.
+
+Another relay takes over from a dead one in half of this time.
+"""
 RELAY_LAG_S = 60.0
-"""`cancel` waits for a relay if the workflow is younger than this, even if it may have finished."""
+"""`cancel` always waits for a relay if a missing workflow entered the outbox less than this long ago.
+
+Otherwise it would not wait at all on a queue with a very short `history`, where the workflow might have finished.
+"""
 RESULT_WAIT_S = 24 * 3600.0
 """An older workflow from an outbox may have finished and been forgotten, so `result` stops waiting for a relay."""
 log = logging.getLogger("trimaran")
@@ -165,7 +171,8 @@ class WorkflowJob:
         """Cancel the workflow for good, unless it has finished. Its steps are removed, including the dead letters.
 
         Raises:
-            NotFound: It entered an outbox within its queue's `history`, and no relay has sent it after ten seconds.
+            NotFound: The workflow was written to an outbox, and no relay has sent it after a wait of ten seconds. If it
+                is older than its queue's `history`, it may have finished instead, so only a warning is logged.
         """
         in_background(self._ref.cancel(self._ref.app.client.core))
 

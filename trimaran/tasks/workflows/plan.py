@@ -105,7 +105,8 @@ def _nodes(chain: Chain, last_use: Use) -> Iterator[dict[str, Any]]:
 def _count(chain: Chain) -> int:
     """Count the nodes that `_nodes` yields."""
     inner = [_count(member) for node in chain if isinstance(node, Group) for member in node.members]
-    return (len(chain) > 1) + len(chain) + sum(inner)
+    header = 1 if len(chain) > 1 else 0  # A chain of several nodes begins with a "chain" node.
+    return header + len(chain) + sum(inner)
 
 
 def _label(name: str) -> str:

@@ -17,7 +17,8 @@ ARGUMENT = "$workflow"
 """The argument that holds a message's part of the workflow. Workers of earlier releases reject it as unknown, instead
 of running the step and dropping the rest.
 """
-PARK_MIN_S, PARK_MAX_S = 10, 24 * 3600
+PARK_MIN_S = 10
+PARK_MAX_S = 24 * 3600
 """Bounds of the time between two deliveries of a waiting arrival."""
 CONTROL_TTL_MS = 366 * 24 * 3600 * 1000
 """The arrivals of a group that never completes expire after this long."""
