@@ -128,7 +128,10 @@ class HttpServer:
         outer_middlewares: Sequence[Middleware] = (),
         sockets_max: Callable[[], int] = lambda: sys.maxsize,
     ) -> None:
-        """With a `certificate`, serve only HTTPS. `sockets_max` returns how many descriptors clients may use."""
+        """Create the server. With a `certificate`, it serves only HTTPS.
+
+        `sockets_max` returns how many file descriptors the connections of clients may use.
+        """
         app = application(client, settings, outer_middlewares)
         self._drain = app[DRAIN]
         self.meter = app[METER]

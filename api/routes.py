@@ -45,7 +45,11 @@ from trimaran.storage.rights import Right
 
 
 def _after_connecting(route: Route) -> Route:
-    """Make a route wait for the connections to nodes that have just started, which it would take for unreachable."""
+    """Wrap a route so that it first waits for the gateway's pending connections to other nodes.
+
+    These routes report or check the state of the nodes. Without the wait, they would take a node that has just started
+    for unreachable.
+    """
 
     @wraps(route.handler)
     async def handler(request: web.Request) -> web.StreamResponse:

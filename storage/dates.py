@@ -38,11 +38,14 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def offsets_ms(self) -> list[int]:
-        """All offsets that the calendar has had, oldest first."""
+        """All offsets from cluster time that the calendar has had, oldest first."""
         return [0, *(offset_ms for _, offset_ms in self.steps)]
 
     def largest_step_ms(self, after_ms: int, until_ms: int) -> int:
-        """Return the size of the largest step that arrived between two dates, or 0."""
+        """Return the size of the largest forward step that moved the calendar to a date in this range, or 0.
+
+        The range excludes `after_ms`, and includes `until_ms`.
+        """
         steps = zip(self.steps, self.offsets_ms, strict=False)
         return max((step[1] - before for step, before in steps if after_ms < sum(step) <= until_ms), default=0)
 

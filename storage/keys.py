@@ -266,7 +266,10 @@ def note_key(number: int, message_id: int) -> bytes:
 
 
 def traceback_prefix(number: int) -> bytes:
-    """Key of the total size of a queue's tracebacks, and prefix of their keys. It sorts after the queue's notes."""
+    """Prefix of the keys of a queue's tracebacks. They sort after the keys of the queue's notes.
+
+    The record whose key is the bare prefix holds the total size of the queue's tracebacks.
+    """
     return note_prefix(number) + b"\xff"
 
 

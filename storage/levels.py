@@ -130,21 +130,29 @@ GRANTS_LEVEL = 10
 ALL_OWNERS_LEVEL = 11
 """A definitions file can own a quota, and a program can own a schedule or a push target."""
 PATTERN_KINDS_LEVEL = 11
-"""The field `patterns` may have kinds, and every node accepts a declaration from a key that may only read."""
+"""An operation's `patterns` may name a kind of resource, as in `queues/orders`. Also, every node lets a key without the
+right to manage declare a resource that already is as declared (`api.access.declarations`).
+"""
 PAST_RUNS_LEVEL = 11
-"""A schedule records the periods whose runs are done, so that a step back of the calendar repeats none."""
+"""A schedule records the periods for which it has sent its runs. If the calendar is set back, no run is sent twice."""
 KEY_EDITS_LEVEL = 11
-"""An access key can be edited, a temporary key can name its trust, and the revocation of the last key is recorded."""
+"""An access key can be edited. The id of a temporary key can name the trust that admitted its holder. The state records
+that the last access key was revoked.
+"""
 TRACEBACKS_LEVEL = 11
 """A nack can store a traceback (`storage.work.tracebacks`)."""
 LIVE_CONSUMERS_LEVEL = 11
-"""The query `ListLeases`, and the gateways' reports of their consumers (`cluster.consumers`)."""
+"""The query `ListLeases` exists, and gateways can report their consumers to each other (`cluster.consumers`)."""
 TASK_VIEWS_LEVEL = 11
 """Dead letters can be grouped and selected by task, and a workflow's steps can be listed."""
 CLUSTER_COOKIE_LEVEL = 11
-"""The console's session also has a cookie with the cluster's id, and a sign-in checks that cookies arrive."""
+"""A console session gets a second cookie, whose name includes the cluster's id. A sign-in checks that the browser
+returns its cookie.
+"""
 WORK_WARNINGS_LEVEL = 11
-"""Old leases, skipping schedules and losses are found. The queue settings `lease_warning_ms` and `loss_warning`."""
+"""The check for stuck work also reports old leases, schedules that keep skipping their runs, and lost messages. Queues
+have the settings `lease_warning_ms` and `loss_warning`.
+"""
 APPENDED_IDS_LEVEL = 11
 """Idempotency keys and dedup ids are stored in order of arrival (`storage.work.identifiers`)."""
 NARROW_KEYS_LEVEL = 11
@@ -153,13 +161,17 @@ NARROW_KEYS_LEVEL = 11
 # --- level 12: release 0.6.0 ------------------------------------------------------------------------------------------
 
 MESSAGE_AGE_LEVEL = 12
-"""The queue setting `age_warning_ms`. A chunk records when its messages first became due (`storage.work.lifetimes`)."""
+"""Queues have the setting `age_warning_ms`. A chunk records when its messages first became due
+(`storage.work.lifetimes`).
+"""
 CONTINUING_LOSSES_LEVEL = 12
 """An ack no longer resets the count of a queue's lost messages (`storage.work.losses`)."""
 WORKFLOW_STRUCTURE_LEVEL = 12
 """The list of a workflow's steps can include its chains and groups (`ListSteps.with_containers`)."""
 TASK_LISTS_LEVEL = 12
-"""Listed messages name their task and say whether they wait for a retry. Both select messages in any state."""
+"""A list of messages shows each message's task, and whether the message waits for a retry. The list can be filtered by
+either. At level 11, only dead letters can be filtered by task.
+"""
 
 
 # --- the level record -------------------------------------------------------------------------------------------------

@@ -79,13 +79,15 @@ this late. Either there was no leader or the cluster clock jumped, so clients ma
 """
 
 APPENDED_IDS_MAX = 8_000_000
-"""Maximum records in a shard's index of idempotency keys and dedup ids (`storage.work.identifiers`). It bounds the
-index's memory, and the time to build it when the store opens.
+"""Maximum records in a shard's in-memory index of idempotency keys and dedup ids (`storage.work.identifiers`). The
+limit bounds the index's memory, and the time to build the index when the store opens.
 """
 
 APPENDED_LONG_IDS_MAX = 2_000_000
-"""The size of that index from which it takes no dedup id with a window beyond `KEY_WINDOW_MS`. Such ids could fill it
-for days, although they arrive too slowly for their disk writes to matter as much.
+"""Once the index has this many records, dedup ids with a window longer than `KEY_WINDOW_MS` are stored without it.
+
+Such ids could otherwise fill the index for days. They also gain less from it: they arrive slowly, so they cause few
+disk writes anyway.
 """
 
 KEY_BYTES = 100
@@ -294,10 +296,10 @@ are none, new notes are discarded, so that acks still succeed.
 """
 
 TRACEBACK_BYTES_MAX = 16 * 1024
-"""Maximum size of a nack's traceback: about 80 frames of Python."""
+"""Maximum size of the traceback that a nack stores. It is enough for about 80 stack frames of Python."""
 
 TRACEBACK_BATCH_BYTES_MAX = 1024 * 1024
-"""Maximum size of the tracebacks that one nack or one redrive step writes, so that it does not stall the shard."""
+"""Maximum total size of the tracebacks that one nack or one redrive step writes. More would stall the shard."""
 
 TRACEBACKS_BYTES_MAX = 256 * 1024 * 1024
 """Maximum total size of a queue's tracebacks. Beyond it, new ones are discarded, so that nacks still succeed."""
@@ -413,7 +415,9 @@ SCHEDULE_LATE_MS = 60 * 1000
 """A run that is later than this counts as missed. It is longer than any failover, so a failover skips no run."""
 
 SCHEDULE_PERIODS_MAX = 32
-"""Periods of past runs that a schedule records. Each series of omitted runs starts a new one."""
+"""Maximum periods of completed runs that a schedule records (`TrackedSchedule.done`). Consecutive runs share one
+period, so only a gap in the runs starts a new one.
+"""
 
 SCHEDULE_CATCH_UP_MAX = 1000
 """Maximum missed runs of a schedule that are sent in a row. Of any further ones, only the last is sent."""
@@ -465,7 +469,8 @@ QUOTAS_MAX = 100
 
 MESSAGE_OVERHEAD_BYTES = 800
 """Bytes that a message counts towards a `stored_bytes` quota in addition to its body and properties. The records and
-log framing of a message with a key or a group take about this much."""
+log framing of a message with a key or a group take about this much.
+"""
 
 ACCESS_KEYS_MAX = 1000
 """Maximum access keys in a cluster. Every gateway caches all of them, and refetches all when one changes."""
@@ -487,7 +492,8 @@ ACCESS_GRANTS_MAX = 16
 
 ACCESS_TOTAL_PATTERNS_MAX = 64
 """Maximum patterns in all grants of an access key. A request may have to be matched against each, and the list of all
-keys must fit into one frame."""
+keys must fit into one frame.
+"""
 
 ACCESS_TRUSTS_MAX = 16
 """Maximum trusts of an access key."""
@@ -508,9 +514,10 @@ ACCESS_SEALED_BYTES_MAX = 256
 """Maximum size of a sealed secret: several times the size that gateways produce."""
 
 HAND_BACK_MS_MAX = 60 * 1000
-"""Longest delay with which a consumer can hand a message back while its age keeps counting.
+"""The longest delay with which a consumer can hand a message back without restarting the message's age.
 
-Workers use shorter delays for work that they cannot run. A longer one schedules the message for a new time.
+A worker uses a shorter delay to hand back a task that it cannot run, and that task should be reported as overdue in
+time. A longer delay is taken to schedule the message for a new time.
 """
 
 PUSH_TIMEOUT_MS_MIN = 100

@@ -42,4 +42,6 @@ class Need(NamedTuple):
     right: Right
     name: str | None = None
     kind: str = QUEUES
-    """The resource's kind (`storage.roles.KINDS`), or empty if it has none."""
+    """The kind of the named resource (`storage.roles.KINDS`). It is empty for other resources, such as
+    registrations.
+    """

@@ -25,7 +25,9 @@ SCHEDULES = "schedules"
 KINDS = (QUEUES, TOPICS, SCHEDULES)
 """The kinds of resource to which a grant's pattern can be limited, as in `queues/orders`, from level 11 on."""
 KIND_OF = {"queue": QUEUES, "push": QUEUES, "topic": TOPICS, "subscription": TOPICS, "schedule": SCHEDULES}
-"""The kind that covers each resource. Others, such as registrations, match only patterns without a kind."""
+"""Maps each type of resource to the kind by which grants refer to it. A type that is not listed, such as a
+registration, matches only patterns without a kind.
+"""
 PATTERN = re.compile(r"[A-Za-z0-9_.*-]{1,100}", re.ASCII)
 """The syntax of a pattern: a queue name with `*` wildcards."""
 KEY_ID = re.compile(rf"[A-Z0-9]{{16,{ACCESS_KEY_ID_MAX}}}", re.ASCII)
@@ -33,7 +35,9 @@ KEY_ID = re.compile(rf"[A-Z0-9]{{16,{ACCESS_KEY_ID_MAX}}}", re.ASCII)
 ISSUER_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}", re.ASCII)
 """The syntax of the name by which a trust refers to an issuer of tokens."""
 CONDITION_SEPARATOR = "*"
-"""Joins the claims, and the values, of a trust with several conditions. No release accepts it in a single value."""
+"""Separates the claims, and the values, in a trust with several conditions (`storage.records.Trust`). Every release
+refuses this character in a single value, so a joined value is never mistaken for one.
+"""
 
 
 def is_pattern(text: str) -> bool:
@@ -42,13 +46,16 @@ def is_pattern(text: str) -> bool:
 
 
 def split_kind(pattern: str) -> tuple[str, str]:
-    """Split a grant's pattern into its kind, which is empty if it applies to all kinds, and its pattern for names."""
+    """Split a grant's pattern into kind and name pattern: `queues/a*` gives `queues` and `a*`.
+
+    The kind is empty if the pattern applies to all kinds.
+    """
     kind, slash, rest = pattern.partition("/")
     return (kind, rest) if slash and kind in KINDS else ("", pattern)
 
 
 def is_grant_pattern(text: str) -> bool:
-    """Whether `text` is a valid pattern for a grant: a pattern for names, which may follow a kind and a slash."""
+    """Whether `text` is a valid pattern for a grant: a name pattern such as `a*`, or one with a kind: `queues/a*`."""
     return is_pattern(split_kind(text)[1])
 
 
@@ -58,12 +65,16 @@ def matches(pattern: str, name: str) -> bool:
 
 
 def of_kind(patterns: Sequence[str], kind: str) -> list[str]:
-    """Return the patterns for names that a grant's patterns have for one kind."""
+    """Return those of a grant's patterns that apply to resources of `kind`, without their kind prefixes."""
     return [rest for own, rest in map(split_kind, patterns) if own in ("", kind)]
 
 
 def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
-    """Whether a grant's patterns, or the field `patterns` of an operation, admit a resource. An empty list does."""
+    """Whether any of `patterns` matches the resource of this name and kind. An empty list matches every resource.
+
+    The patterns are those of a grant, or the field `patterns` of an operation. A subscription queue is matched like its
+    topic.
+    """
     if MARK in name and is_subscription_queue(name):
         name, kind = matched_name(name), TOPICS if kind == QUEUES else kind
     for pattern in patterns:
@@ -74,7 +85,10 @@ def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
 
 
 def before_kinds(patterns: Sequence[str]) -> list[str]:
-    """Return a consumer's patterns for a shard below level 11. They then also admit subscription queues."""
+    """Remove the prefix `queues/` from patterns, for a shard below level 11, which does not know kinds.
+
+    The result is slightly wider: it also matches the subscription queues of topics with matching names.
+    """
     return [pattern.removeprefix(f"{QUEUES}/") for pattern in patterns]
 
 
@@ -97,7 +111,7 @@ def matches_whole(pattern: str, name: str) -> bool:
 
 
 def matcher(patterns: Sequence[str], kind: str = QUEUES) -> Callable[[str], object]:
-    """Return a fast predicate that is equivalent to `admits`."""
+    """Return a function that tests a name like `admits`, but is faster for many names."""
     match = _compile(tuple(patterns or [ALL_QUEUES]), kind).match
     return lambda name: admits(patterns, name, kind) if MARK in name else match(name)
 

@@ -15,7 +15,7 @@ MINUTE_MS = 60 * SECOND_MS
 DAY_MS = 24 * 60 * MINUTE_MS
 
 WARNING_AGE_MS = 15 * MINUTE_MS
-"""The age at which unfinished work is reported, unless its queue has an `age_warning_ms`."""
+"""The default age at which an unfinished message is reported as a problem. `age_warning_ms` overrides it."""
 
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}(\.fifo)?", re.ASCII)
 """Valid queue names. The set is narrow so that a name is safe in a URL path, a log line, a metric label and a file
@@ -202,12 +202,12 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
 
     @property
     def allowed_age_ms(self) -> int:
-        """The age from which an unfinished message is reported."""
+        """How old an unfinished message may be before it is reported as a problem."""
         return self.age_warning_ms or WARNING_AGE_MS
 
     @property
     def old_lease_ms(self) -> int:
-        """How long one delivery may last before it is reported."""
+        """How long one delivery may last before its lease is reported as a problem."""
         return self.lease_warning_ms or self.age_warning_ms or max(WARNING_AGE_MS, self.lease_ms)
 
     @property

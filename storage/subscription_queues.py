@@ -1,7 +1,7 @@
 """Subscription queues: each SNS subscription of an HTTP endpoint has a queue, named TOPIC~sns-SUBSCRIPTION.
 
-No client can create a queue with such a name. Patterns see only the topic's part of it (`storage.roles`), so the queue
-is always in its topic's shard, and falls under the same quotas, and under the grants on the topic.
+No client can create a queue with such a name. Patterns are matched only against the TOPIC part (`storage.roles`). The
+queue is therefore always in its topic's shard, and the topic's quotas and grants apply to it.
 """
 
 from __future__ import annotations

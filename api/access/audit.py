@@ -1,8 +1,10 @@
 """Collects the changes made through any API for the audit log (`cluster.audit`).
 
-A request that is known to have changed nothing leaves no record, unless its key lacked a right. `track` notes the
-effect of each command. A route that has an effect without a `Submitter` is recorded unless it is refused or calls
-`note_no_change`; if it can be refused after that effect, it calls `keep_record`.
+A request that is known to have changed nothing leaves no record, unless it was refused because its key lacked a right.
+For commands that go through a `Submitter`, `track` finds out whether they changed anything.
+
+Some routes make changes without a `Submitter`. Such a request is recorded unless it is refused, or its handler calls
+`note_no_change`. A handler that can still fail after it has made a change calls `keep_record`.
 """
 
 from __future__ import annotations
@@ -54,7 +56,9 @@ class Change(NamedTuple):
     """The part of the resource that is changed, such as a message id. A merged record lists the parts."""
     details: tuple[Detail, ...] = ()
     needs_record: bool | None = None
-    """None until something is known about the request's effect. It is then recorded too."""
+    """Whether the request is written to the audit log. None means that its effect is unknown; it is then written
+    too.
+    """
 
 
 CHANGE = web.RequestKey("change", Change)
@@ -80,21 +84,22 @@ def add_details(request: web.Request, *details: Detail) -> None:
 
 
 def keep_record(request: web.Request) -> None:
-    """Record an audited request, whatever else it does."""
+    """Make sure that an audited request is written to the audit log, even if it later fails or changes nothing more."""
     if (change := request.get(CHANGE)) is not None:
         request[CHANGE] = change._replace(needs_record=True)
 
 
 def note_no_change(request: web.Request) -> None:
-    """Leave no record of an audited request, unless an earlier or a later step of it needs one."""
+    """Note that one step of an audited request changed nothing. Unless another step does, no record is written."""
     if (change := request.get(CHANGE)) is not None and change.needs_record is None:
         request[CHANGE] = change._replace(needs_record=False)
 
 
 async def track(request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]) -> _Reply:
-    """Call `execute`, which submits the command `operation`, and note its effect.
+    """Call `execute`, which submits the command `operation`, and note for the audit log whether it changed anything.
 
-    The record gets the values of the request's first change. Later ones follow from it, and may be thousands.
+    The audit record lists old and new values only for the request's first change. A request may make thousands of
+    further changes, which follow from the first.
     """
     client = request.app[AUDIT].client
     old = await read_old_values(client, operation)
@@ -131,12 +136,13 @@ class Audit:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def record(self, request: web.BaseRequest, status: int, refusal: str = "") -> None:
-        """Record the outcome of a request, if it is audited and needs a record."""
+        """Queue the audit record of a finished request, unless the request is not audited or has changed nothing."""
         change = request.get(CHANGE)
         if change is None or change.needs_record is False:
             return
         second_ms = int(time.time()) * 1000  # identical records within one second are merged
-        if refusal:  # such as that of trimaran keys revoke ID:SECRET
+        # A refused name may contain a secret, as in `trimaran keys revoke ID:SECRET`.
+        if refusal:
             change = change._replace(on=_without_secrets(change.on), part=_without_secrets(change.part))
         on = change.on[:NAME_CHARACTERS_MAX]
         part = change.part[:NAME_CHARACTERS_MAX]

@@ -242,7 +242,11 @@ def _key(key: AccessKey) -> Values:
 
 
 def _edited(key: AccessKey, other: AccessKey, label: str) -> Values:
-    """Describe one side of an edit. The parts that `other` lacks are also listed singly, as a long value is cut off."""
+    """Return the audit values of `key`, which is an access key before or after an edit. `other` is the other version.
+
+    Each grant and trust that `other` lacks also gets a value of its own, named `label.N`. The complete lists may be cut
+    off in the audit log, and would then not show the difference.
+    """
     grants, other_grants = (
         [f"{role}:{pattern}" for grant in each.grants for role in grant.roles for pattern in grant.queues]
         for each in (key, other)

@@ -1,7 +1,8 @@
 """Decides whether a command has changed anything, for the audit log.
 
-Most outcomes say so. For the other commands, the gateway reads the resource first. A command that is not listed here
-counts as a change, and so does one whose resource cannot be read.
+The outcome of most commands says whether they changed anything. For the others, the gateway first reads the resource,
+and compares it with the command. In case of doubt, a command counts as a change: if this module does not know its type,
+or if its resource cannot be read.
 """
 
 from __future__ import annotations
@@ -44,13 +45,16 @@ class _UnreadableError(Exception):
 
 
 def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) -> bool:
-    """Whether a command has changed anything. `was_redundant` is what `is_redundant` returned before it."""
+    """Whether a command has changed anything. `was_redundant` is the result of `is_redundant` before the command
+    ran.
+    """
     match outcome:
         case Refused():
             return False
         case QueuePut() | TopicPut() | SchedulePut() | RegistrationPut():
             return outcome.changed
-        case QuotaPut(created=True):  # the read has seen the effect of an earlier attempt with the same idempotency key
+        # The quota may have looked unchanged only because an earlier attempt with this idempotency key created it.
+        case QuotaPut(created=True):
             return True
         case RetriedNow():
             return outcome.count > 0
@@ -62,7 +66,10 @@ def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) 
 
 
 async def is_redundant(client: ShardRouter, seal_file: SealFile, operation: Operation) -> bool:
-    """Whether a resource is already as a command would leave it. False if the command's outcome will say so."""
+    """Read a command's resource, and return whether the command would leave it unchanged.
+
+    Return False for the commands that need no such read, because their outcome says whether they changed anything.
+    """
     try:
         return await _compare(client, seal_file, operation)
     except (ClusterError, SealError, _UnreadableError):
@@ -106,7 +113,10 @@ async def _has_owner(client: ShardRouter, put: SetOwner) -> bool:
 async def _has_target(
     client: ShardRouter, seal_file: SealFile, queue: str, put: PutPushTarget | PutHttpSubscription
 ) -> bool:
-    """Compare the endpoints after decrypting them, because each encryption gives other bytes."""
+    """Whether the queue's push target is already as `put` would leave it.
+
+    The endpoints are compared after decryption, because encrypting the same endpoint twice gives different bytes.
+    """
     old = (await _read(client, GetPushTarget(queue))).target
     keeps_health = isinstance(put, PutPushTarget) and put.keeps_health
     if old.version != put.instead_of or not (keeps_health or old.health == Health()):

@@ -113,7 +113,10 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
 
 
 async def _handle_change(request: web.Request, right: Right, handler: Handler) -> web.StreamResponse:
-    """Run the handler of a route that changes something. A key that may only read can still declare a resource."""
+    """Check the key's right for a route that changes a resource, and run the route's handler.
+
+    On the `DECLARING_ROUTES`, the right to read is enough to reach the handler (`api.access.declarations`).
+    """
     resource = request.match_info.route.resource
     reads = DECLARING_ROUTES.get((request.method, "" if resource is None else resource.canonical), right)
     grant = request[GRANT]
@@ -122,7 +125,9 @@ async def _handle_change(request: web.Request, right: Right, handler: Handler) -
     try:
         return await handler(request)
     except Problem as problem:
-        if problem.status in (400, 404, 413, 415) and not grant.allows(need):  # no existing resource is like that
+        # A key that may only read can succeed only by declaring what already exists. An invalid request, or one for a
+        # missing resource, cannot be such a declaration, so report the missing right.
+        if problem.status in (400, 404, 413, 415) and not grant.allows(need):
             raise forbidden(grant, need) from None
         raise
 
@@ -162,7 +167,7 @@ def revoked() -> Problem:
 
 
 def expired() -> Problem:
-    """Return the problem for a temporary key whose lifetime is over, or whose trust was removed."""
+    """Return the error for a temporary key that has expired, or whose trust was removed from its access key."""
     remedy = "Exchange a token for a new one: POST /v1/temporary-keys. If this one is new, check the node's clock."
     problem = Problem(
         401, "key-expired", "The temporary key has expired", "The temporary key has expired.", remedy=remedy

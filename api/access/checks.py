@@ -27,7 +27,9 @@ _BROWSER_HEADERS = tuple(istr(name) for name in ("Origin", "Sec-Fetch-Site"))
 _PROXY_HEADERS = tuple(istr(name) for name in _PROXY_HEADER_NAMES)
 _INDIRECT_HEADERS = (*_PROXY_HEADERS, *_BROWSER_HEADERS)
 _SIDECAR_ADDRESS = ipaddress.IPv4Address("127.0.0.6")
-"""The sidecars of Istio and Kuma connect from here. Their IPv6 address, ::6, is not loopback."""
+"""The source address of connections that an Istio or Kuma sidecar forwards. It is a loopback address, but the client
+may be on any machine. Their IPv6 address, ::6, needs no exception, because it is not loopback.
+"""
 
 
 async def delay_failed_sign_in(request: web.Request, key_set: KeySet, key_id: str, key: AccessKey | None) -> None:
@@ -76,10 +78,11 @@ def is_from_browser(request: web.Request) -> bool:
 
 
 def _is_local_peer(request: web.Request) -> bool:
-    """Whether the connection is from a program on this machine, other than a service mesh's sidecar.
+    """Whether the connection comes from a program on this machine, and was not forwarded by a service mesh's sidecar.
 
-    A sidecar that passes TCP on adds no header. Some, such as Consul's, connect from 127.0.0.1, and differ from a local
-    program only in their user. Root is allowed because `kubectl port-forward` connects through the container runtime.
+    A sidecar that forwards TCP adds no header by which it could be recognized. Some sidecars, such as Consul's, even
+    connect from 127.0.0.1. With `local_same_user`, the peer must therefore run as this process's user or as root. Root
+    is allowed because `kubectl port-forward` connects through the container runtime, which runs as root.
     """
     if not _is_local_address(request.remote or ""):
         return False

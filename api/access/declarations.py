@@ -1,7 +1,8 @@
-"""Declarations by keys that may not change the resource: they succeed if it already is as declared.
+"""Lets a key that may only read a resource *declare* it: a PUT or PATCH succeeds if it would change nothing.
 
-The gateway reads the resource with the caller's own rights, and writes nothing. A declaration therefore reveals nothing
-that the key could not read. Push targets and subscriptions of URLs are absent, because only managers may read a URL.
+The gateway answers such a request by reading the resource with the caller's own rights, and writes nothing. A
+declaration therefore reveals nothing that the key could not read anyway. Push targets and subscriptions of URLs cannot
+be declared in this way, because only managers may read their URLs.
 """
 
 from __future__ import annotations
@@ -25,15 +26,15 @@ DECLARING_ROUTES = {
     ("PUT", "/v1/producers/{producer}"): Right.LOOK,
     ("PUT", "/v1/consumers/{consumer}"): Right.LOOK,
 }
-"""The right that each of these routes needs for a request that changes nothing."""
+"""The routes that accept declarations, each with the right that is enough if the request changes nothing."""
 
 
 class Declaration(NamedTuple):
-    """How to answer a command by reading."""
+    """How to answer one type of command without running it. `query` builds the query that reads its resource."""
 
     query: Callable[[Any], Operation]
     outcome: Callable[[Any, Any], Outcome | None]
-    """Returns the command's outcome, given that of the query; None if the command asks for a change."""
+    """Takes the command and the query's outcome. Returns the command's outcome, or None if it would make a change."""
 
 
 def _queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:

@@ -50,7 +50,7 @@ def keyless_remedy() -> str:
 
 
 def keyless_notices(key_set: KeySet) -> list[Notice]:
-    """Report a cluster that has had access keys, and now serves requests without one."""
+    """Return a notice if authentication is off because the cluster's last access key was revoked."""
     what = "Authentication is off, because the last access key was revoked: local programs have full access"
     is_off = key_set.all_revoked and not key_set.keys
     return [Notice("authentication-off", "note", what, keyless_remedy(), "")] if is_off else []
@@ -100,7 +100,11 @@ class FirstKeyCache(KeyCache):
         return UNUSED if is_first else super().explain_refusal(key_id, secret)
 
     def restored_id(self) -> str:
-        """See `KeyCache.restored_id`. If the setting has a new secret, a revocation does end the stored one."""
+        """Return the id of the configured first key, which this node creates again if the cluster has no keys.
+
+        Return an empty string if the configured secret differs from the stored one. Revoking the key then does
+        invalidate the stored secret.
+        """
         stored = self._key_set.keys.get(self._first.id)
         with suppress(SealError):
             if stored is not None and self.unseal(stored) != self._first.secret:

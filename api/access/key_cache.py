@@ -59,7 +59,10 @@ class KeySet(NamedTuple):
     all_revoked: bool = False
 
     def updated(self, key: AccessKey) -> AccessKey | None:
-        """Return an authenticated key with its present grants, or None if it is revoked or its trust is gone."""
+        """Return a previously authenticated key with its current grants.
+
+        Return None if the key has been revoked, or if it is a temporary key whose trust has been removed.
+        """
         record = self.keys.get(key.id)
         if record is None or (key.temporary is not None and not record.admits(key.temporary.trust)):
             return None
@@ -111,7 +114,7 @@ class KeyCache:
         return self._key_set
 
     async def withhold_if_revoked(self, grant: Grant, operation: Operation, outcome: Outcome) -> bool:
-        """Return whether to withhold a response because its key was revoked or narrowed while the request waited.
+        """Return whether to withhold a long poll's response, because its key was revoked or lost a right meanwhile.
 
         In that case, release the messages that a receive has leased.
         """
@@ -131,19 +134,24 @@ class KeyCache:
             if isinstance(operation, Receive):
                 self._client.release_messages(operation, outcome)
             raise
-        # After `key-expired` the client retries too, and a release could end the lease that the retry has just got.
+        # If a temporary key has lost its trust, the client gets `key-expired`, and retries with a new key and the same
+        # idempotency key. The retry gets the same lease, so that lease must not be released.
         is_retried = inner is not operation and grant.key.id in key_set.keys and not key_set.updated(grant.key)
         if isinstance(inner, Receive) and not is_retried:
             self._client.release_messages(inner, outcome)
         return True
 
     def lost_right(self, grant: Grant, operation: Operation) -> tuple[Grant, Need] | None:
-        """Return the present grant and a right that an edit has taken from a waiting operation, if there is one."""
+        """Check whether the key was edited while `operation` waited, and has lost a right that the operation uses.
+
+        If so, return the key's current grant and the lost right.
+        """
         if grant.key is None or (key := self._key_set.updated(grant.key)) is None:
             return None
         present = Grant(key)
         for need in operation.required_rights():
-            # With either of the last two rights, the response includes a consumer's note or a result.
+            # Check the required right, and then the rights to read or to send. A key with either of those also gets a
+            # consumer's note or a result in the response, so losing both matters too.
             for alternatives in ([need], [need._replace(right=Right.READ), need._replace(right=Right.SEND)]):
                 if any(map(grant.allows, alternatives)) and not any(map(present.allows, alternatives)):
                     return present, alternatives[0]
@@ -164,11 +172,12 @@ class KeyCache:
         if key_set.error is None:
             await self.refetch()  # the trust may have been added a moment ago
             key_set = self._key_set
-        # A key whose trust is gone counts as expired, so that a holder who matches another trust gets a new one.
+        # If the key's trust is gone, report the key as expired. The client then exchanges its token again, which
+        # succeeds if the token matches another trust.
         return key_set.updated(key) or key._replace(temporary=key.temporary._replace(expires_s=0))
 
     def has_key(self, key_id: str) -> bool:
-        """Return whether the cached keys include this stored key."""
+        """Whether the cache has a stored access key with this id."""
         return key_id in self._key_set.keys
 
     async def find_record(self, key_id: str, key_set: KeySet) -> records.AccessKey | None:
@@ -186,7 +195,7 @@ class KeyCache:
         return "There is no such access key, or the secret is wrong."
 
     def restored_id(self) -> str:
-        """Return the id of the key whose secret this node would make valid again in a cluster without keys, if any."""
+        """Return the id of the access key that this node would create again if all keys were revoked; empty if none."""
         return ""
 
     def note_of(self, key_id: str) -> str:

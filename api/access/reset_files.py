@@ -60,7 +60,8 @@ def write_request(data: Path, request: ResetRequest) -> None:
 
 def read_request(data: Path) -> ResetRequest | None:
     """Read the pending request, if there is one. Raises `OSError` and `msgspec.MsgspecError`."""
-    if not os.path.lexists(data / REQUEST_FILE):  # without a free descriptor, opening fails even if there is no file
+    # Check first, because a process that has run out of descriptors cannot even open a file to find it missing.
+    if not os.path.lexists(data / REQUEST_FILE):
         return None
     try:
         return msgspec.json.decode(read_private_file(data / REQUEST_FILE), type=ResetRequest)

@@ -64,7 +64,7 @@ def least_role(right: Right) -> str:
 
 
 def describe(need: Need) -> str:
-    """Return a need in words, as in "the role producer on the queue orders"."""
+    """Describe a required right in words, as in "the role producer on the queue orders"."""
     role = f"the role {least_role(need.right)}"
     if need.name is None:
         return role
@@ -73,7 +73,10 @@ def describe(need: Need) -> str:
 
 
 def least_grant(need: Need) -> str:
-    """Return the grant that satisfies a need, as ROLE:PATTERN. It has the word PATTERN if the need names nothing."""
+    """Return the narrowest grant that gives a required right, as ROLE:PATTERN, for use in an error's remedy.
+
+    If the need has no name that could serve as a pattern, the text has the placeholder `PATTERN`.
+    """
     name = need.name or ""
     pattern = name if is_pattern(name) and "*" not in name else "PATTERN"
     prefix = "" if need.kind in ("", QUEUES) else f"{need.kind}/"
@@ -81,14 +84,21 @@ def least_grant(need: Need) -> str:
 
 
 def _patterns_of(grant: KeyGrant, right: Right) -> tuple[str, ...]:
-    """Return the patterns on which a grant gives a right. A consumer has none of its own in a subscription queue."""
+    """Return the patterns of the resources on which a grant gives `right`.
+
+    A pattern that matches a topic also matches the topic's subscription queues. The role consumer must not reach those
+    queues, so a right that only this role gives is limited to the kind `queues/`.
+    """
     if right in _rights(tuple("monitor" if role == "consumer" else role for role in grant.roles)):
         return grant.queues
     return tuple(f"{QUEUES}/{each}" for each in of_kind(grant.queues, QUEUES)) if right in _rights(grant.roles) else ()
 
 
 def needs_in_path(right: Right, path: Mapping[str, str]) -> list[Need]:
-    """Return the needs for a right on the resources that a route's path parameters name, or else on any resource."""
+    """Return a `Need` for `right` on each resource that a route's path names.
+
+    If the path names no resource, return one `Need` without a name, which a right on any resource satisfies.
+    """
     return [Need(right, path[each], KIND_OF.get(each, "")) for each in NAMED_RESOURCES if each in path] or [Need(right)]
 
 
@@ -109,7 +119,7 @@ class Temporary(NamedTuple):
     expires_s: int
     """Seconds since 1970, by the gateway's wall clock."""
     trust: bytes = b""
-    """The digest of the trust that admitted the holder; empty if the id names none."""
+    """The `Trust.digest` of the trust that admitted the holder; empty if the key's id does not name its trust."""
 
 
 class AccessKey(NamedTuple):
@@ -187,7 +197,7 @@ class Grant(NamedTuple):
         return self.allows(Need(right, name, kind))
 
     def patterns(self, right: Right) -> list[str]:
-        """Return the patterns, with their kinds, on which the caller has `right`; none if it has it everywhere."""
+        """Return the patterns of the resources on which the caller has `right`. An empty list means all resources."""
         if self.key is None:
             return []
         found = [pattern for grant in self.key.grants for pattern in _patterns_of(grant, right)]
@@ -268,4 +278,6 @@ class AccessErrors(NamedTuple):
     too_many: Callable[[Excess], Exception]
     revoked: Callable[[], Exception]
     expired: Callable[[], Exception] | None = None
-    """For a temporary key whose trust was removed during a wait, if the protocol's clients then get a new one."""
+    """Builds the error for a temporary key whose trust was removed during a long poll. Only protocols whose clients
+    then fetch a new key set it. The others use `revoked`.
+    """

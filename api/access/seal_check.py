@@ -75,7 +75,10 @@ def check_seal_key(
 
 
 def check_against_targets(seal: SealFile, targets: Sequence[PushTarget]) -> list[Finding]:
-    """Report a replaced file whose key has sealed push targets. Before the first access key, no record protects it."""
+    """Warn if the seal key file was replaced, and has lost a key with which push targets are encrypted.
+
+    This check is needed only until the cluster has recorded its seal key, which it does with the first access key.
+    """
     try:
         dropped = {id_of(key) for key in seal.held_keys() if key not in seal.needed_keys()}
     except SealError:

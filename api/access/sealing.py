@@ -120,7 +120,7 @@ class SealFile:
                 if not self._keys:
                     raise
                 if lacks_descriptors(error):
-                    return self._keys  # the next call tries again
+                    return self._keys  # keep the old keys, and read the file again at the next call
                 self._read_error = str(error) if seen else f"{self.path} is gone"
             self._seen = seen
         return self._keys
@@ -208,5 +208,5 @@ def make(path: Path) -> bool:
 
 
 def push_subject(queue: str) -> str:
-    """Return the id to which the sealed endpoint of a queue's push target is bound."""
+    """Return the subject under which a queue's push endpoint is encrypted. Decryption needs the same subject."""
     return f"push {queue}"

@@ -1,4 +1,4 @@
-"""Verifies AWS Signature Version 4. The current time is an argument.
+"""Verifies AWS Signature Version 4. This module reads no clock: callers pass the current time.
 
     canonical request = method \n path \n query \n headers \n names of signed headers \n SHA-256 of the body
     string to sign    = algorithm \n time \n scope \n SHA-256 of the canonical request
@@ -187,20 +187,27 @@ def verify(
 
 
 class Verifier:
-    """Verifies requests that differ from a verified one only in the body and in the values of the `varying` headers.
+    """Quickly verifies the signatures of requests that resemble one verified request. The hot path uses this.
 
-    While the time and the signed values repeat, it reuses the hash states of the text before the body. It keeps no
-    verdict: each signature is computed from its request's body, and each time is compared with the clock.
+    The requests may differ from the verified one only in their bodies and in the values of the `varying` headers.
+
+    As long as consecutive requests have the same time and the same signed header values, the hash of the text before
+    the body is reused. No result is cached: each signature is computed from its own request's body, and each request's
+    time is compared with the clock.
     """
 
     def __init__(
         self, claim: SignatureClaim, request: HttpRequest, secret: str, varying: list[str], *, native: bool
     ) -> None:
-        """`varying` has lowercase names. Raises `ValueError` unless the signature and the time are among them."""
+        """Prepare for requests like `request`. `varying` has the lowercase names of the headers whose values vary.
+
+        Raises `ValueError` unless `varying` includes Authorization and the header with the signing time.
+        """
         signed = [name.lower() for name in claim.signed_headers]
         if len(set(signed)) < len(signed):
             raise ValueError("a header is signed repeatedly, so the templates could take megabytes")
-        blanks = {name: "\0" for name in signed if name in varying}  # the HTTP parser refuses this character
+        # A NUL marks the place of each varying value. No real header has one, because the HTTP parser refuses it.
+        blanks = {name: "\0" for name in signed if name in varying}
         headers = CIMultiDict(request.headers)
         headers.update(blanks)
         heads = _canonical_heads(request._replace(headers=headers), claim.signed_headers, native)
@@ -212,7 +219,10 @@ class Verifier:
         self._covered: list[str] = []
 
     def accepts(self, values: list[str], body: bytes, now: datetime) -> bool:
-        """Whether a request is valid. Its value for Authorization is only the signature. Raises `SignatureError`."""
+        """Whether a request has a valid signature and a current time. Raises `SignatureError`.
+
+        `values` are those of the `varying` headers. For Authorization, the value is only the signature's digits.
+        """
         signature, *covered = self._pick(values)
         if covered != self._covered:
             at = _at(covered[0])
@@ -249,7 +259,7 @@ def _check_time(claim: SignatureClaim, now: datetime) -> None:
 
 
 def _matcher(heads: Iterable[str], secret: str, scope: str, at: datetime) -> Callable[[str, bytes], bool]:
-    """Return a function that checks whether a signature is that of a body with one of these canonical heads."""
+    """Return a function that checks a signature against a body. `heads` are the candidates from `_canonical_heads`."""
     hashed_heads = [hashlib.sha256(head.encode("utf-8", "surrogateescape")) for head in heads]
     keyed = _keyed_mac(secret, scope)
     start = f"{ALGORITHM}\n{_stamp(at)}\n{scope}\n"
@@ -277,7 +287,10 @@ def _keyed_mac(secret: str, scope: str) -> hmac.HMAC:
 
 
 def _canonical_heads(request: HttpRequest, signed: Sequence[str], native: bool) -> Iterator[str]:
-    """Yield the canonical request up to the body's hash, for each host and path that the client may have signed."""
+    """Yield the text of the canonical request, without the body's hash at its end.
+
+    Behind a proxy, the client may have signed another host or path, so there is one text for each possibility.
+    """
     values = request.headers.getall
     lines = [_canonical_header(name, *values(name, ())) for name in signed]
     for host in (None, *request.other_hosts):

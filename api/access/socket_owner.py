@@ -1,4 +1,4 @@
-"""Finds the user at the other end of a loopback connection, in Linux's tables of TCP sockets."""
+"""Finds the user who owns the other end of a loopback connection, by reading Linux's tables of TCP sockets."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _INODE_COLUMN = 9
 
 
 def peer_uid(transport: asyncio.BaseTransport | None) -> int | None:
-    """Return the user id of the socket's peer, or None if no process in this network namespace holds that end."""
+    """Return the user id that owns the peer's socket, or None if no process in this network namespace has it open."""
     if transport is None or transport.is_closing():
         return None
     inode = os.fstat(transport.get_extra_info("socket").fileno()).st_ino
@@ -24,19 +24,23 @@ def peer_uid(transport: asyncio.BaseTransport | None) -> int | None:
 
 @lru_cache(maxsize=1024)
 def _find_owner(source: tuple[str, int], destination: tuple[str, int], _inode: int) -> int | None:
-    """The tables are read once for each connection. Its inode distinguishes it from one that had the same ports."""
+    """Return the user id that owns the socket from `source` to `destination`, or None.
+
+    The result is cached for each connection. `_inode` is only part of the cache key: it distinguishes this connection
+    from an earlier one with the same ports.
+    """
     for table in ("tcp", "tcp6"):
         ends = f" {_format(*source, table)} {_format(*destination, table)} "
         with suppress(OSError), open(f"{_TABLES}/{table}") as rows:
             for columns in (row.split() for row in rows if ends in row):
-                # A socket that its process has closed has no inode, and can appear to belong to root.
+                # Skip a socket that its process has already closed. Its inode is 0, and it may be listed as root's.
                 if columns[_INODE_COLUMN] != "0":
                     return int(columns[_UID_COLUMN])
     return None
 
 
 def _format(host: str, port: int, table: str) -> str:
-    """Write an address as a table does. Either end of an IPv4 connection can be an IPv6 socket."""
+    """Format an address as it appears in the table `tcp` or `tcp6`. An IPv4 connection may be in either table."""
     address = ip_address(host)
     if table == "tcp6" and isinstance(address, IPv4Address):
         address = IPv6Address(f"::ffff:{address}")

@@ -3,7 +3,8 @@
     id     = TRS | the stored key's id without TRI | base32 of: expiry, 5 bytes | holder's digest | holder's name
     secret = HMAC-SHA256 of the id, under the stored key's secret
 
-A zero byte and a trust's digest may follow the name. The secret covers the whole id, so a holder can change no part.
+The holder's name may be followed by a zero byte and the digest of the trust that admitted the holder. The secret is
+computed from the whole id, so a holder cannot change any part of the id.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ def holder_of(issuer: str, subject: str, name: str) -> Holder:
 def _shortened(holder: Holder, bytes_max: int) -> Holder:
     packed = _pack(holder.name)
     if len(packed) > bytes_max:
-        middle = f"~{holder.digest.hex()[:6]}~"  # keeps the names of two holders apart
+        # Replace the middle of the name with a part of the digest, so that two shortened names still differ.
+        middle = f"~{holder.digest.hex()[:6]}~"
         kept = (bytes_max - len(middle)) // 2
         packed = f"{packed[:kept].decode(errors='ignore')}{middle}{packed[-kept:].decode(errors='ignore')}".encode()
     return Holder(_unpack(packed), holder.digest)

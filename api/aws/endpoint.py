@@ -77,9 +77,9 @@ _AUDITED_ACTIONS = frozenset(
         *("Subscribe", "Unsubscribe", "SetSubscriptionAttributes", "ConfirmSubscription", "PutDataProtectionPolicy"),
     )
 )
-"""The actions that may change a resource."""
+"""The SQS and SNS actions that may change a resource, and are therefore written to the audit log."""
 _MISSING_RIGHT = ("AccessDeniedException", "AuthorizationErrorException", "InvalidClientTokenIdException")
-"""The errors for a key that lacks a right. Their status does not identify them: AWS also uses 403 for limits."""
+"""The errors that mean that a key lacks a right. Status 403 is not enough to tell, as AWS also uses it for limits."""
 _log = structlog.get_logger()
 
 
@@ -162,7 +162,7 @@ async def _handle(request: web.Request) -> web.Response:
 
 
 def _change(request: web.Request, grant: Grant) -> Change:
-    """Begin the audit record of an action. It is needed only once a command has an effect."""
+    """Begin the audit record of an AWS action. It is written only if a later step calls `keep_record`."""
     note = request.app[KEYS].note_of(grant.owner)
     return Change(grant.owner, note, grant.holder_name, request[ACTION], "", needs_record=False)
 
@@ -331,7 +331,8 @@ def _submit(
         if audited is None or (change := audited.get(CHANGE)) is None:
             assert target is None, "an action that changes a resource is in _AUDITED_ACTIONS, and not on the hot path"
             return submitter.submit(reservation, operation, block, idempotency_key)
-        if not change.needs_record:  # a key may already be refused at the query that precedes the change
+        # Name the resource for queries too. An action may read before it writes, and be refused at the read.
+        if not change.needs_record:
             audited[CHANGE] = change._replace(on=target or change.on or resource_of(operation))
         tracked = None if target is None else audited
         return submitter.submit(reservation, operation, block, idempotency_key, audited=tracked)
@@ -346,4 +347,5 @@ async def call_aws(request: web.Request) -> web.StreamResponse:
 
 ROUTES = (Route("POST", "/", call_aws, Right.ADMINISTER, None, {200: dict[str, Any]}),)
 """The path that SDKs post to. It has a route because aiohttp takes 50% longer for an unrouted path. `aws_middleware`
-handles all AWS requests at any path, so only other requests reach this handler."""
+handles all AWS requests at any path, so only other requests reach this handler.
+"""

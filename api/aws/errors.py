@@ -128,7 +128,7 @@ def common(shape: str, message: str) -> AwsError:
 
 
 def unavailable(message: str) -> AwsError:
-    """Create the error after which SDKs retry."""
+    """Create a `ServiceUnavailableException`, after which AWS SDKs retry the request."""
     return common("ServiceUnavailableException", message)
 
 

@@ -58,7 +58,10 @@ def json_object(text: str) -> dict[str, Any] | None:
 
 
 def has_deny(policy: str) -> bool:
-    """Whether a stored policy has a `Deny` statement. Release 0.3.0 also stored text that is not a policy."""
+    """Whether a stored policy has a `Deny` statement.
+
+    The text may be invalid, because release 0.3.0 stored policies without checking them.
+    """
     statements = Policy(json_object(policy) or {}).statements
     return any(isinstance(each, dict) and each.get("Effect") == "Deny" for each in statements)
 

@@ -72,9 +72,12 @@ def set_session_cookie(response: web.StreamResponse, request: web.Request, key: 
 
 
 def own_cookie(request: web.Request) -> str:
-    """Return the name of this cluster's copy of the cookie. All ports of a host share `COOKIE`, and overwrite it.
+    """Return the name of the session cookie that is specific to this cluster.
 
-    There is no copy during an upgrade, because a sign-out at an older node would not delete it.
+    Browsers share cookies between all ports of a host, so two clusters on one host overwrite each other's `COOKIE`.
+    Each cluster therefore sets a second cookie, whose name includes the cluster's id.
+
+    Below level 11, return `COOKIE`. A sign-out at a node of an older release would not delete the second cookie.
     """
     status = request.app[CLIENT].status()
     return f"{COOKIE}-{status.cluster}" if status.cluster and status.level >= CLUSTER_COOKIE_LEVEL else COOKIE

@@ -15,7 +15,7 @@ PAGE_SIZE = 100
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show a page of the matching changes from all nodes."""
+    """Show one page of the audit log of all nodes, with the filters in the query string."""
     query = visit.request.query
     filters = {name: text for name in AuditFilter._fields if (text := query.get(name, "").strip())}
     start = {"start": query["start"]} if query.get("start") else {}

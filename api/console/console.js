@@ -3,7 +3,7 @@
 const REFRESH_MS = 3000;
 const TIMEOUT_MS = 10000;
 const CLUSTER_PAGE = new URL("cluster", document.currentScript.src); // relative, since there may be a path prefix
-const BROWSER_ATTRIBUTES = ["open", "data-stacked", "data-column"]; // set by the user or by this script, so updates keep them
+const BROWSER_ATTRIBUTES = ["open", "data-stacked", "data-column"]; // The user or this script sets these, so live updates must keep them.
 const freeze = document.getElementById("freeze");
 const outdated = document.getElementById("outdated");
 let isFrozen = false;
@@ -32,7 +32,7 @@ function isInUse(part) {
   );
 }
 
-/** Return a text that a node shares with its next version. */
+/** Return a key by which a live update matches a DOM node with its version in the refreshed page. */
 function identity(node) {
   if (!(node instanceof Element)) return node.nodeName;
   if (node.hasAttribute("id")) return `${node.nodeName}#${node.getAttribute("id")}`;
@@ -40,7 +40,7 @@ function identity(node) {
   return node.matches("td") ? node.nodeName : `${node.nodeName} ${node.classList[0]}`;
 }
 
-/** Return what a row, a list item or a section is about: the name in its first cell, its fold, its message or its first link. */
+/** Return a text that identifies a row, a list item or a section across updates, such as the name in its first cell or its first link. */
 function subject(item) {
   const link = (selector) => item.querySelector(selector)?.getAttribute("href");
   if (item.matches("section")) return link("h2 a");
@@ -76,7 +76,7 @@ function patch(node, fresh) {
   }
 }
 
-/** Update a live part. An element that changes its place loses its scroll position and the focus, so restore them. */
+/** Update one live part of the page. Moving an element resets its scroll position and its focus, so this restores both. */
 function update(part, fresh) {
   const controls = () => [...part.querySelectorAll("a, button, input, select, textarea, summary, [tabindex]")];
   const focused = document.activeElement;
@@ -93,7 +93,7 @@ function update(part, fresh) {
   (focused.isConnected ? focused : (controls()[position] ?? controls().at(-1)))?.focus({ preventScroll: true });
 }
 
-/** Whether a stacked cell needs its column's header. A button explains itself, and so does the name that begins a row. */
+/** Whether a cell of a stacked table needs its column's header as a label. Buttons and the name that begins a row need none. */
 function needsLabel(cell) {
   const text = cell.textContent.trim();
   const isTitle = cell.cellIndex === 0 && !cell.matches(".n") && Number.isNaN(Number(text));
@@ -101,7 +101,7 @@ function needsLabel(cell) {
   return text !== "" && cell.colSpan === 1 && !isTitle && !isButton;
 }
 
-/** Stack the cells of each table that is too wide, and label them with their headers, so that no button is off the screen. */
+/** Stack each table that is too wide for the screen: show a row's cells below each other, labelled with their column headers. */
 function fitTables() {
   for (const table of document.querySelectorAll("table")) {
     if (!table.tHead) continue;
@@ -124,7 +124,7 @@ let fittedWidth = document.documentElement.clientWidth;
 fitTables();
 document.addEventListener("toggle", fitTables, true);
 addEventListener("resize", () => {
-  if (document.documentElement.clientWidth === fittedWidth) return; // a phone changes the height while it scrolls
+  if (document.documentElement.clientWidth === fittedWidth) return; // ignore changes of height, which phones make while scrolling
   fittedWidth = document.documentElement.clientWidth;
   for (const table of document.querySelectorAll("[data-stacked]")) table.removeAttribute("data-stacked");
   fitTables();

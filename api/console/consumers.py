@@ -1,4 +1,4 @@
-"""The live consumers of all queues, and the Release button of any page."""
+"""The page that lists the live consumers of all queues. It also handles the Release button of other pages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def release(visit: Visit) -> web.Response:
-    """End the lease that the page has shown."""
+    """Release a leased message, unless it has been delivered again since the page was shown."""
     path = path_of(visit.form.get("queue", ""), "messages", read_number(visit.form, "id"), "release")
     await visit.call("POST", path, {"last_delivered": visit.form.get("last_delivered", "")})
     return visit.redirect(visit.request.path, "released")

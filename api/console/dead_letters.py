@@ -16,7 +16,9 @@ from trimaran.api.responses import DeadLettersOut
 QUEUES_MAX = 20
 """The number of queues whose reasons are shown. Each needs a scan of its dead letters."""
 BY_TASK_S = 1.0
-"""After this time, the remaining queues are grouped by reason alone, which reads no bodies."""
+"""The time that one page may spend on grouping by task, which reads message bodies. The remaining queues are then
+grouped only by reason.
+"""
 GROUPS_MAX = 5
 SHOWN_MAX = 100
 """The maximum number of queues on the page."""

@@ -17,7 +17,7 @@ FIELDS_MAX = 150
 ANONYMOUS_BYTES_MAX = 16 * 1024
 """The maximum size of a form from an unauthenticated visitor. Signing in needs only a key, a secret and a path."""
 UNENCODABLE = "a value is too large, too deeply nested, or not valid text"
-"""The error for JSON that an API request cannot carry."""
+"""The error message for a form value that cannot be encoded in the API request."""
 
 
 async def read_form(request: web.Request, *, is_authenticated: bool) -> dict[str, str]:
@@ -45,7 +45,7 @@ def read_number(form: dict[str, str], name: str) -> int:
 
 
 def require_encodable(name: str, value: object) -> None:
-    """Raise `Problem` unless an API request can carry the JSON value of a field."""
+    """Raise `Problem` if the value of the form field `name` cannot be encoded in the API request."""
     try:
         msgspec.msgpack.encode(value)
     except (OverflowError, RecursionError, UnicodeEncodeError):

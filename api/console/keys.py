@@ -84,7 +84,7 @@ async def post(visit: Visit) -> web.Response:
 
 
 async def show_key(visit: Visit) -> web.Response:
-    """Describe one key, above the form that edits it."""
+    """Show the page of one access key: a description of what it allows, and a form to edit it."""
     shown = await visit.get_from_leader(_path(visit), returns=KeyOut)
     if shown is None:
         return await visit.render("keys.html", keys=None)
@@ -92,10 +92,11 @@ async def show_key(visit: Visit) -> web.Response:
 
 
 async def edit(visit: Visit) -> web.Response:
-    """Save the form, unless the key has been edited since the form was shown."""
+    """Save the edited access key, unless another user has changed the key since the form was shown."""
     form = visit.form
     old = await visit.call("GET", _path(visit), returns=KeyOut)
-    # An unchanged line keeps its trust, even if the API has given that a claim that the text cannot express.
+    # For an unchanged line, reuse the stored trust instead of parsing the line. A trust that was created through the
+    # API may have a claim that does not survive the conversion to text and back.
     known = {trust_text(trust): trust for trust in old["trusts"]}
     revision = form.get("revision", "")[:15]
     grants = join_grants(split_grants(_read_lines(form, "grants", _read_grant)))
@@ -133,7 +134,10 @@ def _read_grant(line: str) -> GrantOut:
 
 @contextmanager
 def _locating_patterns(grants: list[GrantOut], first_field: str) -> Iterator[None]:
-    """Make the API's error about patterns name their form field and the pattern. `first_field` has the first grant."""
+    """Reword an API error about a grant's patterns, so that it names the form field and quotes the invalid pattern.
+
+    `first_field` is the form field from which the first grant came. All other grants came from the field `grants`.
+    """
     try:
         yield
     except Problem as problem:

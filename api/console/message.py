@@ -140,7 +140,10 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def _note(visit: Visit, queue: str, message_id: str) -> str:
-    """Return a message's progress or its result, such as the status of a push request, if the visitor may read it."""
+    """Return the note that a consumer stored on a message; empty if there is none, or the visitor may not read it.
+
+    The note is the progress of a running message, or the result of an acked one.
+    """
     try:
         found = await visit.get_from_leader(path_of(queue, "await"), returns=CompletionOut, message_id=message_id)
     except Problem:  # the message's history has expired since it was read

@@ -28,7 +28,7 @@ from trimaran.storage.rights import Right
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""
 SEARCH_S = 4.0
-"""How long a page keeps scanning for messages that match its filters."""
+"""The time for which one request keeps scanning to fill a page with messages that match the task filter."""
 _FILTERS = ("state", "order", "reason_type", "source", "key")
 _STATE_TABS = ("all", "ready", "leased", "delayed", "retrying", "scheduled", "dead")
 
@@ -46,7 +46,7 @@ async def show(visit: Visit) -> web.Response:
     if not visit.may(Right.READ, name):
         return await visit.render("queue.html", **summary, messages=None)
     filters = {each: params[each] for each in _FILTERS if params.get(each)}
-    # Unlike the other filters, these may be empty: they then select the messages without a reason or a task.
+    # For these two filters, an empty value is meaningful: it selects the messages without a reason or without a task.
     filters |= {each: params[each] for each in ("reason_type", "task") if each in params}
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
     lists_tasks = has_task_lists(visit.request, name)
@@ -112,7 +112,7 @@ def _row(message: selection.Message, queue: str) -> dict[str, object]:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Pause or resume the queue, or act on the selected or the matching messages."""
+    """Handle a button of the queue page: pause or resume the queue, or retry or delete some of its messages."""
     match visit.form.get("do", ""):
         case "pause" | "resume" as action:
             await visit.call("POST", path_of(visit.path_params["queue"], action))

@@ -85,7 +85,7 @@ async def show(visit: Visit) -> web.Response:
         "queues.html",
         shown=shown.values(),
         queues=queues,
-        # A name counts once, because a worker and its supervisor both subscribe under it.
+        # Count each consumer name once per queue. A worker and its supervisor are two processes with one name.
         consumers=Counter(queue for queue, _ in {(queue, name or process) for queue, name, process in consumers}),
         incomplete=incomplete,
         losing={found.queue for found in stuck.findings(queues.sources) if found.code == "messages-lost"},

@@ -28,9 +28,13 @@ def grouping(visit: Visit) -> str:
 
 
 async def task_groups(visit: Visit, queue: str) -> DeadLettersOut | None:
-    """Group dead letters by task, if any has one. This reads their bodies, so it spares the leader."""
+    """Return a queue's dead letters grouped by task, or None if none of them calls a task or the query fails.
+
+    The query reads message bodies, so it goes to this node's own replica and not to the leader.
+    """
     if visit.level >= TASK_VIEWS_LEVEL:
-        with suppress(Problem, ClusterError):  # the caller then groups by reason, and reports that request's error
+        # After an error, the caller groups by reason instead. If that fails too, the caller shows its error.
+        with suppress(Problem, ClusterError):
             found = await visit.read_local(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by="task")
             return found if any(group["task"] for group in found["groups"]) else None
     return None

@@ -1,7 +1,8 @@
 """Show a refused form again: restore what was typed, mark the invalid field, and name it by its label.
 
-This works on the rendered page, so a template needs nothing but labels. An error names a field by its `data-label`, or
-else by the first clause of its label. The patterns here cannot match users' text, in which <, > and quotes are escaped.
+This module edits the rendered HTML, so templates need no code for errors. An error names its field by the field's
+`data-label` attribute, or else by the start of its label. Regular expressions are safe on this HTML, because <, > and
+quotes are escaped in all text that comes from users.
 """
 
 from __future__ import annotations
@@ -29,18 +30,21 @@ _ERROR_ID = "form-error"
 
 
 class FormNotFoundError(Exception):
-    """The page has no form with fields in which the refused input could have been typed."""
+    """The rendered page has no form with any of the submitted fields, so the error cannot be shown in a form."""
 
 
 class Refusal(NamedTuple):
-    """A problem, and the submitted fields that caused it."""
+    """The error with which a form was refused, and the field values that were submitted."""
 
     problem: Problem
     typed: Mapping[str, str]
 
 
 class _Control(NamedTuple):
-    """An input, a select, a textarea or the start tag of a fieldset. Its attribute values are still escaped."""
+    """A form control in the HTML: an input, a select, a textarea, or the start tag of a fieldset.
+
+    The values in `attributes` are still HTML-escaped.
+    """
 
     source: re.Match[str]
     attributes: dict[str, str]
@@ -64,12 +68,13 @@ class _Form(NamedTuple):
 
 
 def show_refusal(page: str, refusal: Refusal) -> str:
-    """Return the page with the refusal in its form. Raises `FormNotFoundError`."""
+    """Return the page with the error and the submitted values inserted into the form. Raises `FormNotFoundError`."""
     form = _find_form(page, refusal)
     invalid = _find_invalid(form, refusal)
     values = _values_to_restore(form, refusal)
     edits = [(each.source.span(), _rewrite(each, values, is_invalid=each is invalid)) for each in form.controls]
-    # A form without labels is a compact one in a toolbar, which has no space for the error.
+    # Show the error at the top of the form. A form without labels is a compact one in a toolbar, so its error goes to
+    # the top of the page.
     at = form.source.start(1) if "<label" in form.source[1] else page.index(_PAGE_START) + len(_PAGE_START)
     edits.append(((at, at), _banner(refusal.problem, "" if invalid is None else _label(form, invalid))))
     filled = [each for each in form.visible.values() if each is invalid or values.get(each.name)]
@@ -84,7 +89,10 @@ def show_refusal(page: str, refusal: Refusal) -> str:
 
 
 def _find_form(page: str, refusal: Refusal) -> _Form:
-    """Return the form that has the pressed button, or else the invalid field, or else most of the submitted fields."""
+    """Return the form on the page that was most likely submitted. Raises `FormNotFoundError`.
+
+    Prefer a form with the pressed button, then one with the invalid field, then the one with the most submitted fields.
+    """
     button = f'name="do" value="{escape(refusal.typed.get("do", ""))}"'
 
     def likelihood(form: _Form) -> tuple[bool, bool, int]:
@@ -96,14 +104,14 @@ def _find_form(page: str, refusal: Refusal) -> _Form:
         found = _CONTROL.finditer(page, *source.span())
         controls = [_Control(each, dict(_ATTRIBUTE.findall(each[2]))) for each in found]
         forms.append(_Form(source, controls))
-    form = max(forms, key=likelihood)  # every page has the search form
+    form = max(forms, key=likelihood)  # `forms` is never empty: every page has the search form
     if form.visible.keys().isdisjoint(refusal.typed):
         raise FormNotFoundError
     return form
 
 
 def _find_invalid(form: _Form, refusal: Refusal) -> _Control | None:
-    """Return the control that the problem is about, if there is one."""
+    """Return the form control that the problem is about, or None if it is about no single control."""
     controls = form.visible
     field = field_of(refusal.problem)
     parts = [name for name in controls if name.startswith(f"{field}.")]
@@ -112,28 +120,33 @@ def _find_invalid(form: _Form, refusal: Refusal) -> _Control | None:
             return controls[name]
     if refusal.problem.status == 413:
         return controls[max(controls, key=lambda name: len(refusal.typed.get(name, "")))]
-    if field and field not in refusal.typed and len(controls) == 1:  # the API has another name for the only field
+    # The form has only one field, which the API knows under another name.
+    if field and field not in refusal.typed and len(controls) == 1:
         return next(iter(controls.values()))
     return None
 
 
 def _values_to_restore(form: _Form, refusal: Refusal) -> dict[str, str]:
-    """Return the submitted values, without those for which the page's current ones are better."""
+    """Return the submitted values that are put back into the form. The other fields keep their freshly rendered
+    values.
+    """
     typed = refusal.typed
-    # A field that was not edited shows the current value, so that saving reverts no other user's change.
+    # A field `was.NAME` holds the value that the form first showed. If the user did not edit a field, show its current
+    # value. Otherwise, saving again would revert a change that another user has made meanwhile.
     unedited = {name for name, value in typed.items() if typed.get(f"was.{name}") == value}
     omitted = unedited | {f"was.{name}" for name in unedited}
-    # Hidden fields describe the state that the visitor has seen. A conflict reports that this state has changed.
+    # Hidden fields hold the state that the user saw, such as a revision. After a conflict that state is outdated, and
+    # submitting it again would fail again.
     if refusal.problem.status in (409, 412):
         omitted |= {each.name for each in form.controls if each.kind == "hidden"}
-    # The idempotency key is needed again only if the request may have taken effect.
+    # The field `once` is the idempotency key. Keep it only if the refused request may have taken effect.
     if refusal.problem.status != 503:
         omitted.add("once")
     return {name: value for name, value in typed.items() if name not in omitted}
 
 
 def _rewrite(control: _Control, values: dict[str, str], *, is_invalid: bool) -> str:
-    """Return the control's HTML with its submitted value."""
+    """Return the HTML of a control, with its submitted value restored. An invalid control is marked and focused."""
     tag, _, content = control.source.groups()
     attributes = dict(control.attributes)
     attributes.pop("autofocus", None)
@@ -142,7 +155,8 @@ def _rewrite(control: _Control, values: dict[str, str], *, is_invalid: bool) -> 
         _set_flag(attributes, "checked", is_set=value == unescape(attributes.get("value", "on")))
     elif value is not None and control.kind != "password":
         if tag == "textarea":
-            content = f"\n{escape(value)}"  # browsers drop a line break at the start
+            # Browsers drop a line break at the start of a textarea, so add one to protect the value's own.
+            content = f"\n{escape(value)}"
         elif tag == "select":
             content = _OPTION.sub(lambda option: _rewrite_option(option, value), content)
         else:
@@ -171,7 +185,7 @@ def _start_tag(tag: str, attributes: dict[str, str]) -> str:
 
 
 def _label(form: _Form, control: _Control) -> str:
-    """Return the words by which the form names a control."""
+    """Return the name that the user sees for a control: its `data-label`, its `aria-label`, or its label's start."""
     for name in ("data-label", "aria-label"):
         if name in control.attributes:
             return unescape(control.attributes[name])
@@ -191,7 +205,7 @@ def _banner(problem: Problem, label: str) -> str:
 
 
 def _enclosing_folds(page: str, positions: list[int]) -> set[int]:
-    """Return the end of `<details` for each details element that contains one of `positions`."""
+    """Find the `details` elements that enclose any of `positions`. Return the offsets at which to insert `open`."""
     found = set()
     starts = []
     for tag in _DETAILS.finditer(page):

@@ -60,7 +60,8 @@ async def _topic_names(visit: Visit, text: str) -> tuple[list[str], bool]:
     """Return the first topics whose names contain `text`, and whether there may be more."""
     if not (_PART_OF_NAME.fullmatch(text) and visit.may_somewhere(Right.LOOK)):
         return [], False
-    with suppress(ClusterError):  # the other results are still useful
+    # If the topics cannot be read, the search still shows its other results.
+    with suppress(ClusterError):
         topics, after = await find_topics(visit, text, "", TOPICS_SHOWN_MAX)
         names = [each["topic"] for each in topics]
         if after and text > after and await _is_topic(visit, text):

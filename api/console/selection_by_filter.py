@@ -1,4 +1,7 @@
-"""Retry or delete all messages that match a list's filters: first a count, and then the change."""
+"""The pages that retry or delete all messages which match a list's filters.
+
+The first page counts the messages and asks for confirmation. The second makes the change.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +20,16 @@ from trimaran.api.responses import MatchingOut
 from trimaran.cluster.client.errors import ClusterError
 
 WORK_S = 15.0
-"""After this time a page shows its progress, and offers to continue. Proxies commonly wait for 30 s or more."""
+"""The time for which one request changes messages. The page then shows its progress, with a button to continue. This is
+well below the 30 s after which proxies commonly time out.
+"""
 COUNT_S = 5.0
 _FILTERS = ("state", "task", "reason_type", "source")
 
 
 @dataclass
 class Progress:
-    """The sum of the responses so far. `cursor` is None before the first one, and after the last."""
+    """The totals of the API responses for one page. `cursor` is None before the first response, and after the last."""
 
     last_id: int | None = None
     cursor: str | None = None
@@ -34,7 +39,7 @@ class Progress:
 
 
 async def confirm(visit: Visit, action: str) -> web.Response:
-    """Count the messages that match the filters in the page's address, by state."""
+    """Show the confirmation page, which counts by state the messages that match the filters in the query string."""
     filters = _filters(visit.request.query)
     progress = Progress()
     await _run(visit, action, filters | {"dry_run": True}, progress, COUNT_S)
@@ -42,7 +47,7 @@ async def confirm(visit: Visit, action: str) -> web.Response:
 
 
 async def perform(visit: Visit, action: str) -> web.Response:
-    """Start or continue the confirmed change. It leaves out the messages that were sent after the count."""
+    """Start or continue the confirmed change. Messages that were sent after the confirmation page are left alone."""
     progress = Progress(read_number(visit.form, "last_id"), visit.form.get("cursor") or None)
     filters = _filters(visit.form)
     error = await _change(visit, action, filters, progress)
@@ -64,7 +69,11 @@ async def retry_all_now(visit: Visit) -> web.Response:
 
 
 async def _change(visit: Visit, action: str, filters: dict[str, Any], progress: Progress) -> str:
-    """Change messages for a limited time. Return the error of the cluster, if the change can continue after it."""
+    """Retry or delete matching messages for up to `WORK_S`, and add the results to `progress`.
+
+    If the cluster fails and the change can be continued later, return the error's text instead of raising it. Return an
+    empty string after success.
+    """
     try:
         await _run(visit, action, filters, progress, WORK_S)
     except ClusterError as error:
@@ -75,7 +84,7 @@ async def _change(visit: Visit, action: str, filters: dict[str, Any], progress: 
 
 
 def _filters(given: Mapping[str, str]) -> dict[str, Any]:
-    """Return the filters. An empty task or reason selects the messages that have none."""
+    """Pick the filters from a form or a query string. An empty task or reason selects the messages that have none."""
     return {name: given[name] for name in _FILTERS if name in given and (given[name] or name != "state")}
 
 
@@ -104,7 +113,7 @@ async def _render(
     earlier: int = 0,
     error: str = "",
 ) -> web.Response:
-    """Show a count or a result. `earlier` is the number of messages that previous pages have changed."""
+    """Render the confirmation page or the result. `earlier` counts the messages that previous requests have changed."""
     return await visit.render(
         "selection_by_filter.html",
         503 if error else 200,

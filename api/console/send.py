@@ -29,7 +29,8 @@ async def show(visit: Visit) -> web.Response:
     except Problem:
         if visit.refusal is None or "body" not in visit.form:
             raise
-        # The original has left its queue. The edited text can still be sent as a new message.
+        # The message that was being copied has left its queue. Keep the form, so that the user can still send the
+        # edited text as a new message.
         like = ""
         message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}
@@ -84,7 +85,7 @@ async def _original(visit: Visit, queue: str, message_id: str) -> ListedOut:
     if not message_id:
         return ListedOut(body="", attributes={}, message_id=0, state="ready", attempts=0, due=None, timestamp="")
     message = await visit.get(path_of(queue, "messages", message_id), returns=ListedOut)
-    # The copy must not become part of the original's trace.
+    # Drop the trace attributes, so that the copy does not become part of the original message's trace.
     message["attributes"] = {
         name: value for name, value in message["attributes"].items() if name not in TRACE_ATTRIBUTES
     }

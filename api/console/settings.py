@@ -51,7 +51,7 @@ class Difference(NamedTuple):
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show all settings as a form, with the edits of a review that the visitor has returned from."""
+    """Show all settings as a form. If the user has come back from the review page, keep their edits."""
     queue = await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut)
     current = _texts(queue["settings"])
     typed = current if _is_too_large(visit.form) else current | _edited(visit.form)
@@ -105,7 +105,8 @@ async def post(visit: Visit) -> web.Response:
     differences = _differences(queue, fields.join_parts(visit.form))
     new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     loss = ""
-    if do != "save" or "unreviewed" in visit.form:  # An undo that drops messages is reviewed first.
+    # An undo is submitted as `unreviewed`. If it would drop messages, show the review page instead of saving.
+    if do != "save" or "unreviewed" in visit.form:
         loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
     saved = await _save(visit, name, differences, new) if do == "save" and not loss else None
     return await visit.render(

@@ -19,7 +19,11 @@ _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show the sign-in form, or continue if the cookie of a sign-in has arrived."""
+    """Show the sign-in form.
+
+    A successful sign-in redirects here with `check`, to test that the browser returns the cookie. If it does, continue
+    to the requested page.
+    """
     if "check" in visit.request.query:
         if COOKIE in visit.request.cookies:
             return visit.redirect(next_path(visit.request.query.get("to", "")))
@@ -40,7 +44,8 @@ async def render_form(visit: Visit, status: int, why: str, remedy: str = "") -> 
         for name, issuer in request.app[ISSUERS].items()
         if issuer.settings.client_id
     }
-    key_id = visit.form.get("id", "").partition(":")[0]  # a pasted ID:SECRET must not return in the page
+    # If the user has pasted ID:SECRET into the id field, do not echo the secret in the page.
+    key_id = visit.form.get("id", "").partition(":")[0]
     return await visit.render("sign_in.html", status, to=to, why=why, remedy=remedy, issuers=issuers, key_id=key_id)
 
 
@@ -61,7 +66,11 @@ async def post(visit: Visit) -> web.Response:
 
 
 async def sign_out(visit: Visit) -> web.Response:
-    """Delete the session's cookies. A node that does not know its own copy's name deletes every copy."""
+    """Delete the session cookies.
+
+    If this node does not know the name of its cluster's cookie, `own_cookie` returns the common prefix. The cookies of
+    all clusters on this host are then deleted.
+    """
     response = visit.redirect("/console/sign-in")
     own = own_cookie(visit.request)
     for name in (COOKIE, *(each for each in visit.request.cookies if each.startswith(own))):

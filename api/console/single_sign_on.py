@@ -44,7 +44,9 @@ STEP_S = 10 * 60
 PATH_CHARACTERS_MAX = 2000
 """The longest path to return to. Browsers drop a cookie of more than 4,096 bytes."""
 NAME_CLAIMS = ("email", "preferred_username", "oid")
-"""Logged at each sign-in, because `sub` may be opaque. At some issuers, people can choose these values."""
+"""The claims that are logged at each sign-in to identify the person, because `sub` may be an opaque id. They are logged
+as unverified, because some issuers let people choose these values.
+"""
 CLAIMS_SHOWN_MAX = 20
 VALUES_SHOWN_MAX = 50
 _log = structlog.get_logger()
@@ -69,7 +71,7 @@ class _Choice(_Step, frozen=True):
 
 
 class _StaleStepError(IdentityError):
-    """The step belongs to no current sign-in, as when another tab has begun or completed one."""
+    """The request does not belong to the browser's current sign-in. Another tab may have begun or completed one."""
 
 
 _S = TypeVar("_S", bound=_Step)

@@ -16,11 +16,15 @@ from trimaran.api.responses import DryRunOut, TopicOut, VerdictOut
 
 SHOWN_MAX = 100
 READ_ITEMS = 500
-"""The number of topics or subscriptions that a filter reads at a time."""
+"""The number of topics or subscriptions in each API request that a filtered list makes."""
 READS_MAX = 25
-"""The maximum number of such reads for one page. They cover all topics, unless many have large labels."""
+"""The maximum number of API requests for one page of a filtered list. That is enough to scan all topics, unless many of
+them have large labels.
+"""
 SAMPLE_QUERY_MAX = 4000
-"""The longest test message, URL-encoded, that links keep. Servers and proxies refuse much longer URLs."""
+"""The maximum URL-encoded length of a test message that is kept in the page's URL and links. Servers and proxies refuse
+much longer URLs.
+"""
 _SAMPLE_FIELDS = ("routing_key", "attributes", "body", "try")
 _Item = dict[str, Any]
 
@@ -34,14 +38,18 @@ async def show_all(visit: Visit) -> web.Response:
 
 
 async def find_topics(visit: Visit, text: str, after: str, limit: int) -> tuple[list[_Item], str]:
-    """Return the topics whose names contain `text`, and the `after` of the next page or an empty string."""
+    """Return up to `limit` topics whose names contain `text`, and the next page's `after`; empty at the end."""
     return await _find(visit, "/v1/topics", "topic", lambda each: each["topic"], text, after, limit)
 
 
 async def _find(
     visit: Visit, path: str, field: str, text_of: Callable[[_Item], str], text: str, after: str, limit: int
 ) -> tuple[list[_Item], str]:
-    """Return a page of an API list, and the `after` of the next page. A filter reads much, so it spares the leader."""
+    """Return up to `limit` items of the API list at `path` that contain `text`, and the next page's `after`.
+
+    `field` is the member that names an item, and `text_of` returns an item's searchable text. A search may read the
+    whole list, so it reads from this node's own replica and not from the leader.
+    """
     if not text:
         items = (await visit.get(path, returns=dict, limit=limit, after=after))[f"{field}s"]
         return items, items[-1][field] if await visit.next_page(path, items, field) else ""
@@ -64,7 +72,7 @@ def _subscription_text(subscription: _Item) -> str:
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show all subscriptions that match the test message, and one page of those that match the filter."""
+    """Show a topic with one page of its subscriptions. For a test message, also show which subscriptions match it."""
     topic = visit.path_params["topic"]
     params: Mapping[str, str] = visit.form or visit.request.query
     name = params.get("name", "").strip()
@@ -104,7 +112,10 @@ def _fits_url(fields: dict[str, str]) -> bool:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Test a message. A short one moves into the URL, so that the result can be reloaded and shared."""
+    """Test which subscriptions match a message.
+
+    A short message is redirected into the URL, so that the result can be reloaded and shared.
+    """
     if _fits_url(visit.form):
         return visit.redirect(f"{visit.request.rel_url.raw_path}?{urlencode(visit.form)}")
     return await show(visit)

@@ -96,7 +96,9 @@ class Visit:
         self.form: dict[str, str] = {}
         """The submitted form fields."""
         self.refusal: Refusal | None = None
-        """Why a form was refused. `render` then shows the error and the typed values in that form."""
+        """Set while a refused form is shown again. `render` then inserts the error and the typed values into the
+        form.
+        """
         self.is_stale = False
         """Whether some data came from this node's own replica because no leader responded."""
 
@@ -140,7 +142,10 @@ class Visit:
         return await self.read_local(path, returns=returns, **params) if found is None else found
 
     async def next_page(self, path: str, items: Sequence[Mapping[str, Any]], field: str) -> str:
-        """Return the query string of the page after `items`, or "". A short page need not be the last."""
+        """Return the query string for the page after `items`, or an empty string if they are the last.
+
+        This asks the API for one more item, because even a page with fewer items than requested may not be the last.
+        """
         if not items or not (await self.get(path, returns=dict, limit=1, after=items[-1][field]))[f"{field}s"]:
             return ""
         return urlencode({**self.request.rel_url.without_query_params("done").query, "after": items[-1][field]})
@@ -353,10 +358,11 @@ def _unavailable(request: web.Request, error: ClusterError) -> Problem:
 
 
 async def _refuse(page: Page, visit: Visit, problem: Problem) -> web.Response:
-    """Show the refused form again, with its error and its input. Show an error page if there is no such form."""
+    """Show a refused form again, with the error and the typed values. Without such a form, show an error page."""
     request = visit.request
     typed = visit.form
-    if request.method != "POST" and problem.status in (400, 413):  # a filter or a search
+    # The refused form is a filter or a search, so its values are in the query string.
+    if request.method != "POST" and problem.status in (400, 413):
         typed = dict(request.query)
         request = request.clone(rel_url=request.rel_url.with_query(None))
     if typed and not page.is_public:
@@ -380,7 +386,10 @@ def _compile(template: str) -> None:
 
 
 def _read_template(name: str) -> str:
-    """Read a template, and shorten its indentation outside `pre`, which a table would repeat in every row."""
+    """Read a template, and reduce each line's indentation to one space, except inside `pre` elements.
+
+    This makes pages smaller, because a table repeats the indentation in every row.
+    """
     source = (DIRECTORY / name).read_text(encoding="utf-8")
     return re.sub(r"(?ms)(<pre\b.*?</pre>)|^ +", lambda found: found[1] or " ", source)
 

@@ -1,7 +1,8 @@
-"""The processes that consume through this gateway, and their latest leases.
+"""Tracks which client processes consume through this gateway, and which leases they hold.
 
-A stored lease has at most a consumer's name, because only unnamed receives can be pooled and merged. The gateway
-therefore remembers each consumer's latest deliveries. An older lease is identified again when its holder extends it.
+The cluster stores at most a consumer's name with a lease, and not its process. Receives that named their process could
+not be pooled or merged. So the gateway itself remembers the latest deliveries to each consumer. If a lease is too old
+to be among them, its holder becomes known again when it extends the lease.
 """
 
 from __future__ import annotations
@@ -18,23 +19,26 @@ from trimaran.cluster.network.wire import ClientProcess, ConsumersReport, Consum
 from trimaran.storage.operations.settle import Extend
 
 PRESENT_S = 30
-"""A consumer counts as present for this long after the start of a poll, which lasts at most 20 s."""
+"""A consumer is listed for this many seconds after the start of its last poll. A poll lasts at most 20 s."""
 CONSUMERS_MAX = 10_000
-"""The most consumers in a report, and the most without a subscription that are remembered."""
+"""The maximum number of consumers in one report. It also limits the polling consumers that a gateway remembers."""
 DELIVERIES_MAX = 64
 EXTENSIONS_MAX = 20_000
 _PROCESS = re.compile(r"([0-9]{1,10})@([ -~]{1,64})")
 
 
 def process_of(request: web.Request, grant: Grant) -> ClientProcess:
-    """Return the sender of a request. A malformed `Trimaran-Process` is ignored, as by nodes of earlier releases."""
+    """Identify the client process that sent a request, from its address, its key and the header `Trimaran-Process`.
+
+    A malformed header is ignored and not refused, because earlier releases accepted such requests.
+    """
     found = _PROCESS.fullmatch(request.headers.get("Trimaran-Process", ""))
     host, pid = (found[2], int(found[1])) if found else ("", 0)
     return ClientProcess(host, pid, request.remote or "", grant.owner)
 
 
 class Activity:
-    """A consumer's polls, subscriptions and deliveries."""
+    """What one consumer has done recently: its last poll, its number of open subscriptions, and its deliveries."""
 
     __slots__ = ("deliveries", "polled_s", "subscriptions")
 
@@ -42,11 +46,13 @@ class Activity:
         self.polled_s = 0.0
         self.subscriptions = 0
         self.deliveries = deque[tuple[int, Sequence[int], int, int]](maxlen=DELIVERIES_MAX)
-        """Lease tokens. If a pool has divided a lease: also its ids, and the start and size of this consumer's part."""
+        """The latest deliveries, each as (lease token, ids, start, size). If a pool divided the lease among several
+        consumers, this one got `ids[start : start + size]`. If `ids` is empty, it got all of the lease's messages.
+        """
 
 
 class Consumers(dict[LiveConsumer, Activity]):
-    """The consumers of one gateway. A lookup adds a missing one."""
+    """The activity of each consumer of one gateway. Looking up an unknown consumer adds it, as in a `defaultdict`."""
 
     def __init__(self) -> None:
         self._prune_at = CONSUMERS_MAX
@@ -61,12 +67,12 @@ class Consumers(dict[LiveConsumer, Activity]):
         return self.setdefault(consumer, Activity())
 
     def note_extension(self, extend: Extend, process: ClientProcess) -> None:
-        """Record the process that extends leases."""
+        """Record `process` as the holder of the leases that it extends."""
         for claim in extend.claims:
             self._extended.extend(((claim.token, claim.message_id + at), process) for at in range(claim.count))
 
     def report(self, request: ConsumersRequest) -> ConsumersReport:
-        """Return the present consumers of the requested queues, and the known holders of the requested leases."""
+        """Return the active consumers of the requested queues, and the holder of each requested lease, if known."""
         leases = request.leases
         holders = {lease: process for lease, process in self._extended if lease[1] in leases.get(lease[0], ())}
         present = []

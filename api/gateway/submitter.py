@@ -69,7 +69,7 @@ class Submitter:
     def __init__(
         self, app: web.Application, grant: Grant, errors: AccessErrors, process: ClientProcess | None = None
     ) -> None:
-        """`process` is recorded as the holder of the leases that this submitter receives or extends."""
+        """If `process` is given, it is recorded as the holder of the leases that this submitter receives or extends."""
         self._process = process
         if process is not None:
             self._consumers = app[CONSUMERS]
@@ -130,7 +130,8 @@ class Submitter:
         """Authorize and submit an operation. Raises the errors of `authorize`, and `Problem` if memory is short.
 
         as_error: converts a refusal to the exception that is raised. Without it, a refusal is returned.
-        audited: the request whose audit record depends on the operation's effect.
+
+        audited: the HTTP request, if its audit record should show whether the operation changed anything.
         """
         assert not block or operation.traits.message_count, "an operation with a block needs the trait message_count"
         if type(operation) in DECLARATIONS and (need := self._grant.missing(operation)) is not None:
@@ -151,7 +152,10 @@ class Submitter:
         as_error: Callable[[Refused], Exception] | None,
         audited: web.Request,
     ) -> Reply[Any]:
-        """Raise a refusal only after `track`, for which an exception means an unknown outcome."""
+        """Like `_execute`, but also note the operation's effect in the request's audit record.
+
+        A refusal is raised only after `track` has returned, because `track` treats an exception as an unknown outcome.
+        """
         reply = await track(audited, operation, partial(self._execute, reservation, operation, block, key, None))
         if isinstance(reply.outcome, Refused) and as_error is not None:
             raise as_error(reply.outcome)
@@ -165,7 +169,10 @@ class Submitter:
         as_error: Callable[[Refused], Exception] | None,
         audited: web.Request | None,
     ) -> Reply[Any]:
-        """Answer a command for which the key lacks a right, if it asks for no change (`api.access.declarations`)."""
+        """Handle a command for which the key lacks the right `missing` (see `api.access.declarations`).
+
+        If the command would change nothing, return the outcome that it would have. Otherwise raise the access error.
+        """
         declaration = DECLARATIONS[type(put)]
         outcome = None
         sees_queue = not isinstance(put, PutSubscription) or self._grant.may(Right.LOOK, put.queue)

@@ -1,7 +1,8 @@
-"""Groups live consumers by worker, for the console and the command.
+"""Groups live consumers into workers, for the console and for `trimaran consumers live`.
 
-A worker's consumers are linked in two ways. One process may use a name for each queue, as Celery does. Several
-processes of one host may share a name, as a task worker's supervisor does with each of its children.
+Two consumers belong to the same worker if they share a process or a name. One process may use a different name for each
+queue, as Celery does. Several processes on one host may share a name, as a task worker's supervisor does with each of
+its children.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ class Worker:
         self.queues = sorted({each["queue"] for each in consumers})
         held = [(each["queue"], message) for each in consumers for message in each["messages"]]
         self.held: list[tuple[str, HeldMessageOut]] = sorted(held, key=lambda each: each[1]["since"])
-        """The queue and the message of each lease, oldest first."""
+        """The worker's leased messages, each with the name of its queue, oldest lease first."""
 
 
 def group_by_worker(consumers: Sequence[LiveConsumerOut]) -> list[Worker]:
-    """Return the workers, in the order of their first consumers."""
+    """Group consumers into workers. The workers keep the order in which their first consumers are listed."""
     parents: dict[Hashable, Hashable] = {}  # a union-find forest of names and processes
 
     def root(link: Hashable) -> Hashable:
@@ -48,7 +49,10 @@ def group_by_worker(consumers: Sequence[LiveConsumerOut]) -> list[Worker]:
 
 
 def _links(consumer: LiveConsumerOut) -> list[Hashable]:
-    """Return the name and the process of a consumer. An empty name links only consumers of unknown processes."""
+    """Return the keys that link a consumer to others of its worker: its name and its process, where known.
+
+    Unnamed consumers are linked by their empty name only if their process is unknown too.
+    """
     origin = consumer["host"], consumer["address"], consumer["key"]
     links: list[Hashable] = []
     if consumer["consumer"] or not consumer["host"]:

@@ -17,15 +17,19 @@ from trimaran.api.hot_path.shortcut import Layout, Shortcut
 
 KnownHead = tuple[Shortcut, list[str], int]
 SHORTCUTS_MAX = 4096
-"""Most shortcuts in the cache. Each takes 3 to 12 KiB, plus its `sigv4.Verifier` if it is signed."""
+"""The maximum number of cached routes. Each takes 3 to 12 KiB, plus a `sigv4.Verifier` if its requests are signed."""
 LAYOUT_LINES_MAX = 24
-"""Longer heads get no layout, because each line adds 200 bytes to it, and 0.1 ms to its compilation."""
+"""The maximum number of lines in a head for which a `Layout` is compiled. Each line adds 200 bytes to the layout's
+regular expression, and 0.1 ms to its compilation.
+"""
 HEAD_BYTES_MAX = 4096
 FIXED_HEADERS = (
     "Accept|Authorization|Connection|Content-Type|Host|Origin|Proxy-Connection|Sec-Fetch-Site|User-Agent|"
     "Trimaran-Process|X-Amz-Target|X-Amz-User-Agent|X-Forwarded-Host|X-Forwarded-Proto"
 )
-"""The headers whose values belong to the shape. A shortcut must read any other value that matters from each request."""
+"""The headers whose values are part of the header template. If the value of any other header affects a request, the
+cached route must read that value from each request.
+"""
 _BEFORE_SIGNATURE = r"[Aa]uthorization: AWS4-[ -~]*, ?Signature=(?=[0-9a-f]{64}\r)"
 """Only the digits of a signature vary. A parameter after them would change the claim."""
 _VALUE = r"([!-~][ -~]*+)(?<! )"
@@ -41,13 +45,16 @@ class Shortcuts:
         self._known: OrderedDict[tuple[str, ...], Shortcut] = OrderedDict()
 
     def find(self, remote: str, data: bytes, layout: Layout | None) -> KnownHead | None:
-        """Return the shortcut, the varying values and the length of the head, if `data` begins with a known one."""
+        """Look up the request head at the start of `data`. Return None if its header template is not cached.
+
+        `layout` is that of the connection's previous request, and is tried first.
+        """
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         found = layout and layout(data[:end].decode("latin-1"))
         shape, values = _separate(remote, list(found.groups())) if found else _split(remote, data[:end])
         if (shortcut := self._known.get(shape)) is None:
             return self.find(remote, data, None) if found else None
-        # Unsigned heads are short, or repeat exactly.
+        # Only signed heads get a layout. Unsigned ones are short or repeat exactly, so `_split` is fast enough.
         if shortcut.is_signed and shortcut.layout is None and data.count(b"\n", 0, end) <= LAYOUT_LINES_MAX:
             shortcut.layout = _layout_of(shape)
         return shortcut, values, end
@@ -75,9 +82,12 @@ def _separate(remote: str, parts: list[str]) -> tuple[tuple[str, ...], list[str]
 
 
 def _layout_of(shape: tuple[str, ...]) -> Layout:
-    """Return a faster equivalent of `_VARYING` for the heads that have their varying values on the same lines.
+    """Compile a regular expression that splits the heads of one header template faster than `_VARYING` does.
 
-    A connection tries the layout of its previous request. A wrong layout is harmless, because it yields no known shape.
+    It relies on the varying values being on the same lines as in `template`.
+
+    A connection tries the layout of its previous request, which may not fit. That is harmless: the result is then no
+    cached template, and `RouteCache.find` splits the head again with `_VARYING`.
     """
     first, *others = ["(" + r"\r".join([r"[^\r]*+"] * (fixed.count("\r") + 1)) + ")" for fixed in shape[::2]]
     lines = [r"([^\r]*=)([0-9a-f]{64})" if prefix[-1] == "=" else f"([^ ]*+ ){_VALUE}" for prefix in shape[1:-1:2]]

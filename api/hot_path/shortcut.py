@@ -22,11 +22,11 @@ from trimaran.api.http.memory_budget import Reservation
 Headers = CIMultiDict[str]
 Content = bytes | ChunkedJson
 Layout = Callable[[str], re.Match[str] | None]
-"""Splits a head into its fixed text and its varying values. See `api.hot_path.shapes`."""
+"""A function that splits a request head into its fixed text and its varying values. See `api.hot_path.route_cache`."""
 
 
 class Shortcut(ABC):
-    """Serves the requests of one shape."""
+    """Serves the requests that have one header template."""
 
     status = 200
     route: str
@@ -66,14 +66,18 @@ class Shortcut(ABC):
         return self.client.shard_0.access_index() == self.grant.access_index and not self.grant.has_expired()
 
     def is_authentic(self, values: list[str], body: bytes) -> bool:
-        """Whether a request with these varying values has a valid signature, or needs none."""
+        """Whether the request with these varying header values and this body is correctly signed, or needs no
+        signature.
+        """
         try:
             return self._verifier is None or self._verifier.accepts(values, body, datetime.now(UTC))
         except sigv4.SignatureError:
             return False
 
     def headers(self, values: list[str]) -> Headers:
-        """Return the headers of a request with these varying values."""
+        """Return a request's headers: the template's fixed ones and, if `reads_headers` is set, the varying
+        `values`.
+        """
         if not self.reads_headers:
             return self._fixed
         headers = self._fixed.copy()
@@ -81,7 +85,7 @@ class Shortcut(ABC):
         return headers
 
     def part(self, values: list[str], body: bytes) -> Part | None:
-        """Return a request's part of a batch. It runs alone after None or any exception."""
+        """Return the request's part of a batch. If this returns None or raises, the request runs alone."""
         return None
 
     def content(self, part: Any, result: Any) -> Content:

@@ -22,7 +22,7 @@ _BATCHED = ("SendMessage", "DeleteMessage")
 _WITH_BATCH_ACTION = (*_BATCHED, "ChangeMessageVisibility")
 _ACTIONS = ("ReceiveMessage", *_WITH_BATCH_ACTION, *(f"{action}Batch" for action in _WITH_BATCH_ACTION))
 TARGETS = frozenset(f"AmazonSQS.{action}" for action in _ACTIONS)
-"""The values of `X-Amz-Target` that have shortcuts."""
+"""The values of `X-Amz-Target` whose requests can take the hot path."""
 
 
 class SqsShortcut(Shortcut):
@@ -51,7 +51,7 @@ class SqsShortcut(Shortcut):
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = SQS_JSON.read(self._action, body)
-        # A receive uses its invocation only to repeat an attempt.
+        # A receive needs the SDK's invocation id only if it has a `ReceiveRequestAttemptId`, so skip reading it.
         is_plain_receive = type(params) is shapes.ReceiveMessage and params.receive_request_attempt_id is None
         invocation = Invocation() if is_plain_receive else endpoint.read_invocation(self.headers(values), body)
         call = self._new_call(reservation, invocation)

@@ -41,7 +41,7 @@ together.
 CLOSE_DELAY_S = 1.0
 """How long a client has to read the error response before its connection is dropped."""
 LATE_S = 1.0
-"""A timer that runs this much too late indicates a pause."""
+"""If the idle timer fires this many seconds late, the gateway assumes that its own process was paused."""
 UPLOAD_POLL_S = 0.05
 """Interval at which a shutdown checks whether a request has arrived completely."""
 LARGE_READ_BYTES = 32 * 1024
@@ -86,7 +86,9 @@ class Connection(RequestHandler):
         self._head_timeout_s = server.settings.header_timeout_ms / 1000
         self._write_timeout_s = server.settings.body_timeout_ms / 1000
         self._successor: asyncio.Protocol | None = None
-        """The protocol that gets all events after an upgrade, or if the connection is beyond a limit."""
+        """The protocol that handles this connection in place of aiohttp: after a protocol upgrade, or if the connection
+        is refused because it exceeds a limit.
+        """
         self._head_timer: Deadline | None = None
         self._write_timer: Deadline | None = None
 
@@ -111,7 +113,7 @@ class Connection(RequestHandler):
         self._head_timer = Deadline(self._head_timeout_s, self.force_close)
 
     def data_received(self, data: bytes) -> None:
-        """Pass data to the parser, or to the successor if there is one."""
+        """Pass data to the HTTP parser, or to `_successor` if that protocol has taken over the connection."""
         if not data:  # aiohttp passes empty data to resume parsing
             super().data_received(data)
             return
@@ -147,7 +149,11 @@ class Connection(RequestHandler):
             self._head_timer = None
 
     def _process_keepalive(self) -> None:
-        """If the idle timeout has passed during a pause of the gateway, first read the request that may be waiting."""
+        """Handle aiohttp's idle timer, which closes an idle connection.
+
+        If the timer is late because the gateway was paused, a request may be waiting unread in the socket. The
+        connection then stays open for another `LATE_S`.
+        """
         if (now_s := self._loop.time()) > self._next_keepalive_close_time + LATE_S:
             self._next_keepalive_close_time = now_s + LATE_S
         super()._process_keepalive()
@@ -176,7 +182,11 @@ class Connection(RequestHandler):
         return self._owes_response() and not self._body.is_eof()
 
     async def shutdown(self, timeout: float | None = None) -> None:
-        """Let the current request arrive and finish, and close. All stages of a shutdown share one `timeout`."""
+        """Wait until the current request has arrived and has been answered, and then close the connection.
+
+        The time counts from the start of the gateway's shutdown, so waiting for the request and waiting for its
+        response share one `timeout`.
+        """
         until_s = self._server.drain.begun_s + LINGER_S + (timeout or 0)
         while not self._force_close and self._is_request_arriving():
             if time.monotonic() >= until_s:

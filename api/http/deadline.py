@@ -1,7 +1,8 @@
-"""Deadlines for clients that a pause of the gateway cannot use up.
+"""Timeouts for slow clients that do not expire merely because the gateway itself was paused.
 
-After a pause, such as a live migration, the event loop runs its overdue timers before it reads what has arrived. A
-plain timer would then close the connections of clients that were on time.
+A gateway can be paused, for example by the live migration of its virtual machine. Afterwards, the event loop runs its
+overdue timers before it reads the data that has arrived. A plain timer would then close the connections of clients that
+were on time.
 """
 
 from __future__ import annotations
@@ -11,11 +12,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 LAST_PART = 0.1
-"""The part of a deadline's time that begins only when the gateway has seen the rest pass."""
+"""The fraction of a timeout that runs on a second timer, which starts only when the first timer has fired."""
 
 
 class Deadline:
-    """Calls `expire` after `timeout_s`. If the gateway was paused at that time, the client gets a last part of it."""
+    """Calls `expire` after `timeout_s`, unless it is cancelled.
+
+    The time runs on two consecutive timers. If a pause of the gateway outlasts the first, the second still leaves
+    `LAST_PART` of the timeout to read the client's data.
+    """
 
     __slots__ = ("_expire", "_timeout_s", "_timer")
 
@@ -31,12 +36,12 @@ class Deadline:
         self._timer = asyncio.get_running_loop().call_later(LAST_PART * self._timeout_s, self._expire)
 
     def restart(self) -> None:
-        """Give the client the whole time again."""
+        """Start the timeout again from the beginning."""
         self._timer.cancel()
         self._start()
 
     def cancel(self) -> None:
-        """Do not expire. Also drop `expire`, whose owner would otherwise form a reference cycle with this object."""
+        """Stop the timer. Also drop the callback, which would form a reference cycle with this object's owner."""
         self._timer.cancel()
         self._expire = _do_nothing
 

@@ -1,8 +1,8 @@
 """Graceful shutdown: what a gateway does between SIGTERM and its exit.
 
 New connections are refused, long polls return immediately, and every response has `Connection: close`. An idle
-keep-alive connection stays open briefly, so that a request already on its way gets such a response. After that,
-in-flight requests, including those that are still arriving, have until the request timeout to finish.
+keep-alive connection stays open briefly, so that a request that the client has just sent is still answered. Requests
+that are running or still arriving then have until the request timeout to finish.
 """
 
 from __future__ import annotations

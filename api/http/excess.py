@@ -1,4 +1,8 @@
-"""Connections beyond a limit. They get a refusal, except for a liveness probe: a restart does not help a full node."""
+"""Handles the connections that exceed a connection limit.
+
+Each gets one error response, and is closed. A liveness probe gets a success instead, because a failed probe would
+restart the node, which does not help a node that is merely full.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from trimaran.api.http.public_url import PublicUrl
 WAIT_S = 1.0
 """How long a client has to send its request head, and then to read the response."""
 HEAD_BYTES_MAX = 8 * 1024
-"""The response does not wait for more of a head than this."""
+"""If this many bytes arrive without the end of the request head, the response is sent anyway."""
 _ALIVE_BODY = b'{"status":"alive"}'
 _ALIVE_HEAD = (
     b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n"
@@ -22,7 +26,10 @@ _ALIVE_HEAD = (
 
 
 class ExcessConnections:
-    """The connections beyond a limit that are still open. A new one evicts the oldest, so idle ones block no probe."""
+    """The open connections that exceed a connection limit. At most `limit()` of them stay open.
+
+    A new connection evicts the oldest, so idle connections cannot lock out a liveness probe.
+    """
 
     def __init__(self, public_url: str, limit: Callable[[], int]) -> None:
         paths = "|".join(map(re.escape, PublicUrl(public_url).client_paths("/healthz")))
@@ -32,12 +39,12 @@ class ExcessConnections:
         self._open: dict[ExcessConnection, None] = {}
 
     def add(self, connection: ExcessConnection) -> None:
-        """Count a new connection."""
+        """Register a new connection, and evict the oldest if there would be too many."""
         self.evict(keep=self._limit() - 1)
         self._open[connection] = None
 
     def discard(self, connection: ExcessConnection) -> None:
-        """Stop counting a connection."""
+        """Forget a connection that has closed."""
         self._open.pop(connection, None)
 
     def evict(self, keep: int) -> None:
@@ -48,10 +55,10 @@ class ExcessConnections:
 
 
 class ExcessConnection(asyncio.Protocol):
-    """Responds to one request without the HTTP parser, and closes."""
+    """A connection that exceeds a limit. It answers one request without using the HTTP parser, and then closes."""
 
     def __init__(self, connections: ExcessConnections, refuse: Callable[[], bytes]) -> None:
-        """`refuse` counts the refusal, and returns its response."""
+        """`refuse` is called unless the request is a liveness probe. It returns the bytes of the error response."""
         self._connections = connections
         self._refuse = refuse
         self._head = b""
@@ -86,7 +93,8 @@ class ExcessConnection(asyncio.Protocol):
             self._transport.write(_ALIVE_HEAD + _ALIVE_BODY if probe[1] == b"GET" else _ALIVE_HEAD)
         self._transport.close()
         self._deadline.cancel()
-        self._deadline = Deadline(WAIT_S, self._transport.abort)  # TLS stays open until the client closes too
+        # Abort the connection later, because closing a TLS connection waits for the client to close its side.
+        self._deadline = Deadline(WAIT_S, self._transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Free the connection's slot."""

@@ -24,14 +24,23 @@ if TYPE_CHECKING:
     from trimaran.api.http.server import GuardedServer
 
 HANDSHAKES_MAX = 5000
-"""Most concurrent TLS handshakes. Each costs about as much memory as a connection, and uses a free one's descriptor."""
+"""The maximum number of concurrent TLS handshakes.
+
+A handshake takes about as much memory as an open connection. It also needs a file descriptor, so `HttpsPort._limit`
+allows fewer handshakes when the gateway is close to its limit of connections.
+"""
 STALL_S = 3.0
-"""How long a client may take for one step of its handshake while other connections wait. Idle connections delay a
-liveness probe by this much, and the Helm chart's probe waits 5 s.
+"""How long a client may stall in one step of its TLS handshake while other connections wait for a free slot.
+
+Stalled clients can delay a liveness probe by this time, so it must stay below the 5 s that the Helm chart's probe
+waits.
 """
 SKIPPED_MAX = 4
-"""Most abandoned connections that are closed in one event-loop iteration. In an overload, closing them all would take a
-third of the gateway's CPU time. The accept queue fills up instead, and the kernel ignores further attempts.
+"""The maximum number of abandoned connections that are closed in one event-loop iteration.
+
+A connection is abandoned if its client left while it waited in the kernel's accept queue. In an overload, closing all
+of them would take a third of the gateway's CPU time. With this limit, the accept queue fills up instead, and the kernel
+ignores further connection attempts.
 """
 LOST_HOSTS_S = 3600.0
 """How long to warn that a new certificate lacks host names of its predecessor. The change may be intended."""
@@ -124,12 +133,12 @@ class HttpsPort(Listener):
         self._server = server
         self._certificate = certificate
         self._options = {
-            "ssl_handshake_timeout": math.inf,  # `_identify` has a deadline that allows for pauses
-            "ssl_shutdown_timeout": server.settings.body_timeout_ms / 1000,  # for the client to read the rest
+            "ssl_handshake_timeout": math.inf,  # `_identify` uses its own `client_timeout` instead
+            "ssl_shutdown_timeout": server.settings.body_timeout_ms / 1000,  # time to read the last response
         }
 
     async def _accept(self, listening: socket.socket) -> tuple[socket.socket, Any]:
-        """Return the next connection whose client has not left."""
+        """Accept the next connection, and close those whose clients left while they waited in the accept queue."""
         while True:
             accepted, address = await super()._accept(listening)
             with suppress(BlockingIOError):
@@ -141,7 +150,10 @@ class HttpsPort(Listener):
                         accepted, address = listening.accept()
 
     def _limit(self) -> int:
-        """A full gateway still has handshakes, for refusals and liveness probes."""
+        """Return how many TLS handshakes may run at once: one for each connection that the gateway can still accept.
+
+        A full gateway still allows a few, so that it can send error responses and answer liveness probes.
+        """
         free = self._server.clients_max() - len(self._server.clients)
         return min(HANDSHAKES_MAX, max(self._server.spare(), free))
 

@@ -1,7 +1,8 @@
-"""A port for liveness probes alone.
+"""A separate port that serves only liveness probes.
 
 In an overload, a probe on the clients' port waits in the kernel's accept queue behind thousands of clients. This port
-has its own queue, and needs no TLS handshake. The gateway's event loop still responds, so a frozen process fails.
+has its own queue, and needs no TLS handshake. The response still comes from the gateway's event loop, so the probe
+fails if the process is frozen.
 """
 
 from __future__ import annotations
@@ -16,11 +17,16 @@ from trimaran.api.http.protocol_errors import raw_error
 from trimaran.cluster.network.sockets import listening_hosts
 
 CONNECTIONS_MAX = 8
-"""A further connection evicts the oldest one, so this port cannot use up the gateway's file descriptors."""
+"""The maximum number of open connections on this port; a new one evicts the oldest. The limit keeps the port from using
+up the gateway's file descriptors.
+"""
 
 
 async def listen_for_probes(host: str, port: int) -> asyncio.Server:
-    """Answer `/healthz` over plain HTTP, and refuse all else. Gateways may share the address. Raises `OSError`."""
+    """Listen for `/healthz` over plain HTTP, and answer all other requests with 404. Raises `OSError`.
+
+    All gateways of a node may listen on the same address.
+    """
     connections = ExcessConnections("", lambda: CONNECTIONS_MAX)
     detail = "This is the node's liveness port, which answers only GET /healthz."
     problem = Problem(404, "http", "Not Found", detail, remedy="Send other requests to the port of --http.")

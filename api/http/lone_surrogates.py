@@ -24,10 +24,12 @@ _T = TypeVar("_T")
 def decode_repaired(
     data: bytes, decode: Callable[[bytes], _T], exact_parts: Callable[[_T], object], *, in_json: bool
 ) -> _T | None:
-    """Decode `data` with U+FFFD for each lone surrogate. Return None if that fails, or affects the `exact_parts`.
+    """Decode `data` after replacing each lone surrogate with U+FFFD.
 
-    `exact_parts` selects the parts that must not change. They are unaffected if another replacement leaves them
-    equal.
+    Return None if decoding still fails, or if a surrogate was in a part that must not change.
+
+    `exact_parts` picks those parts from the decoded value. To find out whether they had a surrogate, `data` is decoded
+    again with another replacement character, and the parts of both results are compared.
     """
     if len(data) > REPAIR_BYTES_MAX or (repaired := _replaced(data, "\ufffd", in_json)) == data:
         return None

@@ -86,7 +86,7 @@ class Problem(Exception):
         return cls(status, slug, members.pop("title"), members.pop("detail"), **members)
 
     def as_warning(self) -> str:
-        """Return its detail and its remedy, for a request that succeeds despite it."""
+        """Return the problem's detail and remedy as one text, for the `warnings` of a request that succeeds anyway."""
         return f"{str(self).removeprefix('$.').rstrip('.')}. {self.document['remedy']}"
 
     def response(self) -> web.Response:

@@ -153,7 +153,10 @@ async def read_bytes(request: web.Request, bytes_max: int = OPERATION_BYTES_MAX)
 
 
 async def _read_within(request: web.Request, limit: int, deadline: Deadline) -> bytes:
-    """Read a body that is still arriving, and reserve memory for it. Every `PROGRESS_BYTES` restart `deadline`."""
+    """Read a body that is still arriving, and reserve memory for it. Raises `Problem` beyond `limit` bytes.
+
+    `deadline` restarts whenever another `PROGRESS_BYTES` have arrived.
+    """
     reservation = reservation_of(request)
     length = request.content_length
     if length is not None:

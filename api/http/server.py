@@ -29,7 +29,9 @@ READ_BUFFER_BYTES = 64 * 1024
 """aiohttp's read buffer size. It buffers twice this much of a body that no handler reads yet, plus one more read."""
 SPARE_MIN = 4
 SPARE_MAX = 256
-"""Bounds of `GuardedServer.spare`, which depends on the limit of open files."""
+"""The lower and upper bound of `GuardedServer.spare`: the connections that a full gateway still accepts to refuse
+them.
+"""
 Connect = Callable[..., RequestHandler]
 """Creates an `api.http.connection.Connection`, given the server and aiohttp's options."""
 
@@ -50,7 +52,7 @@ class GuardedServer(web.Server):
         sockets_max: Callable[[], int],
         **options: Any,
     ) -> None:
-        """`sockets_max` returns the number of descriptors that clients may use, including those that are refused."""
+        """`sockets_max` returns how many file descriptors client connections may use, including refused ones."""
         # With `handler_cancellation`, a disconnect cancels the client's long poll.
         super().__init__(plain.request_handler, request_factory=plain.request_factory, handler_cancellation=True)
         self._connect = connect
@@ -68,15 +70,21 @@ class GuardedServer(web.Server):
         self._refusals = RateLimitedWarning("client connections refused")
 
     def clients_max(self) -> int:
-        """Return the limit of connections. It is below the setting if the links to replicas need the descriptors."""
+        """Return how many clients may be connected: the setting, or fewer if too few file descriptors are left."""
         return max(1, min(self.settings.connections_max, self._sockets_max() - 2 * SPARE_MIN))
 
     def spare(self) -> int:
-        """Return how many excess connections may be open in a full gateway, and also how many TLS handshakes."""
+        """Return how many connections a full gateway may keep open just to refuse them.
+
+        It may run the same number of TLS handshakes in addition.
+        """
         return max(SPARE_MIN, min(SPARE_MAX, (self._sockets_max() - self.settings.connections_max) // 2))
 
     def admit(self, address: str) -> ExcessConnection | None:
-        """Count a new connection from `address`. If it would exceed a limit, return the protocol that refuses it."""
+        """Admit a new connection from `address`, and return None.
+
+        If the connection would exceed a limit, return instead the protocol that answers it with an error.
+        """
         limit = self.clients_max()
         address_limit = self.settings.connections_per_address_max
         if len(self.clients) >= limit:
@@ -103,7 +111,11 @@ class GuardedServer(web.Server):
             del self._addresses[address]
 
     def pre_shutdown(self) -> None:
-        """End only excess connections. aiohttp would discard all further input, including the rest of a request."""
+        """Close only the excess connections.
+
+        aiohttp's version makes every connection discard further input, which would cut off requests that are still
+        arriving.
+        """
         self._excess.evict(keep=0)
 
     def __call__(self) -> RequestHandler:

@@ -78,7 +78,7 @@ class Identity(NamedTuple):
         return next(_values_at(self.claims, name), None)
 
     def matches(self, trust: Trust) -> bool:
-        """Whether each of the trust's claims has exactly its value, or is a list that contains it."""
+        """Whether the token meets all conditions of a trust. A claim that is a list must contain the trusted value."""
         return trust.issuer == self.issuer.name and all(self._has(*each) for each in trust.conditions)
 
     def _has(self, claim: str, wanted: str) -> bool:
@@ -102,7 +102,7 @@ def _as_text(value: Any) -> str | None:
 
 
 class Issuer:
-    """One issuer. `error` is the cause if the last fetch of its signing keys has failed, or found none."""
+    """An OIDC issuer, and its cached signing keys. `error` says why the last fetch of keys failed or found none."""
 
     def __init__(self, name: str, settings: IssuerSettings) -> None:
         self.name = name
@@ -221,7 +221,11 @@ class Issuer:
 
 
 def _read_key_set(content: bytes) -> tuple[list[Key], str | None]:
-    """Return the keys, and a cause if there are none. An issuer can withdraw all its keys. Raises `FetchError`."""
+    """Parse an issuer's JWK set. Return its usable keys, and an error text if there are none.
+
+    A set without keys is not raised as an error: the issuer may have withdrawn all its keys, and the cached ones must
+    then be dropped. Raises `FetchError` if the content is not a JWK set.
+    """
     from trimaran.api.identity.tokens import RSA_BITS_MIN, read_key_set
 
     try:
@@ -268,7 +272,8 @@ class Issuers(dict[str, Issuer]):
             with suppress(InvalidClaimError):
                 if claims := token.verify(issuer.keys, issuer.settings.issuer, issuer.settings.audience):
                     return Identity(issuer, claims)
-        # The issuers may fetch their keys now. One that hangs must not delay the others.
+        # No cached key has verified the token, so the issuers may refetch their keys. Try them concurrently, so that an
+        # issuer that hangs does not delay the others.
         attempts = [asyncio.create_task(each.verify_parsed(token, each.settings.audience)) for each in matching]
         try:
             for attempt in asyncio.as_completed(attempts):

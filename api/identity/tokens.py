@@ -94,7 +94,8 @@ class Token:
             return None
         kind = str(self._signed.headers().get("typ")).lower().removeprefix("application/")
         events = self._claims.get("events")
-        if kind in _EVENT_TYPES or (isinstance(events, dict) and _LOGOUT_EVENT in events):  # RFC 8725, section 3.12
+        # A token that reports an event does not authenticate its subject (RFC 8725, section 3.12).
+        if kind in _EVENT_TYPES or (isinstance(events, dict) and _LOGOUT_EVENT in events):
             raise InvalidClaimError("The token reports an event, such as a logout.", "Send an ID or access token.")
         required = jwt.JWTClaimsRegistry(
             int(time.time()),

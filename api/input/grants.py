@@ -1,4 +1,4 @@
-"""The grants and trusts of an access key as text, in the command, the console and the audit log."""
+"""Parses and formats the grants and trusts of an access key, for the command line, the console and the audit log."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def read_grant(text: str) -> GrantOut:
 
 
 def split_grants(grants: Iterable[GrantOut]) -> list[tuple[str, str]]:
-    """Return every pair of a role and a pattern."""
+    """Flatten grants into one (role, pattern) pair for each role and each pattern."""
     return [(role, pattern) for grant in grants for role in grant["roles"] for pattern in grant["queues"]]
 
 
 def join_grants(pairs: list[tuple[str, str]]) -> list[GrantOut]:
-    """Undo `split_grants`. The result names each pattern once, because their number is limited."""
+    """Combine (role, pattern) pairs into grants. Each pattern occurs once, because a key's patterns are limited."""
     grants: list[GrantOut] = []
     given = set(pairs)
     for pattern in dict.fromkeys(pattern for _, pattern in pairs):
@@ -40,7 +40,7 @@ def join_grants(pairs: list[tuple[str, str]]) -> list[GrantOut]:
 def read_trust(text: str) -> TrustOut:
     """Read ISSUER:CLAIM=VALUE or ISSUER[CLAIM=VALUE][CLAIM=VALUE]. Raises `ValueError`.
 
-    A claim may contain colons, and a value also equals signs.
+    A claim may contain colons. A value may contain both colons and equals signs.
     """
     issuer, _, rest = text.partition(":")
     parts = [rest]
@@ -61,16 +61,16 @@ def read_trust(text: str) -> TrustOut:
 
 
 def conditions_of(trust: TrustOut) -> list[tuple[str, str]]:
-    """Return the claims and values that must all match."""
+    """Return a trust's conditions as (claim, value) pairs. A token must match all of them."""
     return [(each["claim"], each["value"]) for each in trust.get("conditions") or [trust]]
 
 
 def write_trust(issuer: str, conditions: list[tuple[str, str]]) -> str:
-    """Return the text that `read_trust` reads."""
+    """Format a trust in the syntax that `read_trust` parses."""
     parts = [f"{claim}={value}" for claim, value in conditions]
     return f"{issuer}:{parts[0]}" if len(parts) == 1 else f"{issuer}[{']['.join(parts)}]"
 
 
 def trust_text(trust: TrustOut) -> str:
-    """Like `write_trust`, for a trust in a response."""
+    """Format a trust from an API response in the syntax that `read_trust` parses."""
     return write_trust(trust["issuer"], conditions_of(trust))

@@ -1,4 +1,4 @@
-"""Says in words who can use an access key and what it allows, and warns of trusts that are probably mistakes."""
+"""Describes in words who can use an access key and what it allows. Also warns of trusts that look like mistakes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ROLES = {
     "admin": "has full access; manages keys, quotas and nodes",
 }
 _KINDS_OF = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
-"""The other roles act on every kind."""
+"""The kinds of resource on which each of these roles has rights. Roles that are not listed have rights on all kinds."""
 REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."
 WITHOUT_KEYS = (
     "programs on a node's own machine have full access, as do all others with --insecure-listen. If a node has a "
@@ -29,7 +29,7 @@ WITHOUT_KEYS = (
 
 
 def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iterator[str]:
-    """Return a sentence for each trust and for each role."""
+    """Yield sentences that describe an access key: one for each of its trusts, and one for each role of each grant."""
     if not trusts:
         yield "Anyone who has its secret can use this key."
     for at, trust in enumerate(trusts):
@@ -53,13 +53,17 @@ def _named(kinds: str, pattern: str) -> str:
 
 
 def mixed_issuers(trusts: Iterable[tuple[str, list[tuple[str, str]]]]) -> list[str]:
-    """Return the issuers whose trusts test different claims, given each trust's issuer and conditions."""
+    """Return the issuers for which a key has several trusts that test different claims.
+
+    This is often a mistake: the author meant to require all the claims, but any one trust is enough. `trusts` has the
+    issuer and the conditions of each trust.
+    """
     tested = {(issuer, frozenset(dict(conditions))) for issuer, conditions in trusts}
     return sorted(issuer for issuer, count in Counter(issuer for issuer, _ in tested).items() if count > 1)
 
 
 def trust_warnings(trusts: Sequence[TrustOut]) -> Iterator[str]:
-    """Return a warning for each way in which the trusts may admit other holders than intended."""
+    """Yield a warning for each likely mistake in a key's trusts that would admit the wrong holders."""
     for issuer in mixed_issuers((trust["issuer"], conditions_of(trust)) for trust in trusts):
         yield f"the trusts of {issuer} test different claims, and any one trust is enough. {REQUIRE_ALL}"
     for trust in trusts:

@@ -1,6 +1,7 @@
 """Counts the messages that new queue settings would drop. `docs/use/message-lifetime.md` has the rules.
 
-A node does this for every front end (`api.native.losses`). `trimaran apply` does it itself for a node before 0.5.0.
+Nodes run this for the API, the console and the command line (`api.native.losses`). Nodes before release 0.5.0 cannot,
+so `trimaran apply` runs it itself when it talks to one.
 """
 
 from __future__ import annotations
@@ -9,11 +10,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
 NextOlder = Callable[[int, int], Awaitable[int]]
-"""Takes a message id and an age in milliseconds. Returns the next message's id if it has that age, and otherwise 0."""
+"""A function that takes a message id and an age in milliseconds, and looks at the first message after that id. It
+returns that message's id if the message is at least that old, and otherwise 0.
+"""
 
 
 class Loss(NamedTuple):
-    """The number of messages that a change drops, or an upper bound for it."""
+    """An upper bound for the number of messages that a change of settings drops, and a description of the causes."""
 
     messages: int
     description: str
@@ -22,9 +25,10 @@ class Loss(NamedTuple):
 async def loss_by_settings(
     queue: Mapping[str, Any], new: Mapping[str, Any], next_older: NextOlder, *, dead_letters_fit: bool
 ) -> Loss | None:
-    """Return the loss if a queue, as the API describes it, gets the `new` settings.
+    """Estimate how many messages a queue loses if it gets the `new` settings. Return None if it loses none.
 
-    dead_letters_fit: whether the dead-letter queue exists and has no limit.
+    `queue` is the queue as the API returns it. `dead_letters_fit` says whether its dead-letter queue exists and has no
+    size limit.
     """
     old = queue["settings"]
     changed = {name for name in old if new[name] != old[name]}
@@ -55,7 +59,11 @@ def stored_count(queue: Mapping[str, Any]) -> int:
 
 
 async def _count_older(next_older: NextOlder, last_id: int, age_ms: int) -> int:
-    """Count the ids from the first to the last message of that age. Ids rise with time, so a bisection finds them."""
+    """Return an upper bound for the number of messages that are at least `age_ms` old.
+
+    Message ids rise with time, so a binary search finds the last such message. The result is the size of the range of
+    ids, which may include messages that are gone.
+    """
     if not (first := await next_older(0, age_ms)):
         return 0
     low = first

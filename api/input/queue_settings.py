@@ -18,7 +18,10 @@ class NotAnIntegerError(ValueError):
 
 
 def field_name(key: str, value: object) -> str:
-    """Return the API's name for a setting, which may lack `_ms` as in a definitions file. Raises `ValueError`."""
+    """Return the API's name for a setting. A definitions file may write a duration without `_ms`, as in `lease`.
+
+    Raises `ValueError` if the name and the value both lack a unit.
+    """
     if f"{key}_ms" not in (*_TYPES, *Backoff.__struct_fields__, *Rate.__struct_fields__):
         return key
     require_unit(str(value))

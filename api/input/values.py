@@ -64,7 +64,7 @@ def parse_duration_ms(text: str, *, bare_unit_ms: int = SECOND_MS) -> int:
 
 
 def require_unit(text: str) -> None:
-    """Refuse a duration that is only a number, unless it is 0. This is for settings whose name has no unit either."""
+    """Raise `ValueError` if a duration is a bare number other than 0. Use this if the setting's name has no unit."""
     if re.fullmatch(r"[+\d._]*[1-9][\d._]*", text.strip()):
         raise ValueError(f'a duration needs a unit: write "{text}s", or use ms, m, h or d')
 

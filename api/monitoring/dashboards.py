@@ -2,7 +2,9 @@
 
 The current leader exports the queue metrics. Around a leader change Prometheus has them from two nodes, so every query
 first reduces them with `max`. The metrics of replicas have the label `shard` only once shards are enabled.
-The step of a subquery is a multiple of the scrape interval, because a finer one repeats samples and so distorts rates.
+
+The step of every subquery is a multiple of the scrape interval. A finer step would repeat samples, which distorts
+rates.
 """
 
 from __future__ import annotations
@@ -47,7 +49,12 @@ def _events(events: str, labels: str) -> str:
 
 
 def _per_second(events: str, labels: str, window: str) -> str:
-    """The totals of all queues fall when one is deleted, so they count only if some queues have no counters."""
+    """Build the query for the rate of message events, such as sends or acks.
+
+    It normally sums the per-queue counters. A shard exports those only for a limited number of queues, so with more
+    queues the query also uses the totals of all queues. The totals are the second choice, because they fall when a
+    queue is deleted.
+    """
     counted = f"sum by (event) (rate({_events(events, labels)}[{window}]))"
     totals = f'max by (shard, event) (trimaran_message_events{{{JOB},event=~"{events}"}})'
     of_all = f"sum by (event) (deriv({totals}[{window}]))"
@@ -56,22 +63,26 @@ def _per_second(events: str, labels: str, window: str) -> str:
 
 
 def _per_second_now(events: str, labels: str) -> str:
-    """Build a stat's rate, which must not depend on the dashboard's range."""
+    """Build the rate query for a single-number panel. Its window is fixed, whatever range the dashboard shows."""
     return _per_second(events, labels, f"4m:{SCRAPE_INTERVAL_MAX}")
 
 
 def _per_second_charted(events: str, labels: str) -> str:
-    """Build a chart's rate. A finer step than the chart's would load too many samples at a range of weeks.
+    """Build the rate query for a chart. It samples at the chart's step: a finer one would be too slow over weeks.
 
-    A window holds two steps only if it ends on one. Prometheus aligns steps to UTC, but Grafana to the time zone, so
-    the outer subquery picks the latest window that ends on a step.
+    A rate needs two samples, and the window is sure to contain two only if it ends on a step. Prometheus aligns steps
+    to UTC, but Grafana aligns the chart's points to the time zone. So the outer subquery picks the latest window that
+    ends on one of Prometheus's steps.
     """
     rate = _per_second(events, labels, "$__rate_interval:$__interval")
     return f"last_over_time(({rate})[$__interval:$__interval])"
 
 
 def _messages(labels: str) -> str:
-    """A leader of release 0.4 exports no totals."""
+    """Build the query for the number of messages by state.
+
+    For all queues, it uses the totals. It falls back to the per-queue metrics, because release 0.4 exports no totals.
+    """
     counted = f"sum by (state) (max by (queue, state) ({_series('queue_messages', labels)}))"
     of_all = f"sum by (state) (max by (shard, state) ({_series('messages', labels)}))"
     return counted if QUEUE in labels else f"{of_all} or {counted}"
@@ -130,7 +141,7 @@ def _total(metric: str) -> str:
 
 
 _PROBLEMS = f"max_over_time({_series('problems')}[$__interval]) or {_series('problems')}"
-"""Includes the problems that have begun and ended between two points of a chart."""
+"""The query for the chart of problems. It includes those that began and ended between two points of the chart."""
 _CLUSTER = {"job": "trimaran_info", "namespace": 'trimaran_info{job="$job"}'}
 _TARGETS = f"count(up{{{JOB}}})"
 _MEMBERS = f"max(count by (instance) ({_series('peer_connected', SHARD_0)})) + 1"

@@ -13,7 +13,9 @@ DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
 file.
 """
 SCRAPE_INTERVAL_MAX = "60s"
-"""Prometheus's default. As a query's minimum step, it keeps Grafana from assuming 15 s for the window of a rate."""
+"""The longest scrape interval that the dashboards support, which is Prometheus's default. It is set as the minimum step
+of rate queries. Grafana would otherwise assume 15 s, and choose windows with too few samples.
+"""
 
 
 class Panel(NamedTuple):

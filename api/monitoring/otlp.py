@@ -39,7 +39,7 @@ _CREDENTIAL_PROVIDER_VARIABLES = (
     "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER",
     "OTEL_PYTHON_EXPORTER_OTLP_HTTP_TRACES_CREDENTIAL_PROVIDER",
 )
-"""Each names a plugin that supplies the exporter's session."""
+"""The environment variables with which a user can name a plugin that creates the exporter's HTTP session."""
 
 
 class _SdkWarnings(logging.Handler):
@@ -58,7 +58,7 @@ class _SdkWarnings(logging.Handler):
 
 
 class _CompanyCaAdapter(HTTPAdapter):
-    """Verifies the collector's certificate like that of any other server."""
+    """Makes `requests` verify the collector with Trimaran's TLS context, which accepts more company CAs."""
 
     def build_connection_pool_key_attributes(
         self, request: requests.PreparedRequest, verify: bool | str, cert: Any = None
@@ -69,7 +69,10 @@ class _CompanyCaAdapter(HTTPAdapter):
 
 @cache
 def _tls_context(*, trusts_system: bool) -> ssl.SSLContext:
-    """For each connection, urllib3 adds the CA file that a variable names, or else the public CAs of certifi."""
+    """Return the TLS context for the collector. With `trusts_system`, it trusts the system's CAs.
+
+    urllib3 adds more CAs for each connection: the file that an environment variable names, or else those of certifi.
+    """
     return context_trusting(None) if trusts_system else accept_company_cas(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
 

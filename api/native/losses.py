@@ -1,4 +1,4 @@
-"""Reads from the cluster the facts that decide how many messages a change of settings drops."""
+"""Counts the messages that a change of queue settings would drop, by giving `api.input.losses` the cluster's data."""
 
 from __future__ import annotations
 
@@ -23,10 +23,13 @@ from trimaran.storage.settings import QueueSettings
 async def loss_of(
     request: web.Request, name: str, new: QueueSettings, queue: QueueInfo | None = None, fit: bool | None = None
 ) -> Loss | None:
-    """Return the loss if a queue gets these settings. Only counts are revealed, so the key need not read messages.
+    """Estimate how many messages the queue `name` loses if it gets the `new` settings. Return None if it loses none.
 
-    queue: the queue, if the caller has just read it.
-    fit: whether the dead-letter queue exists and has no limit; None to look that up.
+    The result has only counts, so the caller's key does not need the right to read messages.
+
+    queue: the queue's current state, if the caller has just read it.
+
+    fit: whether the dead-letter queue exists and has no size limit. If None, this function looks that up.
     """
     router = router_of(request)
 
@@ -38,7 +41,8 @@ async def loss_of(
 
     async def next_older(after: int, age_ms: int) -> int:
         if (page := await ask(name, Browse(name, after, 1))) is None:
-            return after + 1  # A message that cannot be read may be old.
+            # If the messages cannot be read, assume that they are old. The result is an upper bound.
+            return after + 1
         cutoff_ms = (router.date_ms_for(name) or 1000 * time.time()) - age_ms
         return next((each.message_id for each in page.messages if each.sent_ms <= cutoff_ms), 0)
 

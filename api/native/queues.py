@@ -156,7 +156,8 @@ async def put_queue(request: web.Request) -> web.Response:
     is_empty = not await read_bytes(request)
     put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
     if only_new and (need := request[GRANT].missing(put)) is not None:
-        # Task workers continue after a 403. After "exists", they PATCH their settings, which every node must accept.
+        # Below level 11, refuse the declaration with 403, after which task workers simply continue. If they got
+        # "exists" instead, they would PATCH their settings next, which a node of an older release would refuse.
         if router_of(request).level_for(name) < PATTERN_KINDS_LEVEL:
             raise forbidden(request[GRANT], need)
         put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])
@@ -330,7 +331,11 @@ def _level(request: web.Request) -> int:
 
 
 def _settings(settings: QueueSettings, level: int) -> dict[str, Any]:
-    """Return all settings, including those with default values. A client may send them back to an older node."""
+    """Return all of a queue's settings for a response, including those that have their default values.
+
+    During an upgrade, a setting of a higher level is omitted if it has its default. A client may send the settings back
+    to a node of an older release, which would refuse the unknown field.
+    """
     out = msgspec.structs.asdict(settings)
     if level < WORK_WARNINGS_LEVEL and settings.loss_warning and not settings.lease_warning_ms:
         del out["lease_warning_ms"], out["loss_warning"]

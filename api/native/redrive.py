@@ -345,7 +345,7 @@ async def undo_redrive(request: web.Request) -> web.Response:
 
 
 async def group_dead_letters(request: web.Request) -> web.Response:
-    """Count a queue's dead letters by reason, by its type, or by task and type, most frequent first."""
+    """Count a queue's dead letters in groups, largest first: by reason, by type of reason, or by task and type."""
     by = choice(request, "group_by", *_GROUP_BY)
     scan = GroupByTask if by == "task" else GroupDeadLetters
     queue = queue_name(request)
@@ -353,7 +353,8 @@ async def group_dead_letters(request: web.Request) -> web.Response:
     groups: dict[tuple[str | UnsetType, str, str], DeadLetterGroup] = {}
     for _ in range(SCANS_MAX):
         (found, _), headers = await query(request, scan(queue, after))
-        request[GRANT] = request[GRANT]._replace(throttle=None)  # a request counts once towards its rate quota
+        # The request has now been counted towards its rate quota. Its further queries must not count again.
+        request[GRANT] = request[GRANT]._replace(throttle=None)
         for position, group in enumerate(found.groups):
             task = found.tasks[position] if isinstance(found, TaskGroups) else UNSET
             key = task, group.reason if by == "reason" else reason_type(group.reason), group.queue

@@ -163,7 +163,7 @@ def _subscription(subscription: SubscriptionInfo) -> SubscriptionOut:
 
 
 async def read_topic(request: web.Request, *, is_check: bool = False) -> tuple[PutTopic, list[Problem]]:
-    """Validate a request that creates a topic. See `checked_labels` for the problems. Raises `Problem`."""
+    """Read a request that creates a topic. Return its operation, and warnings about its labels. Raises `Problem`."""
     topic = queue_name(request, "topic")
     params = await read(request, TopicIn)
     labels = dict(params.labels)

@@ -1,7 +1,7 @@
 """The identity that streams share: an access key, a holder of its temporary keys, or an address if there are no keys.
 
-All temporary keys of one holder and trust share batches and pools. Their caller therefore never expires: each stream
-keeps the expiry of its own key (`Channel.expires_s`).
+All temporary keys with the same holder and the same trust share one caller, and so its batches and pools. The caller
+itself never expires. Each stream tracks the expiry of its own key (`Channel.expires_s`).
 """
 
 from __future__ import annotations
@@ -41,7 +41,10 @@ def shared_key(key: AccessKey | None) -> AccessKey | None:
 
 
 def identity_of(grant: Grant, reservation: Reservation) -> AccessKey | str:
-    """Return the value by which streams find their caller. An edit of the key does not change it."""
+    """Return the dictionary key under which streams share a `Caller`.
+
+    It leaves out the access key's grants, so that it stays the same when the access key is edited.
+    """
     key = shared_key(grant.key)
     return reservation.account if key is None else key._replace(grants=())
 
@@ -62,7 +65,9 @@ class Caller:
         self.meter = app[METER]
         self.start = start
         self._first_key = grant.key
-        """The key of the first stream. Even after its expiry, it shows whether its secret and its trust are valid."""
+        """The access key of the caller's first stream. `refresh` uses it to check that the secret and the trust are
+        still valid, which works even after this temporary key has expired.
+        """
         self.grant = grant._replace(key=shared_key(grant.key))
         self.submitter = Submitter(app, self.grant, ACCESS_PROBLEMS)
         self.reservation = reservation

@@ -72,7 +72,9 @@ class Channel(asyncio.Protocol, ABC):
         self.expires_s = inf
         """When the stream's temporary key expires, by the wall clock."""
         self.renewed_with: AccessKey | None = None
-        """The temporary key that has last postponed the expiry. It may name another trust than the first did."""
+        """The temporary key with which the client last extended `expires_s`. Its trust may differ from the first
+        key's.
+        """
         self._pinged_s = -inf
         self._silence_ms = 0
         """The limit that the client has chosen, if any."""

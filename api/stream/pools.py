@@ -277,7 +277,8 @@ class Pool:
                 messages = await self._format(outcome, block)
                 if not caller.is_current() and caller.client.shard_0.access_index() is not None:
                     await caller.refresh()
-                caller.submitter.require(operation.required_rights()[0])  # the key may have been edited
+                # Check the right again, because the key may have been edited while the receive waited.
+                caller.submitter.require(operation.required_rights()[0])
                 if len(self._members) > 1 and any(each.about and each.about.group for each in outcome.deliveries):
                     self._dissolve()
                 is_divided = len(block) > INLINE_BYTES and not operation.bytes_max

@@ -153,7 +153,8 @@ class Stream(OpenStream):
                 raise too_large(REQUEST_BODY_BYTES_MAX)
             check_existing_name(frame.queue, "queue")
             need = Need(Right.RECEIVE, frame.queue)
-            if caller.is_current():  # otherwise an edit may just have given the right
+            # If the cached grant is outdated, an edit may have added the right. `_start_subscription` checks later.
+            if caller.is_current():
                 caller.submitter.require(need)
             params = parse(bytes(frame.body), frames.SubscribeIn, self.encoding.form)
         except (Problem, ClusterError) as error:
@@ -184,7 +185,9 @@ class Stream(OpenStream):
                 await caller.refresh()
             caller.submitter.require(Need(Right.RECEIVE, queue))
             receive = receive_of(queue, params, form)
-            if receive.consumer and not subscription.consumer:  # its name was generated, or its right is new
+            # `_subscribe` has not announced the consumer if its name was generated, or if the key only now has the
+            # right.
+            if receive.consumer and not subscription.consumer:
                 subscription.consumer = queue, receive.consumer
                 subscription.refresh()
             lookup = submit_with(caller.submitter, caller.reservation, None, GetQueue(queue))

@@ -128,7 +128,8 @@ class Streams:
             self.check_pools(time.monotonic())
             if rounds % SILENCE_CHECK_ROUNDS == 0:
                 now_s = time.monotonic()
-                await asyncio.sleep(0)  # if this process was paused, first read what has arrived in the meantime
+                # If this process was paused, let the event loop read the waiting data before judging clients silent.
+                await asyncio.sleep(0)
                 await self.check_silence(now_s)
         self._checks = None
 

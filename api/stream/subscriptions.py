@@ -45,7 +45,7 @@ class StreamSubscription:
         *("_announcer", "_is_announced", "consumer", "return_after_ms"),
     )
     activity: Activity
-    """Set before it joins a pool."""
+    """The gateway's record of this consumer. It is set just before the subscription joins a pool."""
 
     def __init__(
         self,

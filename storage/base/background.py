@@ -12,13 +12,19 @@ PAUSE_S = 0.0005
 """Minimum pause between two steps. It releases the GIL, so that a waiting thread runs immediately."""
 
 Pause = Callable[[int], None]
-"""Callback that a task calls with the number of bytes just read. A step between calls is short (`in_steps`)."""
+"""Callback through which a background task reports the bytes that it has just read, and which may pause the task. A
+task that handles many small items wraps the callback with `in_steps`.
+"""
 
 
 SHORT_STEP_BYTES = 1 << 16
-"""A few tenths of a millisecond of work, for a task beside a replica that clients are waiting for."""
+"""Bytes that a task processes between two pauses while its replica serves clients. They take a few tenths of a
+millisecond, so requests are hardly delayed.
+"""
 LONG_STEP_BYTES = 1 << 20
-"""A few milliseconds of work, for a task that the replica itself is waiting for. Short steps would mostly pause."""
+"""Bytes that a task processes between two pauses while the replica waits for the task's result. They take a few
+milliseconds. With short steps, the task would spend most of its time in pauses.
+"""
 _ITEM_BYTES = 1 << 11
 """Fixed cost of processing one item, however small, expressed as an equivalent number of bytes."""
 
@@ -28,7 +34,7 @@ def no_pause(size: int) -> None:
 
 
 def in_steps(pause: Pause, step_bytes: int = SHORT_STEP_BYTES) -> Pause:
-    """Wrap `pause` for use with many small items: pause only after the work of `step_bytes`."""
+    """Wrap `pause` for a task that handles many small items, so that it pauses only once for every `step_bytes`."""
     done = 0
 
     def step(size: int) -> None:

@@ -1,11 +1,15 @@
-"""An index in memory that finds the records that are stored in order of arrival (`storage.work.identifiers`).
+"""An in-memory index that finds an *appended record* by its key.
+
+Idempotency keys and dedup ids are stored in order of arrival (`storage.work.identifiers`). Their key in the state, the
+*stored key*, therefore begins with a position, which a lookup does not know:
 
     ~ POSITION KEY      the record of KEY; POSITION has eight bytes
 
-A store builds the index after it opens, and updates it at every write, so it depends on the state alone. A record takes
-one *slot* of twelve bytes in a bucket: four bytes of its key's hash, and its position. Python's hash differs between
-processes, so clients cannot aim their keys at one bucket. No result depends on the hash, because a match is only a
-candidate, which the caller looks up in the state.
+The index is not stored. A store builds it from the state after opening, and updates it at every write.
+
+The index is a hash table. Each record takes a *slot* of twelve bytes in a bucket: four bytes of its key's hash, and its
+position. Python's hash differs between processes, so a client cannot choose keys that all fall into one bucket.
+Replicas still agree, because the index only suggests stored keys, which the caller then looks up in the state.
 """
 
 from __future__ import annotations
@@ -15,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 APPENDED = b"~"
-"""The prefix of the indexed records. It sorts after every other prefix."""
+"""The first byte of every appended record's stored key. It sorts after all other key prefixes."""
 
 _BUCKETS = 1 << 14
 _TAG = struct.Struct("<i")
@@ -23,22 +27,22 @@ _SLOT = struct.Struct("<i8s")
 
 
 class KeyIndex:
-    """Maps each KEY to the *stored key* of its record, which also has the prefix and the position."""
+    """Maps the key of an appended record to its stored key, which consists of `APPENDED`, a position and that key."""
 
     def __init__(self) -> None:
         self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
         self.count = 0
-        """The number of records. It is the same on every replica, so rules may depend on it."""
+        """The number of indexed records. It is the same on every replica, so rules may depend on it."""
 
     def add(self, stored_keys: Iterable[bytes]) -> None:
-        """Add new records."""
+        """Index the records with these stored keys. They must not be in the index yet."""
         for stored in stored_keys:
             code = hash(stored[9:])
             self._buckets[code % _BUCKETS] += _SLOT.pack(code >> 32, stored[1:9])
             self.count += 1
 
     def remove(self, stored: bytes) -> None:
-        """Remove a record. It is usually the oldest, and so the first in its bucket."""
+        """Remove the record with this stored key. The search is short, because the oldest record usually goes first."""
         code = hash(stored[9:])
         bucket = self._buckets[code % _BUCKETS]
         slot = _SLOT.pack(code >> 32, stored[1:9])
@@ -50,11 +54,11 @@ class KeyIndex:
         self.count -= 1
 
     def clear(self) -> None:
-        """Free the memory of a closed store, which may still be referenced while its successor opens."""
+        """Empty the index to free its memory. A closed store may still be referenced while the next store opens."""
         self._buckets.clear()
 
     def candidates(self, key: bytes) -> list[bytes]:
-        """Return the stored keys under which the record of `key` may be."""
+        """Return the stored keys that the record of `key` may have. A hash collision can add some that do not exist."""
         code = hash(key)
         bucket = self._buckets.get(code % _BUCKETS, b"")
         tag = _TAG.pack(code >> 32)

@@ -54,7 +54,7 @@ class State(Protocol):
 
     @property
     def key_index(self) -> KeyIndex:
-        """Finds the appended records. Only `put` and `delete` change it."""
+        """The index of the records of idempotency keys and dedup ids. `put` and `delete` keep it up to date."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
@@ -309,9 +309,10 @@ class Store(State, Protocol):
         """Record that all entries up to this one have been applied to the state."""
 
     def index_keys(self) -> bool:
-        """Add some milliseconds' worth of records to `key_index`. Return whether it is complete.
+        """Continue building `key_index` for a few milliseconds. Return whether the index is complete.
 
-        Reading `key_index` before then completes it in one go, which takes seconds for each million records.
+        A replica calls this repeatedly after it has opened the store. Reading `key_index` earlier builds the rest of
+        the index at once, which takes seconds for each million records.
         """
 
     @property

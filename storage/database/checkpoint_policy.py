@@ -4,8 +4,9 @@ A checkpoint's duration depends on where the changed records are, not only on th
 triggers a checkpoint therefore adapts to the duration of recent ones. The duration of the fastest one does not count:
 it is that of the syncs, which a smaller checkpoint would only make more frequent.
 
-A checkpoint blocks the replica for two syncs, however little has changed. Under light, steady traffic, one every half
-second would delay more than one request in a hundred. It is then postponed for as long as a replay would stay short.
+A checkpoint blocks the replica for two syncs, however little has changed. Under light, steady traffic, a checkpoint
+every half second would delay more than one request in a hundred. Small checkpoints are therefore postponed, as long as
+the log that would have to be replayed after a crash stays short.
 """
 
 from __future__ import annotations
@@ -13,13 +14,15 @@ from __future__ import annotations
 from math import inf
 
 INTERVAL_S = 0.5
-"""How long a change waits for a checkpoint, unless that is postponed."""
+"""The time from the first change of the state to the next checkpoint. Each postponement adds the same time again."""
 
 POSTPONED_S_MAX = 5.0
-"""The age of the oldest change from which a checkpoint is not postponed again."""
+"""A checkpoint is no longer postponed once the oldest change that it would save is this many seconds old."""
 POSTPONED_CHANGES_MAX = 4096
 POSTPONED_LOG_BYTES_MAX = 1024 * 1024
-"""The changes and the log after the last checkpoint from which the next is not postponed, to keep a replay short."""
+"""A checkpoint is no longer postponed once this many records have changed, or this many bytes were appended to the log,
+since the last one. These limits keep the replay after a crash short.
+"""
 
 CHANGES = (256, 16_384)
 """Lower and upper bound of the number of changed records that triggers an immediate checkpoint."""
@@ -56,12 +59,12 @@ class CheckpointPolicy:
         return min(self._changes_max, self.free_pages // 2)
 
     def may_postpone(self, changes: int, log_bytes: int, now_s: float) -> bool:
-        """Whether a checkpoint that is due can wait. One that was requested, by setting `due_s` to 0, cannot."""
+        """Whether the checkpoint that is due may be postponed. A requested checkpoint (`due_s` is 0) never may."""
         is_small = changes < min(self._threshold, POSTPONED_CHANGES_MAX) and log_bytes < POSTPONED_LOG_BYTES_MAX
         return self.due_s > 0 and is_small and now_s < self._first_change_s + POSTPONED_S_MAX
 
     def postpone(self, now_s: float) -> None:
-        """Let the checkpoint that is due wait for another interval."""
+        """Postpone the checkpoint that is due by `INTERVAL_S`."""
         self.due_s = now_s + INTERVAL_S
 
     def record_checkpoint(self, duration_s: float) -> None:

@@ -35,9 +35,11 @@ class DiskSpace:
         self._writes_in_place = writes_in_place(directory)
         self.housekeeping = housekeeping
         self.size_limit: int | None = None
-        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
+        """The store's size limit in bytes, or None if the disk had less space left at the last `available_bytes`
+        call.
+        """
         self._removal: BackgroundTask[None] | None = None
-        """The task that deletes a damaged store which was set aside."""
+        """The task that deletes a quarantined store."""
 
     @property
     def used_bytes(self) -> int:

@@ -86,11 +86,14 @@ def segment_size(bytes_max: int, existing_bytes: int | None = None) -> int:
 class DiskStore:
     """Implements `Store` (`storage.base.protocols`) in a directory on a local file system.
 
-    `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The
-    size of a log segment follows from `bytes_max`, or with `keeps_segment_size` from the existing files.
-    `identity` names the replica; a directory that was first opened with a different identity is rejected.
-    An encrypted store needs its key among `keys`. A new store is encrypted with the first of them.
-    With `held`, a commit into a deleted file fails, and `close` writes deleted files back.
+    `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The size
+    of a log segment is derived from `bytes_max`, or from the existing segments if `keeps_segment_size` is set.
+
+    `identity` names the replica; a directory that was first opened with a different identity is rejected. An encrypted
+    store needs its key among `keys`. A new store is encrypted with the first of them.
+
+    `held` protects the store against other programs that delete its files: a commit to a deleted log file fails, and
+    `close` writes the deleted files back.
 
     `on_migration(old, new)` is called before a store of an older format is migrated, and
     `on_migration_progress(done_bytes, all_bytes)` periodically during the migration. `on_checkpoint(seconds)` is called
@@ -165,8 +168,7 @@ class DiskStore:
         self._witness = Witness(self._directory / STORE)
         if self._held:
             self._held.hold(str(self._directory / STORE / WITNESS_FILE))
-        # Record the loss in the witness file now, because starting the next segment can destroy the other evidence of
-        # it.
+        # Record the loss in the log-end marker now. Starting the next segment can destroy the other evidence of it.
         if self._log.has_lost_data:
             self._witness.record(self._log.frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)
@@ -205,7 +207,7 @@ class DiskStore:
 
     @property
     def key_index(self) -> KeyIndex:
-        """The index of the appended records. It is completed first, unless `index_keys` has done that."""
+        """The index of the appended records. If `index_keys` has not completed the index, this blocks to do so."""
         while not self._state.is_indexed:
             self.index_keys()
         return self._state.key_index
@@ -416,8 +418,8 @@ class DiskStore:
             log.sync()
             if self._held:
                 self._held.check([f"{self._log_path}/{log.newest_name}"])
-            # After a power cut, only the witness file or a checkpoint can show that a new segment has existed. So sync
-            # the witness for a segment's first frame, unless a checkpoint follows.
+            # After a power cut, only the log-end marker or a checkpoint can show that a new segment has existed. So
+            # sync the marker for a segment's first frame, unless a checkpoint follows.
             self._witness.record(log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s)
         # Count applied entries too: even one that changes no record occupies the log until it is checkpointed.
         changes = self._state.changes + (self.applied[0] - self.checkpoint_index)
@@ -434,11 +436,13 @@ class DiskStore:
     def _postpone_checkpoint(self, changes: int, now_s: float) -> bool:
         """Postpone a small checkpoint while entries keep arriving, and return whether that was possible.
 
-        A checkpoint is also durable evidence of where the log ends, so the witness file is synced in its place.
+        A checkpoint also records durably where the log ends. While it is postponed, a background sync of the log-end
+        marker provides that evidence.
         """
         policy = self._checkpoint_policy
         is_busy = self._witness_due_s < inf  # entries were written within the last `WITNESS_FRAME_S`
-        is_new_segment = self._log.frame == self._log.first_frame  # its evidence cannot wait for a background sync
+        # The existence of a new segment must be recorded durably at once, and not by a background sync.
+        is_new_segment = self._log.frame == self._log.first_frame
         if not is_busy or is_new_segment or not policy.may_postpone(changes, self._appended_bytes, now_s):
             return False
         if not self._witness.start_sync():
@@ -455,7 +459,8 @@ class DiskStore:
         duration_s = time.monotonic() - begun_s
         self._checkpoint_policy.record_checkpoint(duration_s)
         self._on_checkpoint(duration_s)
-        self._state.read_ahead_expiring()  # not timed, because it would make checkpoints more frequent
+        # The read-ahead is not part of the measured duration, because a longer duration causes more checkpoints.
+        self._state.read_ahead_expiring()
 
     def close(self) -> None:
         """Close the files. Committed changes are checkpointed to speed up the next start; others are discarded."""

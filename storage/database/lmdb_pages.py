@@ -1,4 +1,6 @@
-"""Reads an LMDB file without its memory map, where a missing page raises SIGBUS and an uncached one blocks.
+"""Reads the pages of an LMDB file with `pread`, instead of through LMDB's memory map.
+
+In the map, touching a page beyond the end of the file raises SIGBUS, and touching an uncached page blocks.
 
 LMDB does not write a page that a transaction both allocates and frees, so an intact file may end before its nominal
 last page. Such pages are on the free list and are never read. This module reads the free list from the file.
@@ -45,9 +47,10 @@ def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
 
 
 def read_ahead(path: Path, page_bytes: int, key: bytes, count: int) -> None:
-    """Ask the kernel to cache `count` leaves of the checkpointed state in the background, in key order from `key`.
+    """Ask the kernel to cache `count` leaf pages of the checkpointed state, from the leaf of `key` on in key order.
 
-    The kernel's own readahead follows the order in the file, which differs. This is only a hint, so it never fails.
+    The kernel's own read-ahead does not help here, because leaves with neighbouring keys are scattered over the file.
+    The kernel reads in the background. Errors are ignored, because the read-ahead only affects speed.
     """
     if hasattr(os, "posix_fadvise"):
         with suppress(BrokenPagesError, struct.error, OSError), closing(Pages(path, page_bytes)) as pages:
@@ -78,7 +81,10 @@ class Pages:
         return iter(()) if root == EMPTY else self._free_pages_under(root)
 
     def leaves(self, name: bytes, start: bytes) -> Iterator[int]:
-        """Yield the numbers of a named tree's leaves, from the one for the key `start`, without reading them."""
+        """Yield the page numbers of the leaves of the tree `name`, from the leaf for the key `start` on.
+
+        Only branch pages are read.
+        """
         page, _, offsets = self._visit(TREE.unpack(self.latest_meta()[1])[-1])
         for offset in offsets:
             if _key(page, offset) == name:
@@ -87,7 +93,7 @@ class Pages:
 
     def _leaves_under(self, number: int, depth: int, start: bytes) -> Iterator[int]:
         page, _, offsets = self._visit(number)
-        # A search ignores the first key of a branch.
+        # Begin at the child that would contain `start`. Like LMDB, ignore the key of the branch's first node.
         for offset in offsets[bisect_right(offsets, start, 1, key=lambda offset: _key(page, offset)) - 1 :]:
             child = int.from_bytes(page[offset : offset + 6], "little")
             yield from self._leaves_under(child, depth - 1, start) if depth > 2 else (child,)

@@ -44,12 +44,14 @@ HOT = frozenset(b"mns")
 """Key prefixes of the records that almost every entry reads and writes: the shard, queues and sessions."""
 
 EXPIRING = (APPENDED, b"K", b"R", b"v", LANE_TIMERS + TIMER_KEYS)
-"""Key prefixes of the records of idempotency keys and dedup ids, which are deleted in order, long after they were
-written. Their pages may have left the page cache by then, and each would block the event loop for one disk read.
+"""Key prefixes of the records that belong to idempotency keys and dedup ids.
+
+These records are deleted in key order when they expire, long after they were written. Their pages may have left the
+page cache by then. Without `read_ahead_expiring`, each page would block the event loop for one disk read.
 """
 
 RECORDS_PER_PAGE = 25
-"""A low estimate for such records, which determines how many pages are read ahead."""
+"""A low estimate of how many `EXPIRING` records fit in a page. It determines how many pages are read ahead."""
 
 INDEX_STEP_KEYS = 4096
 """Keys that one call of `index_keys` adds to the index, in about 10 ms."""
@@ -126,7 +128,9 @@ class LmdbState:
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         self.key_index = KeyIndex()
-        """Has the appended records before `_unindexed_key`."""
+        """The index of the appended records. While it is being built, it covers only the keys before
+        `_unindexed_key`.
+        """
         self._unindexed_key = APPENDED
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
@@ -149,7 +153,7 @@ class LmdbState:
         return self._unindexed_key is _AFTER_ALL_KEYS
 
     def index_keys(self) -> None:
-        """Index the next appended records. Their values are not read, so a damaged one is no obstacle."""
+        """Add the next appended records to `key_index`. Only keys are read, so a damaged value causes no error."""
         cursor = self._txn.cursor(db=self._state)
         remaining = cursor.iternext(values=False) if seek(cursor, self._unindexed_key) else ()
         stored_keys = list(map(bytes, islice(remaining, INDEX_STEP_KEYS + 1)))
@@ -274,7 +278,11 @@ class LmdbState:
         self._resident.trim()
 
     def read_ahead_expiring(self) -> None:
-        """Read ahead the records that expire next: about as many as have expired since the last call, or more."""
+        """Ask the kernel to cache the pages of the `EXPIRING` records that will be deleted next.
+
+        For each key prefix, the read-ahead starts at the last deleted key. It covers at least as many records as were
+        deleted since the previous call.
+        """
         for key in {each[0]: each for each in self._expired}.values():
             read_ahead(self.path, self.page_bytes, key, 8 + len(self._expired) // RECORDS_PER_PAGE)
         self._expired.clear()

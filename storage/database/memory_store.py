@@ -314,7 +314,7 @@ class MemoryStore:
     # --- ticks --------------------------------------------------------------------------------------------------------
 
     def index_keys(self) -> bool:
-        """Return True: loading has built the whole index."""
+        """Return True, because this store builds the whole index when it loads its contents."""
         return True
 
     def set_applied(self, index: int, term: int) -> None:

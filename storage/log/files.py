@@ -35,7 +35,7 @@ class File(Protocol):
     """An open file. It closes when its last reference is dropped, so removing it does not disturb a reader."""
 
     page_bytes: int
-    """The size of the contents of one page on disk."""
+    """The bytes of data that one disk page holds. In an encrypted file, this is less than the size of the page."""
 
     def pread(self, size: int, position: int) -> bytes:
         """Read up to `size` bytes at `position`, possibly from the page cache."""
@@ -209,7 +209,7 @@ class Folder:
         self._opened.cache_clear()  # an open descriptor would keep the blocks allocated
 
     def close_files(self) -> None:
-        """Close the cached files."""
+        """Close the descriptors that this folder keeps open for reading."""
         self._opened.cache_clear()
 
     def sync_names(self) -> None:

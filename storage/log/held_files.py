@@ -1,8 +1,9 @@
-"""Holds all files of an open store, so that those which another program deletes can be written back.
+"""Keeps every file of a store open, so that files which another program deletes can be written back.
 
-The kernel keeps a deleted file for as long as it is open, and even syncs it without an error. Exiting would destroy
-that copy, which is the last one if the same clean-up job has run on every node. So the store is closed, the lost files
-are copied back from their descriptors, and the store is opened again with the usual recovery.
+The kernel keeps the contents of a deleted file for as long as a process has it open, and even syncs it without an
+error. If the replica exited, those contents would be gone. They may be the last copy, because the same clean-up job may
+have run on every node. So the replica closes the store, copies the deleted files back from their open descriptors, and
+opens the store again with the usual recovery.
 """
 
 from __future__ import annotations
@@ -23,14 +24,16 @@ _PATTERNS = (f"{STATE}/data.mdb", f"{STATE}/lock.mdb", f"{KEY_MARKER}*", f"{LOG}
 
 
 class HeldFiles:
-    """The files of one replica's store. It has none while the store is closed."""
+    """Holds an open descriptor for each file of one replica's store, for as long as the store is open."""
 
     def __init__(
         self, descriptors_max: int = 0, others: Iterable[Path] = (), wait_for_space: Callable[[], None] | None = None
     ) -> None:
-        """Files beyond `descriptors_max` are only checked. `others` are files beside the store that never change.
+        """Hold at most `descriptors_max` files open. The loss of a further file is detected, but cannot be undone.
 
-        With `wait_for_space`, a copy onto a full disk is retried until it succeeds.
+        others: files outside the store that are held too. They must never change.
+
+        wait_for_space: called when the disk is too full to write a file back. The copy is retried when it returns.
         """
         self._wait_for_space = wait_for_space
         self._descriptors_max = descriptors_max
@@ -42,7 +45,7 @@ class HeldFiles:
         self.known: dict[str, os.stat_result] = {}
 
     def open_log(self, path: Path) -> Folder:
-        """Hold the files of the store whose log is in `path`, and return that folder."""
+        """Start holding all files of the store whose log folder is `path`. Return the `Folder` for the log to use."""
         self._store = str(path.parent)
         found = [each for pattern in _PATTERNS for each in sorted(path.parent.glob(pattern), reverse=True)]
         for each in (path.parent, *self._others, *found):
@@ -51,7 +54,7 @@ class HeldFiles:
         return self._folder
 
     def hold(self, path: str) -> None:
-        """Hold the file that is at `path` now. The store itself reports a file that cannot be opened."""
+        """Hold the file that is now at `path`. Errors are ignored, because the store reports an unreadable file."""
         self._forget(path)
         with suppress(OSError):
             self.known[path] = os.stat(path)
@@ -65,7 +68,10 @@ class HeldFiles:
 
     @contextmanager
     def moving(self, path: str, new: str = "") -> Iterator[None]:
-        """Let any thread of the store remove a file, or rename it to `new`. Raises `StorageFailure` if it is lost."""
+        """Wrap the store's own removal of `path`, or its renaming to `new`, so that this does not count as a loss.
+
+        Any thread may call this. Raises `StorageFailure` if the file is already lost.
+        """
         self.check([path])
         self._moving.add(path)
         try:
@@ -80,9 +86,10 @@ class HeldFiles:
             self._moving.remove(path)
 
     def lost(self, paths: Iterable[str] | None = None) -> dict[str, str]:
-        """Return the files that another program has changed, each as "missing", "replaced" or "truncated"."""
+        """Return the paths that another program has changed, each with "missing", "replaced" or "truncated"."""
         changes = ((path, self._change(path)) for path in (list(self.known) if paths is None else paths))
-        # In this order, the conditions exclude a file that another thread moves at any moment.
+        # Another thread may be in `moving`, which forgets the path before it removes it from `_moving`. Testing
+        # `_moving` before `known` therefore never mistakes the store's own change for a loss.
         return {path: change for path, change in changes if change and path not in self._moving and path in self.known}
 
     def _change(self, path: str) -> str:
@@ -102,13 +109,16 @@ class HeldFiles:
             raise StorageFailure(f"{path} is {change}: put it back, and keep other programs out of the data directory")
 
     def release(self) -> None:
-        """Write back the lost files of the closed store, and close all. Raises `StorageFailure`."""
+        """After the store has closed, write its lost files back, and close all descriptors. Raises `StorageFailure`."""
         if self._folder is not None:
-            self._folder.close_files()  # each deleted file must free its space for the next copy
+            # A deleted file frees its space only when its last descriptor closes, and the next copy may need that
+            # space.
+            self._folder.close_files()
         try:
             while paths := [path for path, change in self.lost().items() if self._is_restorable(path, change)]:
                 for path in paths:
-                    self.check([self._store])  # a store that was moved or replaced as a whole is left as it is
+                    # If the store's whole folder was moved or replaced, raise instead of writing files into it.
+                    self.check([self._store])
                     try:
                         self._write_back(Path(path))
                     except OSError as error:
@@ -123,7 +133,11 @@ class HeldFiles:
                 self._forget(path)
 
     def _is_restorable(self, path: str, change: str) -> bool:
-        """Outside the log, a replacement stays, because a snapshot replaces the state in that way."""
+        """Whether a lost file can and should be written back.
+
+        A replaced file is written back only in the log's folder, because installing a snapshot replaces the state's
+        files on purpose.
+        """
         is_in_log = Path(path).parent == Path(self._store, LOG)
         return path in self._descriptors and (change == "missing" or (change == "replaced" and is_in_log))
 
@@ -139,14 +153,15 @@ class HeldFiles:
             target.flush()
             os.fsync(target.fileno())
         self._forget(str(path))
-        self.hold(str(copy))  # the other program may still be deleting
+        # Hold the copy too, because the other program may still be deleting files.
+        self.hold(str(copy))
         with self.moving(str(copy), str(path)):
             copy.replace(path)
         sync_directory(path.parent)
 
 
 class _HeldFolder(Folder):
-    """Reports the log's own changes, so that they do not count as losses."""
+    """The log's folder. It reports the log's own file changes to `HeldFiles`, so that they do not count as losses."""
 
     def __init__(self, path: Path, held: HeldFiles) -> None:
         super().__init__(path)

@@ -377,7 +377,7 @@ class DiskLog:
 
     @property
     def newest_name(self) -> str:
-        """The name of the file that has the last frame."""
+        """The name of the segment file that holds the last frame; empty if there is no segment yet."""
         return "" if self._segment is None else self._segment.name
 
     def file_of(self, index: int) -> LogFile | None:

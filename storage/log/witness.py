@@ -36,7 +36,7 @@ class Witness:
     def __init__(self, folder: Path) -> None:
         self._descriptor = -1
         self._is_current = False
-        """Whether the last `record` succeeded."""
+        """Whether the last call of `record` succeeded."""
         self._syncing: BackgroundTask[bool] | None = None
         with suppress(OSError):
             is_new = not (folder / WITNESS_FILE).exists()
@@ -54,9 +54,9 @@ class Witness:
             self._is_current = True
 
     def start_sync(self) -> bool:
-        """Sync the file in the background. Return False if the file cannot be relied on.
+        """Start syncing the marker in the background. Return whether the caller can rely on the marker.
 
-        That is the case if the last write has failed, or the previous sync has failed or has not finished.
+        The caller cannot if the last `record` failed, or if the previous sync has failed or is still running.
         """
         previous = self._syncing
         if previous is not None and previous.is_running:
@@ -67,7 +67,8 @@ class Witness:
     def _sync(self, _: Pause) -> bool:
         try:
             os.fdatasync(self._descriptor)
-            return os.fstat(self._descriptor).st_nlink > 0  # the file may have been deleted
+            # Syncing a deleted file succeeds, but leaves no evidence on disk.
+            return os.fstat(self._descriptor).st_nlink > 0
         except OSError:
             return False
 

@@ -70,7 +70,10 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
 
 
 class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
-    """Replace those parts of an access key that are not None. With `revision`, the key must still have that one."""
+    """Replace the grants, the trusts or the note of an access key. A field that is None leaves that part unchanged.
+
+    If `revision` is set, the edit is refused unless the key is still at that revision.
+    """
 
     traits = management_traits(KEY_EDITS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
@@ -171,13 +174,13 @@ class ExtendedAccessKeyList(AccessKeyList, frozen=True, tag=201):
 
 
 class EditedAccessKeyList(AccessKeyList, frozen=True, tag=203):
-    """The list, if any key has been edited."""
+    """The form of `AccessKeyList` that is returned if any key has been edited."""
 
     keys: Sequence[EditedAccessKey]
 
 
 class EmptiedAccessKeyList(AccessKeyList, frozen=True, tag=204):
-    """The list, if it is empty because the last key was revoked."""
+    """The form of `AccessKeyList` that is returned if there are no keys because the last one was revoked."""
 
 
 AccessKeyOperation = CreateAccessKey | EditAccessKey | RevokeAccessKey

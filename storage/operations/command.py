@@ -86,11 +86,11 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
 
     @property
     def only_moves_messages(self) -> bool:
-        """Whether it changes nothing for which the leader needs a full tick."""
+        """Whether the operation only sends, receives or settles messages, so that the leader needs no full tick."""
         return False
 
     def cost(self, layout: QueueLayout) -> int:
-        """Estimate how many messages, or runs of messages, it updates individually."""
+        """Estimate how many messages, or runs of messages, the operation updates individually."""
         return 1
 
 

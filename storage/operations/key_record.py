@@ -67,7 +67,7 @@ class ResealPushTarget(Command[Done], frozen=True, tag=213):
 
     @property
     def is_valid(self) -> bool:
-        """Whether the lengths are equal, so that the limits of the endpoint still hold."""
+        """Whether the new endpoint is as long as the old one. It is then within the size limit for endpoints too."""
         return 0 < len(self.old) == len(self.new)
 
 

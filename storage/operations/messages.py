@@ -198,7 +198,10 @@ class MessageHistory(msgspec.Struct, array_like=True, frozen=True, tag=35):
 
 
 class HistoryWithTraceback(MessageHistory, frozen=True, tag=199):
-    """The history of a message that has a traceback. A gateway shows that only to keys that may read the body."""
+    """The history of a message that has a traceback.
+
+    A gateway shows the traceback only to access keys that may read the message's body.
+    """
 
     traceback: str = ""
 

@@ -20,12 +20,15 @@ RESOURCE_CHARACTERS_MAX = 400
 
 
 def name_of(resource: str) -> str:
-    """Return the name of a resource's queue, topic or schedule, which selects its shard, or a quota's pattern."""
+    """Return the name in a resource such as `queue:NAME`. For a subscription, this is the name of its topic.
+
+    The name decides which shard stores the resource's owner. For a quota, the result is its pattern.
+    """
     return resource.partition(":")[2].partition(":")[0]
 
 
 def kind_of(resource: str) -> str:
-    """Return the kind of grant that covers a resource; empty for a quota."""
+    """Return the kind (`storage.roles.KINDS`) by which grants refer to a resource; empty for a quota."""
     return KIND_OF.get(resource.partition(":")[0], "")
 
 
@@ -60,7 +63,7 @@ class SetOwner(Command[Done], frozen=True, tag=190):
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """See `Returns`. The owners of quotas are in shard 0."""
+        """The name that selects the shard. A quota has no such name, because its owner is stored in shard 0."""
         return () if self.resource.startswith("quota:") else (name_of(self.resource),)
 
     def required_rights(self) -> list[Need]:

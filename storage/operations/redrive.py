@@ -47,8 +47,10 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     undo: int = 0
     """If not 0, undo the moves of this task instead. `to` and `filter` are then ignored."""
     patterns: list[str] = []
-    """Patterns (`storage.roles.admits`) that limit the destinations if `to` is empty, or the queues that an undo moves
-    messages back from. If empty, all queues are allowed.
+    """The queues that the task may touch, as patterns (`storage.roles.admits`); if empty, all queues.
+
+    If `to` is empty, the patterns limit the source queues to which messages return. In an undo, they limit the queues
+    from which messages are taken back.
     """
     last_id: int | None = None
     """Only messages with ids up to this one."""
@@ -106,7 +108,7 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
     queue: str
     message_id: int
     patterns: list[str] = []
-    """The source queue must match one of these (`storage.roles.admits`); none: any queue."""
+    """The source queue must match one of these patterns (`storage.roles.admits`). If empty, any queue is allowed."""
 
     @property
     def is_valid(self) -> bool:
@@ -193,7 +195,7 @@ class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=50):
 
 
 class GroupByTask(Returns["DeadLetterGroups"], frozen=True, tag=168):
-    """Like `GroupDeadLetters`, but also by the task that each body names. The outcome is a `TaskGroups`."""
+    """Like `GroupDeadLetters`, but also group by the task that each body calls. The outcome is a `TaskGroups`."""
 
     traits = Traits(TASK_VIEWS_LEVEL, Right.READ, Scope.QUEUE)
 
@@ -261,7 +263,7 @@ class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=50):
 
 
 class TaskGroups(DeadLetterGroups, frozen=True, tag=168):
-    """Groups of dead letters, and the task of each."""
+    """The outcome of `GroupByTask`. `tasks` has the task name of each entry of `groups`."""
 
     tasks: list[str]
 

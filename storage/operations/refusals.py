@@ -33,7 +33,11 @@ class Refused(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class WorkflowFault(Enum):
-    """The causes of `WORKFLOW_INVALID`. The values are replicated and the names are subtypes, so neither may change."""
+    """The causes of a `WORKFLOW_INVALID` refusal.
+
+    Neither names nor values may change. A value is part of a replicated outcome, and a name becomes the `subtype` of
+    the HTTP error.
+    """
 
     TOO_MANY_QUEUES = "the workflow uses too many queues"
     TOO_DEEP = "it is nested too deep"
@@ -119,7 +123,7 @@ WORKFLOW_NOT_FOUND = "workflow_not_found"
 WORKFLOW_EXISTS = "workflow_exists"
 """A workflow with another queue or size has the id."""
 WORKFLOW_INVALID = "workflow_invalid"
-"""`detail` begins with the `WorkflowFault` of the node at `position`."""
+"""A node of the workflow is invalid. `position` identifies the node, and `detail` begins with a `WorkflowFault`."""
 WORKFLOW_CANCELLED = "workflow_cancelled"
 WORKFLOW_HAS_NO_RESULT = "workflow_has_no_result"
 PUSH_TARGET_NOT_FOUND = "push_target_not_found"
@@ -152,9 +156,9 @@ ACCESS_KEY_EXISTS = "access_key_exists"
 ACCESS_KEY_LIMIT = "access_key_limit"
 ACCESS_KEY_CHANGED = "access_key_changed"
 ACCESS_KEY_FIXED = "access_key_fixed"
-"""An edit cannot give a key its first trust, or remove its last."""
+"""An edit cannot add a trust to a key that has none, and cannot remove all of a key's trusts."""
 ADMIN_NEEDED = "admin_needed"
-"""An edit cannot take the role from the last admin key."""
+"""An edit cannot take the admin role from the last admin key."""
 FIRST_ADMIN = "first_admin"
 """The first access key must be an admin key."""
 LAST_ADMIN = "last_admin"

@@ -25,7 +25,7 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     owner: str = ""
     """The access key whose quota a new schedule uses; empty if there is none."""
     by_program: bool = False
-    """Whether a program makes this request. See `storage.records.owners`."""
+    """Whether a running program, and not an operator, declares the schedule. See `storage.records.owners`."""
 
     @property
     def level_required_by_values(self) -> int:

@@ -1,4 +1,4 @@
-"""Queries that find messages, and the consumers that lease them."""
+"""Queries that find messages, and queries that list the consumers which hold leases or wait for messages."""
 
 from __future__ import annotations
 
@@ -100,9 +100,9 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     task: str | None = None
     """Only messages of this task (`storage.queries.task_names`)."""
     dead_only: bool = True
-    """Whether `task` selects only dead letters."""
+    """If true, the filter `task` also excludes all messages that are not dead letters."""
     is_retrying: bool | None = None
-    """Only messages that wait for a retry, or only those that do not."""
+    """True selects the messages that wait for a retry, and False selects all others. None does not filter."""
 
     @property
     def level_required_by_values(self) -> int:
@@ -112,29 +112,32 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
 
 
 class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):
-    """List summaries of these messages. The second number of `Browsed.resume` is the count of ids that were read."""
+    """Return the summaries of the messages with these ids.
+
+    If the query stops early, the second number of `Browsed.resume` says how many of the ids it has handled.
+    """
 
     traits = Traits(TASK_LISTS_LEVEL, Right.READ, Scope.QUEUE)
     IDS_MAX: ClassVar[int] = 200
-    """The most ids that one query reads."""
+    """The maximum number of ids that one query handles."""
 
     queue: str
     message_ids: list[int]
 
 
 class CountRetries(Returns["RetryCount"], frozen=True, tag=231):
-    """Count the messages that wait for a retry, in one bounded scan by due time."""
+    """Count a queue's messages that wait for a retry. One query scans a bounded number, in order of due time."""
 
     traits = Traits(TASK_LISTS_LEVEL, Right.LOOK, Scope.QUEUE)
 
     queue: str
     after_ms: int = 0
     after_id: int = 0
-    """The `RetryCount.resume` of the previous scan; both are 0 at the start."""
+    """Where the scan starts: the two numbers of the previous query's `RetryCount.resume`, or 0 for the first query."""
 
 
 class RetryCount(msgspec.Struct, array_like=True, frozen=True, tag=231):
-    """The retries that one scan has found, and where the next scan starts; None at the end."""
+    """The number of retries that one scan has found. `resume` is where the next scan starts, or None at the end."""
 
     count: int
     resume: tuple[int, int] | None
@@ -161,25 +164,27 @@ class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=130):
 
 
 class TaskSummary(msgspec.Struct, array_like=True):
-    """A message as work. `name` and `arguments` are empty if it calls no task."""
+    """The task that a message calls, and its retry state. If it calls no task, `name` and `arguments` are empty."""
 
     name: str = ""
     arguments: str = ""
     is_retrying: bool = False
     is_nacked: bool = False
-    """Whether a nack has delayed it. Celery, dramatiq and taskiq retry with a delayed send instead."""
+    """Whether a nack has delayed the message. Celery, dramatiq and taskiq retry by sending a new message instead."""
     is_dead_letter: bool = False
     sent_ms: int = 0
     last_ms: int = 0
-    """Its arrival and its last delivery. These are compared with `RetriedNow.now_ms`, so they stay in cluster time."""
+    """`sent_ms` is when the message arrived, and `last_ms` when it was last delivered. Both stay in cluster time, and
+    are not converted to dates, because the gateway compares them with `RetriedNow.now_ms`.
+    """
 
 
 class BrowsedWithTasks(Browsed, frozen=True, tag=230):
-    """The listing from level 12 on. `tasks` has an entry for each message."""
+    """The form of `Browsed` from level 12 on. `tasks` has one entry for each entry of `messages`."""
 
     tasks: list[TaskSummary]
     last_id: int
-    """The highest id that the queue has assigned."""
+    """The highest message id that the queue has assigned."""
 
 
 class WaitingConsumer(msgspec.Struct, array_like=True):
@@ -250,7 +255,10 @@ class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=82):
 
 
 class ListLeases(Returns["LeaseList"], frozen=True, tag=215):
-    """List the oldest leases that one bounded scan finds, or only that of `message_id`."""
+    """List up to `limit` of a queue's leased messages, oldest lease first. The scan is bounded, and may miss some.
+
+    With `message_id`, list only that message, if it is leased.
+    """
 
     traits = Traits(LIVE_CONSUMERS_LEVEL, Right.READ, Scope.QUEUE)
 
@@ -260,7 +268,10 @@ class ListLeases(Returns["LeaseList"], frozen=True, tag=215):
 
 
 class LeasedMessage(msgspec.Struct, array_like=True, frozen=True):
-    """A message, and its delivery as a date and as an age. No client may get `token`, which settles the message."""
+    """A leased message. `last_ms` and `since_ms` are both its last delivery: one for a date, the other for an age.
+
+    A gateway must not show `token` to a client, because the token is enough to ack the message.
+    """
 
     queue: str
     message_id: int
@@ -271,7 +282,7 @@ class LeasedMessage(msgspec.Struct, array_like=True, frozen=True):
 
 
 class LeaseList(msgspec.Struct, array_like=True, frozen=True, tag=215):
-    """Leased messages, oldest lease first, and the number of the queue's other leased messages."""
+    """Leased messages, oldest lease first. `more` counts the queue's leased messages that are not listed."""
 
     messages: list[LeasedMessage]
     more: int

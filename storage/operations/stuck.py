@@ -15,7 +15,7 @@ from trimaran.storage.rights import Right
 
 
 class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=115):
-    """Inspect a bounded number of messages in each of `queues`."""
+    """Look for stuck messages in each of `queues`. Only a bounded sample of each queue is inspected."""
 
     traits = Traits(STUCK_QUERIES_LEVEL, Right.ADMINISTER, Scope.ALL_SHARDS)
 
@@ -34,7 +34,7 @@ class FindFailingSchedules(Returns["FailingSchedules"], frozen=True, tag=116):
     traits = Traits(STUCK_QUERIES_LEVEL, Right.ADMINISTER, Scope.ALL_SHARDS)
 
     after: str = ""
-    """Only names after this one."""
+    """Only schedules whose names sort after this one."""
 
 
 class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
@@ -42,19 +42,21 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
 
     message_id: int
     state: str
-    """As in `MessageInfo`."""
+    """The message's state, as in `MessageInfo.state`."""
     failures: int
     """The number of deliveries that ended without an ack."""
     since_ms: Since
-    """For a failing message, its first delivery. For a blocked group, the time since which later messages wait."""
+    """When the problem began. For a failing message, this is its first delivery. For a message that blocks its group,
+    it is the time since which the group's later messages have waited.
+    """
     due_ms: Instant
-    """The end of its lease or delay; 0 if it is ready."""
+    """When the message's lease or delay ends; 0 if the message is ready."""
     group: str
     consumer: str
 
     @property
     def is_running_normally(self) -> bool:
-        """Whether it is leased, and has failed at most once, as happens when a worker is replaced."""
+        """Whether the message is leased and has failed at most once. A worker's restart can cause one failure."""
         return self.state == "leased" and self.failures < 2
 
 
@@ -69,13 +71,19 @@ class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
 
 
 class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=115):
-    """Results for a prefix of the requested queues, in the same order. It has at least one unless none was asked."""
+    """The results for the first of the requested queues, in the requested order.
+
+    A query may stop early, but it always inspects at least one queue.
+    """
 
     queues: list[StuckQueue]
 
 
 class QueueProgress(msgspec.Struct, array_like=True, frozen=True):
-    """The evidence of whether a queue's work finishes. `oldest_lease.since_ms` is the start of that lease."""
+    """A queue's leases and losses, from which the gateway judges whether its consumers finish their work.
+
+    `oldest_lease.since_ms` and `newest_lease_ms` are the times at which the oldest and the newest lease began.
+    """
 
     oldest_lease: StuckMessage | None = None
     newest_lease_ms: Since = 0
@@ -83,25 +91,26 @@ class QueueProgress(msgspec.Struct, array_like=True, frozen=True):
 
 
 class StuckMessagesWithProgress(StuckMessages, frozen=True, tag=223):
-    """The results from level 11 on."""
+    """The form of `StuckMessages` from level 11 on. `progress` is indexed by queue name."""
 
     progress: dict[str, QueueProgress]
 
 
 class StuckMessagesWithAges(StuckMessagesWithProgress, frozen=True, tag=240):
-    """The results from level 12 on."""
+    """The form of `StuckMessages` from level 12 on, which adds the oldest delivered messages of each queue."""
 
     oldest: dict[str, list[StuckMessage]]
-    """For each queue, the oldest message that is running normally, and the oldest other one that was delivered.
+    """Up to two messages for each queue: the oldest that `is_running_normally`, and the oldest of the other messages
+    that have been delivered.
 
-    Their `since_ms` is when they first became due.
+    The `since_ms` of these messages is the time at which they first became due.
     """
 
 
 SKIPPING = "skipping"
-"""The cause for a schedule that skips its runs, because its previous message has not finished for too long."""
+"""A `FailingSchedule.cause`: the schedule skips its runs, because its previous message has been unfinished too long."""
 RAN_AHEAD = "ran_ahead"
-"""The cause for a schedule that pauses, because it sent the present runs before the calendar was set back."""
+"""A `FailingSchedule.cause`: the calendar was set back, and the schedule has already sent the runs for these dates."""
 
 
 class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
@@ -109,14 +118,14 @@ class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
 
     schedule: str
     queue: str
-    """Its destination; empty if it publishes to `topic`."""
+    """The queue to which the schedule sends; empty if it publishes to `topic`."""
     topic: str
     cause: str
-    """A refusal code, `RAN_AHEAD`, `SKIPPING`, or a sentence from the leader."""
+    """Why nothing was sent: a refusal code, `RAN_AHEAD`, `SKIPPING`, or a sentence from the leader."""
     last_sent_ms: Instant
-    """The time of its last successful run; 0 if there was none."""
+    """The time of the schedule's last successful run; 0 if there was none."""
     has_ended: bool
-    """Whether it will never run again."""
+    """Whether the schedule will never run again."""
 
 
 class FailingSchedules(msgspec.Struct, array_like=True, frozen=True, tag=116):

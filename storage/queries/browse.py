@@ -62,7 +62,11 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
 
 
 def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
-    """Count the retries among the next delayed messages. Only those that no nack has delayed are read."""
+    """Count the messages that wait for a retry, in one bounded scan of a queue's delayed messages.
+
+    A nacked message is recognized by its state. The body of any other message is read, because some task libraries
+    retry by sending a new message.
+    """
     if not (0 <= query.after_id < ID_END and 0 <= query.after_ms < ID_END):
         return Refused(MALFORMED)
     queue = find_queue(state, query.queue)

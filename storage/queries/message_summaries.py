@@ -30,19 +30,21 @@ from trimaran.storage.work import history
 from trimaran.storage.work.segments import is_scheduled, waits_for_retry
 
 READ_BYTES_MAX = 1024 * 1024
-"""Bytes of messages after which a query ends. A whole message is read to verify its checksum."""
+"""A query stops after it has read this many bytes of messages. Even for a short excerpt, the whole message is read, to
+verify its checksum.
+"""
 MESSAGE_BYTES = 2 * 1024
-"""The fixed cost of reading a message, in bytes read."""
+"""The fixed cost of reading one message, which counts towards `READ_BYTES_MAX` like this many bytes."""
 SUMMARY_BYTES = 4 * 1024
-"""The cost of a summary with a task, in bytes read."""
+"""The fixed cost of summarizing a message's task, which counts towards `READ_BYTES_MAX` like this many bytes."""
 FORMAT_FACTOR = 16
-"""A byte that may be formatted as an argument counts as this many bytes read."""
+"""Formatting one byte of a task's arguments counts towards `READ_BYTES_MAX` like reading this many bytes."""
 EXCERPT_BYTES = 400
 ERROR_CHARACTERS_MAX = 400
 
 
 class Located(NamedTuple):
-    """A message and its records. The first three fields are those of `find_message`."""
+    """A message's id, with the chunk and the segment that contain it. `find_message` returns the first three fields."""
 
     chunk_id: int
     chunk: Chunk
@@ -57,19 +59,19 @@ class Located(NamedTuple):
 
 
 def is_nacked(segment: Segment) -> bool:
-    """Whether a nack has delayed the messages."""
+    """Whether the segment's messages are delayed because of a nack."""
     return waits_for_retry(segment, 0)
 
 
 def is_retrying(segment: Segment, call: Call | None) -> bool:
-    """Whether a message is delayed after a failure: its own, or that of the message which it repeats."""
+    """Whether a message waits for a retry: it was nacked, or a task library sent it to repeat a failed call."""
     if is_nacked(segment):
         return not is_scheduled(segment)
     return state_of(segment) == "delayed" and call is not None and call.is_retry
 
 
 class Page:
-    """Collects the summaries of one query, and counts the bytes that it has read."""
+    """Collects the message summaries of one query. `bytes_left` is the part of `READ_BYTES_MAX` that remains."""
 
     def __init__(self, state: State, queue: Queue) -> None:
         self._state = state
@@ -80,7 +82,7 @@ class Page:
         self.bytes_left = READ_BYTES_MAX
 
     def read(self, message: Located) -> tuple[StoredMessage, Call | None]:
-        """Read a message, and find its call."""
+        """Read a message and charge it to `bytes_left`. Return it with the task call in its body, if there is one."""
         stored = message.read(self._state)
         self.bytes_left -= MESSAGE_BYTES + stored.body_bytes
         return stored, find_call(stored.body)
@@ -107,7 +109,7 @@ class Page:
         self.messages.append(MessageSummary(info, stored.body_bytes, _excerpt(stored), error))
 
     def outcome(self, total: int, resume: tuple[int, int] | None) -> Browsed:
-        """Return the summaries in the format of the state's level."""
+        """Return the collected summaries. From level 12 on, the outcome also has their tasks."""
         if not self._has_tasks:
             return Browsed(self.messages, total, resume)
         last_id = self._queue.next_id - 1
@@ -140,7 +142,7 @@ def _error_of_retry(call: Call) -> str:
 
 
 def summarize(state: State, query: SummarizeMessages) -> Browsed | Refused:
-    """Summarize the requested messages that exist, until the limit of bytes is reached."""
+    """Summarize the requested messages, and skip those that no longer exist. Stop after `READ_BYTES_MAX`."""
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)

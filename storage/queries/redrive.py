@@ -48,7 +48,7 @@ from trimaran.storage.work import rates, tracebacks
 from trimaran.storage.work.segments import message_sizes
 
 BYTES_PER_SEGMENT = 2048
-"""In a scan by task, this many bytes of a message count as one more segment."""
+"""Grouping by task reads message bodies. This many bytes count towards the scan's limit like one segment."""
 _Run = tuple[int, Chunk, DeadLetterInfo | None, range]
 
 
@@ -89,7 +89,11 @@ class DeadLetterFilter:
         """Whether the filter needs to read the messages' attributes or bodies."""
 
     def matches_details(self, segment: Segment, calendar: Calendar, budget: Budget, task: str | None = None) -> bool:
-        """Whether the dead-letter details of a segment match. A filter on the task passes until that is known."""
+        """Whether the dead-letter details of a segment, such as the reason and the source queue, match the filter.
+
+        If the filter tests the task and `task` is None, return True. `matches_content` repeats the test after it has
+        read the task from the body.
+        """
         if self._dead is None or (self._needs_task and task is None):
             return True
         dead = None if segment.redriven else segment.dead
@@ -98,7 +102,7 @@ class DeadLetterFilter:
         return verdict.matched
 
     def matches_content(self, part: StoredMessage, segment: Segment, calendar: Calendar, budget: Budget) -> bool:
-        """Whether task, attributes and body match."""
+        """Whether a message matches the parts of the filter that need its content: task, attributes and body."""
         if self._needs_task:
             budget.spend(len(part.data) // READ_BYTES)
             if not self.matches_details(segment, calendar, budget, task_name(part.body)):
@@ -198,7 +202,7 @@ class _Scan:
             self._advance(chunk_id + first + taken - 1, taken)
             return taken == end - first
         sizes = message_sizes(chunk, first, end - first)
-        # A range is read at once, so end it soon after the messages that this scan can afford.
+        # The whole range is read from the log at once, so end it one message after the scan's remaining bytes.
         end = min(end, first + sum(total <= self._bytes_left for total in accumulate(sizes)) + 1)
         for position, part in enumerate(read_messages(self._state, chunk, first, end)):
             is_enough = self._bytes_left < sizes[position] or self._budget.is_spent
@@ -326,7 +330,7 @@ def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) ->
 
 
 def _runs(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> Iterator[_Run]:
-    """Yield the ids that are counted together: those of a segment, or of one dead letter if tasks matter."""
+    """Yield ranges of message ids that fall into one group: a whole segment, or one dead letter for `GroupByTask`."""
     for chunk_id, chunk, segment in segments_after(state, queue, query.after):
         ids = range(max(chunk_id + segment.first, query.after + 1), chunk_id + segment.first + segment.count)
         dead = segment.dead if is_dead_letter(queue, segment) else None
@@ -335,7 +339,7 @@ def _runs(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> 
 
 
 def joined(one: DeadLetterGroup, other: DeadLetterGroup) -> DeadLetterGroup:
-    """Merge two partial counts of the same group. The reason is that of the last message."""
+    """Merge two partial counts of the same group. The result has the reason of the newest message."""
     return DeadLetterGroup(
         one.reason if one.last_id > other.last_id else other.reason,
         one.queue,

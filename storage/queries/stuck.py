@@ -44,7 +44,7 @@ from trimaran.storage.work.segments import is_scheduled
 WINDOW = 16
 """The number of chunks that are read from the front of each index of a queue."""
 TIMERS_MAX = 1000
-"""The number of chunks that are read in search of the oldest lease and the oldest retry."""
+"""The maximum number of chunks with a timer that are read to find a queue's oldest lease and its oldest retry."""
 PAGE_BYTES = LIST_BYTES_MAX // 8
 """The size of the records that one query reads, plus one queue or schedule: about 2 ms of the replica's time."""
 
@@ -120,7 +120,8 @@ class _Sample:
     def leases(self) -> tuple[StuckMessage | None, int]:
         """Return the message with the oldest lease, and the start of the newest lease.
 
-        Every extension moves a lease within its index. So that it stays in sight, this reads up to `TIMERS_MAX`.
+        Chunks are found through their timers, which are ordered by due time. Each extension of a lease moves its timer
+        back in that order, so an old lease may be beyond the first `WINDOW` chunks. This reads up to `TIMERS_MAX`.
         """
         unseen = self._queue.leased
         leased: dict[int, list[Segment]] = {}
@@ -137,9 +138,10 @@ class _Sample:
         return _describe(chunk_id, self._chunk(chunk_id), oldest, oldest.last_ms), by_age[-1][1].last_ms
 
     def oldest_delivered(self) -> list[StuckMessage]:
-        """Return the oldest message that is running normally, and the oldest other one, if there are any.
+        """Return the oldest message that is running normally, and the oldest of the other delivered messages.
 
-        Messages that have never been delivered are left out: `QueueInfo.oldest_ms` has their age.
+        Either may be absent. Messages that were never delivered are left out, because `QueueInfo.oldest_ms` already
+        reports their age.
         """
         self._read_retries()
         running = list[StuckMessage]()
@@ -158,7 +160,7 @@ class _Sample:
         return [min(each, key=attrgetter("since_ms", "message_id")) for each in (running, returned) if each]
 
     def _read_retries(self) -> None:
-        """Read more chunks that have a timer, because many scheduled messages may be due before a retry."""
+        """Load more chunks into the cache to find retries, whose timers may come after many of scheduled messages."""
         counts = self._queue.counts
         has_had_returns = counts.delivered > counts.acked + self._queue.leased
         if not (self._queue.delayed and has_had_returns):
@@ -275,7 +277,10 @@ def _failing_schedules(state: State, after: str) -> FailingSchedules:
 
 
 def _keeps_skipping(state: State, schedule: Schedule) -> bool:
-    """Whether the previous message has made runs skip for too long, and still does. A pause or a delay is intended."""
+    """Whether a schedule has been skipping runs for too long, because its previous message is still unfinished.
+
+    A paused queue is not reported. The time for which the message was deliberately delayed does not count.
+    """
     queue = find_queue(state, schedule.plan.queue)
     if read_level(state) < WORK_WARNINGS_LEVEL or queue is None or queue.number != schedule.last_number:
         return False

@@ -15,10 +15,11 @@ _POSTPONED_TURNS_MAX = 16
 
 
 def next_timer_ms(state: State, last_run_ms: float = inf) -> int | None:
-    """Find when timers must run next (cluster time). That may be before a timer is due: see `storage.work.lanes`.
+    """Return the cluster time at which timers must run next. It may be before any is due (`storage.work.lanes`).
 
-    Idempotency keys and dedup ids that expire after `last_run_ms` wait until `CLEANUP_INTERVAL_MS` after it. Otherwise
-    each entry that has stored some would later cost a second entry, with a disk sync on every replica.
+    `last_run_ms` is when timers last ran. The clean-up of idempotency keys and dedup ids that have expired since then
+    is postponed until `CLEANUP_INTERVAL_MS` after that time. Otherwise every log entry that stored such an id would
+    later cause a second entry to delete it, with a disk sync on every replica.
     """
     timer = state.first(keys.TIMERS)
     dues_ms = [keys.read_timer(timer[0])[0]] if timer else []
@@ -67,6 +68,6 @@ def is_remembered(state: State, session: int, seq: int) -> bool:
 
 
 def find_idempotency_record(state: State, key: bytes) -> records.IdempotencyRecord | None:
-    """Read the record of the request that took effect under this idempotency key, if one did."""
+    """Return the stored outcome of the request with this idempotency key, or None if no such request took effect."""
     found = identifiers.get(state, keys.idempotency_record_key(key))
     return None if found is None else records.decode_idempotency_record(found)

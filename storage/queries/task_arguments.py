@@ -1,6 +1,7 @@
-"""Formats the arguments of a call for display, as in `7, currency="EUR"`.
+"""Formats the arguments of a task call for display, as in `7, currency="EUR"`.
 
-Only the start of their text is read, and no value is built, so size and nesting do not affect the cost.
+Only the start of the arguments' text is scanned, and it is not parsed into values. Large or deeply nested arguments
+therefore cost no more than small ones.
 """
 
 from __future__ import annotations
@@ -14,13 +15,15 @@ import msgspec
 from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, nested, string
 
 READ_CHARACTERS = 1000
-"""How much is read of the positional arguments, and of the keyword arguments."""
+"""The number of characters that are scanned of the positional arguments, and again of the keyword arguments."""
 VALUE_CHARACTERS_MAX = 100
 ARGUMENTS_CHARACTERS_MAX = 300
 _WORKFLOW_ARGUMENTS = ('"$step"', '"$workflow"')
-"""The arguments that link a call to its workflow. The task does not get them."""
+"""Keyword arguments that only link a call to its workflow. They are not shown, because the task does not receive
+them.
+"""
 _TOKEN = re.compile(r""""(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?|[][(){},]""", re.DOTALL)
-"""A string, which may be cut off, a bracket or a comma, in JSON or in a Python `repr`."""
+"""Matches one token of JSON or of a Python `repr`: a bracket, a comma, or a string, whose end may be cut off."""
 _KEYWORD = re.compile(r"""(["'])([^"'\\]*)\1\s*:\s*""")
 _ESCAPES = re.compile(r"\\\\|(?:\\u[0-9a-fA-F]{4})+")
 _LINE_BREAK = re.compile(r"\n\s*")
@@ -38,7 +41,7 @@ def format_arguments(call: Call) -> str:
 
 
 def _sources(call: Call) -> tuple[str, str]:
-    """Return the start of the list of positional arguments, and that of the mapping of keyword arguments."""
+    """Return the start of two texts: the call's list of positional arguments, and its mapping of keyword arguments."""
     envelope = call.envelope
     if is_object(envelope.arguments):
         if envelope.task not in DJANGO_TASKS:
@@ -47,7 +50,8 @@ def _sources(call: Call) -> tuple[str, str]:
         return _start(inner.args), _start(inner.kwargs)
     if is_object(envelope.kwargs):
         return _start(envelope.args), _start(envelope.kwargs)
-    # Celery's headers describe the arguments whatever the serializer is, and a sender can use them to hide secrets.
+    # For Celery, prefer the headers to the body. They describe the arguments with any serializer, and a sender may have
+    # overridden them to hide secrets.
     positional = string(envelope.headers.argsrepr)[:READ_CHARACTERS]
     keywords = string(envelope.headers.kwargsrepr)[:READ_CHARACTERS]
     if positional or keywords:
@@ -73,7 +77,10 @@ def _arguments(positional: str, keywords: str) -> Iterator[str]:
 
 
 def _items(text: str) -> Iterator[str]:
-    """Yield the elements of a list, a tuple or a mapping, which may be cut off. Any other text is one element."""
+    """Yield the text of each top-level element of a list, a tuple or a mapping, whose end may be cut off.
+
+    Text that does not begin with a bracket is yielded as one element.
+    """
     if not text.startswith(("[", "(", "{")):
         yield from [text] if text else []
         return
@@ -101,7 +108,7 @@ def _value(text: str) -> str:
 
 
 def _unescaped(escapes: re.Match[str]) -> str:
-    """Return the characters that JSON has written as numbers, if they are printable."""
+    """Decode a run of JSON's Unicode escapes. Keep the escapes if they stand for unprintable characters."""
     text: str = json.loads(f'"{escapes[0]}"')
     return text if text.isprintable() and text != "\\" else escapes[0]
 

@@ -1,4 +1,4 @@
-"""Finds the task that a message calls. It is read from the body, so producers need not cooperate."""
+"""Finds the name of the task that a message calls. It is read from the body, so producers need to set nothing."""
 
 from __future__ import annotations
 
@@ -8,29 +8,32 @@ import msgspec
 
 NAME_CHARACTERS_MAX = 200
 DJANGO_TASKS = ("django", "django-with-timeout")
-"""Django's tasks are sent under these names, with their own in the argument `path`."""
+"""The generic task names under which all Django tasks are sent. The real name is in the argument `path`."""
 ABSENT = msgspec.Raw(b'""')
 _BASE64_OBJECT = b"eyJ"
-"""The start of a JSON object in base64, which is how kombu sends an envelope over SQS."""
+"""The first bytes of a base64-encoded JSON object. Kombu encodes its messages in this way when it sends over SQS."""
 _NO_RETRIES = (b'""', b"0", b'"0"', b"null")
 
 
 class Nested(msgspec.Struct, frozen=True):
-    """The members that are needed from an inner object of an envelope."""
+    """The JSON members that are read from an object inside an `Envelope`. Each task library uses only some of them."""
 
-    task: msgspec.Raw = ABSENT  # Celery's headers
+    task: msgspec.Raw = ABSENT  # in Celery's `headers`, like the next three
     argsrepr: msgspec.Raw = ABSENT
     kwargsrepr: msgspec.Raw = ABSENT
-    retries: msgspec.Raw = ABSENT  # also in dramatiq's options
+    retries: msgspec.Raw = ABSENT  # also in dramatiq's `options`
     traceback: msgspec.Raw = ABSENT
     taskiq_retries: msgspec.Raw = msgspec.field(default=ABSENT, name="_retries")
-    path: msgspec.Raw = ABSENT  # Django's arguments
+    path: msgspec.Raw = ABSENT  # in Django's `arguments`, like the next two
     args: msgspec.Raw = ABSENT
     kwargs: msgspec.Raw = ABSENT
 
 
 class Envelope(msgspec.Struct):
-    """The members that describe a call. The decoder builds none of their inner values, and skips all others."""
+    """The top-level JSON members with which the supported task libraries describe a call.
+
+    Values of type `Raw` stay undecoded, and all other members are skipped, so a large body is cheap to decode.
+    """
 
     task: str = ""  # Trimaran and Django
     arguments: msgspec.Raw = ABSENT
@@ -45,14 +48,16 @@ class Envelope(msgspec.Struct):
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A task's name, and the message that calls it."""
+    """A task call that was found in a message: the task's name, and the decoded top level of the body."""
 
     name: str
     envelope: Envelope
 
     @property
     def is_retry(self) -> bool:
-        """Whether Celery, dramatiq or taskiq has sent the message to repeat a failed call. They do not nack."""
+        """Whether Celery, dramatiq or taskiq sent this message to retry a failed call. They resend instead of
+        nacking.
+        """
         envelope = self.envelope
         counts = envelope.headers.retries, nested(envelope.options).retries, nested(envelope.labels).taskiq_retries
         return any(bytes(count) not in _NO_RETRIES for count in counts)
@@ -64,7 +69,7 @@ def is_object(value: msgspec.Raw) -> bool:
 
 
 def nested(value: msgspec.Raw) -> Nested:
-    """Decode an inner object of an envelope. Any other value has no members."""
+    """Decode an object inside an envelope. If the value is not a valid object, return a `Nested` without members."""
     try:
         return msgspec.json.decode(value, type=Nested) if is_object(value) else Nested()
     except (ValueError, RecursionError):
@@ -80,7 +85,7 @@ def string(value: msgspec.Raw) -> str:
 
 
 def find_call(body: bytes | memoryview) -> Call | None:
-    """Return the call in a body, or None if the body is not a call in JSON."""
+    """Return the task call that a message body describes, or None if the body is not JSON of a known task library."""
     try:
         envelope = msgspec.json.decode(a2b_base64(body) if body[:3] == _BASE64_OBJECT else body, type=Envelope)
     except (ValueError, RecursionError):
@@ -95,6 +100,6 @@ def find_call(body: bytes | memoryview) -> Call | None:
 
 
 def task_name(body: bytes | memoryview) -> str:
-    """Return the task's name, or an empty string if the body is not a call in JSON."""
+    """Return the name of the task that a message body calls, or an empty string if `find_call` finds none."""
     call = find_call(body)
     return "" if call is None else call.name

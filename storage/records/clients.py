@@ -39,7 +39,10 @@ class AccessSummary(msgspec.Struct, array_like=True, frozen=True):
 
 
 class EmptiedAccessSummary(AccessSummary, frozen=True):
-    """The counters between the revocation of the last key and the creation of another. Written from level 11 on."""
+    """The form of `AccessSummary` after the last access key was revoked, until a new one is created.
+
+    It is written from level 11 on.
+    """
 
     all_revoked: bool = False
 
@@ -52,10 +55,13 @@ class KeyGrant(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Trust(msgspec.Struct, array_like=True, frozen=True):
-    """The holder of a token from `issuer`, in which `claim` has exactly `value`, may get a temporary key.
+    """A rule that admits the holders of some tokens to an access key.
 
-    Several conditions are joined in these two fields, so read `conditions`. An older release would ignore a further
-    field, and admit more holders. In this form it sees a claim that no token has.
+    Whoever has a token from `issuer` in which `claim` has exactly `value` may get a temporary key.
+
+    If a trust has several conditions, their claims are joined in `claim` and their values in `value`. Use `conditions`
+    to read them. A separate field would be unsafe: an older release would ignore it, and admit too many holders. In the
+    joined form, an older release looks for a claim that no token has, and admits no holder.
     """
 
     issuer: str
@@ -65,18 +71,18 @@ class Trust(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def conditions(self) -> list[tuple[str, str]]:
-        """The claims and their values, which must all match."""
+        """The trust's conditions, as pairs of a claim and a value. A token must match all of them."""
         claims = self.claim.split(CONDITION_SEPARATOR)
         values = self.value.split(CONDITION_SEPARATOR)
         return list(zip(claims, values, strict=True)) if len(claims) == len(values) else [(self.claim, self.value)]
 
     @property
     def digest(self) -> bytes:
-        """Identifies it among the trusts of one key, in the id of a temporary key."""
+        """A short hash of this trust. The id of a temporary key includes it, to name the trust that admitted it."""
         return hashlib.blake2b(msgspec.msgpack.encode(self), digest_size=4).digest()
 
     def covers(self, other: Trust) -> bool:
-        """Whether it admits every token that `other` admits."""
+        """Whether this trust admits every token that `other` admits."""
         return self.issuer == other.issuer and set(self.conditions) <= set(other.conditions)
 
 
@@ -104,11 +110,14 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def revision(self) -> int:
-        """The number of its edits."""
+        """The number of times that the key has been edited."""
         return 0
 
     def admits(self, digest: bytes) -> bool:
-        """Whether the temporary keys that name this `Trust.digest` are valid. An empty one stands for any trust."""
+        """Whether temporary keys that were issued under the trust with this `Trust.digest` are still valid.
+
+        An empty digest stands for a temporary key whose id names no trust.
+        """
         return any(not digest or trust.digest == digest for trust in self.trusts)
 
     @property
@@ -136,13 +145,17 @@ class ExtendedAccessKey(AccessKey, frozen=True):
 
 
 class EditedAccessKey(ExtendedAccessKey, frozen=True):
-    """An access key that has been edited. Written from level 11 on, and only for such keys."""
+    """The form of an access key that has been edited. It is written from level 11 on."""
 
     revision: int = 0
     has_lost_trust: bool = False
-    """Whether an edit has removed or narrowed a trust. That ends the temporary keys that do not name theirs."""
+    """Whether an edit has removed or narrowed a trust. If so, all temporary keys whose id names no trust are invalid,
+    because they may have been issued under the lost trust.
+    """
     widened: list[tuple[bytes, int]] = []
-    """The digests of the latest trusts that wider ones have replaced, each with that one's position in `trusts`."""
+    """Recent trusts that an edit has replaced with wider ones, so that their temporary keys stay valid. Each pair is
+    the digest of the old trust, and the position in `trusts` of the trust that covers it.
+    """
 
     def admits(self, digest: bytes) -> bool:
         if not digest and self.has_lost_trust:
@@ -150,7 +163,7 @@ class EditedAccessKey(ExtendedAccessKey, frozen=True):
         return super().admits(digest) or digest in dict(self.widened)
 
     def extended(self) -> ExtendedAccessKey:
-        """Return the key without the facts about its edits."""
+        """Return this key as an `ExtendedAccessKey`, without the fields that record its edits."""
         return ExtendedAccessKey(*msgspec.structs.astuple(self)[: len(ExtendedAccessKey.__struct_fields__)])
 
     def shortest(self) -> AccessKey:
@@ -204,11 +217,11 @@ decode_registration = msgspec.msgpack.Decoder(Registration).decode
 
 
 def decode_access(record: bytes | memoryview) -> AccessSummary:
-    """Decode the counters of either form. Encoding the result gives the same bytes."""
+    """Decode an `AccessSummary` or an `EmptiedAccessSummary`. Encoding the result gives the same bytes."""
     found = _decode_access(record)
     return found if found.all_revoked else AccessSummary(found.keys, found.admins, found.changed_index)
 
 
 def decode_access_key(record: bytes | memoryview) -> AccessKey:
-    """Decode an access key of any form. Encoding the result gives the same bytes."""
+    """Decode an `AccessKey` or one of its subclasses. Encoding the result gives the same bytes."""
     return decode_extended_access_key(record).shortest()

@@ -169,10 +169,15 @@ class DatedLifetime(Lifetime):
 
 
 class AgedLifetime(DatedLifetime):
-    """A `Lifetime` of messages whose retention has restarted. Written from level 12 on, and only for those."""
+    """A `Lifetime` that also records the start of the messages' age.
+
+    It is written from level 12 on, and only for chunks whose retention has restarted.
+    """
 
     first_due_ms: int = 0
-    """The start of their age: their send, the end of a scheduled delay, or a redrive. A retry does not change it."""
+    """When the messages' age began: at their send, at the end of a scheduled delay, or at a redrive. A retry does not
+    change it.
+    """
 
 
 class Forward(msgspec.Struct, array_like=True, frozen=True):

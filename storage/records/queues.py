@@ -184,7 +184,10 @@ class Activity(msgspec.Struct, array_like=True):
 
 
 class Losses(msgspec.Struct, array_like=True, frozen=True):
-    """`count` messages that expired or were dropped, the first of them when the queue's count of acks was `acked`."""
+    """A series of `count` messages that a queue has lost to expiry or eviction (`storage.work.losses`).
+
+    `acked` is the queue's total count of acks at the time of the first loss.
+    """
 
     acked: int
     count: int

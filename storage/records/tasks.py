@@ -48,16 +48,18 @@ class Schedule(msgspec.Struct, array_like=True):
 
 
 class TrackedSchedule(Schedule):
-    """A `Schedule` as it is stored from level 11 on. Queries return only the fields of the base class."""
+    """The form in which a `Schedule` is stored from level 11 on. Queries return only the fields of `Schedule`."""
 
     started_ms: int = 0
-    """The cluster time at which a change last restarted it; 0 stands for `created_ms`."""
+    """The cluster time at which an edit or a resume last restarted the schedule. If 0, use `created_ms`."""
     done: list[tuple[int, int]] | None = None
-    """Sorted periods of dates, without their ends, whose runs are done. None in a record of an earlier level."""
+    """The periods of calendar time for which the runs are done, sorted. Each is a start and an exclusive end. The field
+    is None if the record was written below level 11.
+    """
 
     @property
     def known_done(self) -> list[tuple[int, int]]:
-        """`done`, or else the last run."""
+        """The periods whose runs are done. For a record without `done`, only the last run is known."""
         if self.done is not None:
             return self.done
         return [(self.last_ms, self.last_ms + 1)] if self.last_ms else []

@@ -83,7 +83,9 @@ class Original(msgspec.Struct, array_like=True, frozen=True):
     message_id: int
     at_ms: Instant
     external_id: str = ""
-    """The id that the gateway gave the first message, such as the `MessageId` of SNS. Duplicates return it."""
+    """The id that the gateway gave the first message, such as SNS's `MessageId`. A duplicate publish returns this
+    id.
+    """
 
 
 class SigningKey(msgspec.Struct, array_like=True, frozen=True):

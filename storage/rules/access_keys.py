@@ -52,7 +52,8 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     """Create a key. The first must be an admin key without a trust, so that keys can be managed without an issuer."""
     if level_of(operation) > work.level:
-        # An older release, which supports no higher level, refuses this operation in the same way.
+        # The operation has values that the cluster's level does not allow yet. A replica of an older release refuses
+        # them as malformed, and all replicas must reach the same outcome.
         return Refused(MALFORMED)
     access = _access(work)
     if work.state.get(keys.access_key(operation.id)) is not None:
@@ -69,7 +70,11 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
 
 
 def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
-    """Edit a key. A secret that was shown could forge temporary keys, so a key has trusts either always or never."""
+    """Replace the grants, the trusts or the note of an access key.
+
+    An edit cannot add a key's first trust: the secret of a key without trusts was shown at its creation, and anyone who
+    has it could forge temporary keys. An edit cannot remove the last trust either.
+    """
     found = work.state.get(keys.access_key(operation.id))
     if found is None:
         return Refused(ACCESS_KEY_NOT_FOUND)
@@ -95,7 +100,7 @@ def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
 
 
 def _with_trusts(key: EditedAccessKey, trusts: list[Trust]) -> EditedAccessKey:
-    """Replace the trusts. The temporary keys of an old trust stay valid if a new one covers it."""
+    """Replace a key's trusts. Temporary keys stay valid if a new trust covers the trust that admitted them."""
     moved = {at: to for at, old in enumerate(key.trusts) for to, new in enumerate(trusts) if new.covers(old)}
     replaced = [(old.digest, at) for at, old in enumerate(key.trusts) if old not in trusts]
     widened = [(digest, moved[at]) for digest, at in key.widened + replaced if at in moved][-ACCESS_TRUSTS_MAX:]

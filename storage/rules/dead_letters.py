@@ -53,7 +53,8 @@ def release(
     if is_last or (attempts_max and segment.attempts >= attempts_max):
         _dead_letter(chunk, segment, why, traceback, is_final=is_last)
         return
-    # An unseen delivery, which has no token, is no failure. A dead letter keeps the traceback of its reason.
+    # Store the traceback only for a real failure. A delivery that was handed back has the token 0, and has not failed.
+    # A dead letter keeps the traceback of the failure that dead-lettered it, until it is redriven.
     if segment.token and (segment.dead is None or segment.redriven):
         _replace_tracebacks(chunk, segment, traceback)
     if delay_ms:
@@ -126,7 +127,10 @@ def move_to_dead_letters(
 
 
 def _replace_tracebacks(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
-    """A failure without a traceback deletes the previous one too, which would otherwise appear as its cause."""
+    """Replace the stored tracebacks of the segment's messages with `traceback`.
+
+    An empty `traceback` only deletes the old ones, which would otherwise be shown as the cause of the new failure.
+    """
     first_id = chunk.id + segment.first
     tracebacks.take(chunk.work.state, chunk.queue.number, first_id, segment.count)
     for message_id in range(first_id, first_id + segment.count) if traceback else ():

@@ -70,7 +70,8 @@ def _may_create_or_delete(operation: QueueOperation) -> bool:
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
     if level_of(operation) > work.level:
-        # An older release, which supports no higher level, refuses this operation in the same way.
+        # The operation has values that the cluster's level does not allow yet. A replica of an older release refuses
+        # them as malformed, and all replicas must reach the same outcome.
         return Refused(MALFORMED)
     name = operation.queue
     settings = operation.settings

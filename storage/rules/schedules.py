@@ -3,8 +3,10 @@
 Replicas need not agree on calendars and time zones. A schedule's record holds its next due time. At that time, the
 leader proposes `FireSchedule` with the following due time. If the record is unchanged since the leader read it, one
 entry both sends the message and stores the new due time. Each run is therefore sent once, however often it is proposed
-and by whichever leader. The record also has the periods whose runs are done, which the leader skips if the calendar
-shows them again.
+and by whichever leader.
+
+The record also lists the periods whose runs are done. If the calendar is set back into such a period, the leader skips
+those runs.
 """
 
 from __future__ import annotations

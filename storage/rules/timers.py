@@ -234,7 +234,9 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
             if found is None:
                 break
             work.state.delete(found[0])
-            if prefix == keys.dedup_age_prefix(number):  # an appended record is under no prefix of its queue
+            # An appended dedup record has no key prefix of its queue, so this loop would miss it. Delete it together
+            # with its entry in the expiry order.
+            if prefix == keys.dedup_age_prefix(number):
                 identifiers.delete(work.state, keys.dedup_key(number, keys.read_dedup_age(found[0])[1]))
             steps += 1
     work.state.delete(timer)

@@ -1,9 +1,11 @@
-"""Stores the records of random identifiers: idempotency keys, and the dedup ids of queues and topics.
+"""Stores the records whose keys are random: idempotency keys, and the dedup ids of queues and topics.
 
-Under its own key, such a record changes a random page of the database, and another when it expires. From level 11 it is
-*appended* instead: stored behind the previous one, so that dozens share a page, and found through an index in memory
-(`storage.base.key_index`). While that index is full, new records are stored under their own keys, as at older levels.
-The place of a record never changes an outcome.
+If such a record is stored under its own key, writing it changes a random page of the database, and so does deleting it.
+From level 11 on, the record is *appended* instead: it is stored right after the previous one, so that dozens of records
+share a page. An in-memory index (`storage.base.key_index`) finds it by its key.
+
+While that index is full, new records are stored under their own keys, as at older levels. Where a record is stored
+never changes the outcome of an operation.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def get(state: State, key: bytes) -> bytes | None:
-    """Return the record of `key`, or None."""
+    """Return the record of `key`, whether it was appended or stored under its own key. Return None if there is none."""
     for stored in state.key_index.candidates(key):
         if (found := state.get(stored)) is not None:
             return found
@@ -25,7 +27,7 @@ def get(state: State, key: bytes) -> bytes | None:
 
 
 def add(work: UnitOfWork, key: bytes, record: bytes, window_ms: int) -> None:
-    """Store the record of a key that has none. The caller deletes it after about `window_ms`."""
+    """Store a record for `key`, which must not have one yet. The caller will delete it after about `window_ms`."""
     count_max = APPENDED_IDS_MAX if window_ms <= KEY_WINDOW_MS else APPENDED_LONG_IDS_MAX
     if work.level >= APPENDED_IDS_LEVEL and work.state.key_index.count < count_max:
         key = APPENDED + keys.u64(work.next_position) + key

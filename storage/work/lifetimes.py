@@ -11,8 +11,8 @@ The queue's retention timer visits each chunk when the retention has passed sinc
 has a timer of its own, `Lifetime.check_ms`, for messages that started later. Leased and delayed messages do not expire:
 they are checked when their lease or delay ends.
 
-From level 12 on, the record also holds the start of the messages' *age*, by which unfinished work is reported. Unlike
-the retention, the age does not restart with a retry. See `first_due_ms`.
+From level 12 on, the `Lifetime` record also holds the time at which the messages' *age* began. Messages are reported as
+overdue by their age. A retry restarts their retention, but not their age. See `first_due_ms`.
 
 Level 7 has no `Lifetime` records. It stores the retention of a delayed message in `Extras.expires_ms` too, where it
 looks like a time to live. See `own_ttl_ms` for how level 8 tells the two apart.
@@ -64,7 +64,7 @@ def write(work: Work, number: int, chunk_id: int, lifetime: AgedLifetime) -> Non
 
 
 def _shortest_form(lifetime: AgedLifetime) -> Lifetime:
-    """Omit the fields of later levels if they are empty, so that earlier levels store the bytes of their releases."""
+    """Return the record as the oldest class that can hold its values. Lower levels must keep their stored bytes."""
     if lifetime.first_due_ms:
         return lifetime
     if lifetime.at_ms:
@@ -103,7 +103,10 @@ def _clipped(starts: list[RetentionStart], first: int, end: int) -> list[Retenti
 
 
 def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int, *, is_retry: bool = False) -> None:
-    """Restart the retention of these messages at `at_ms`, and unless `is_retry`, their age. Does nothing at level 7."""
+    """Restart the retention of these messages at `at_ms`. Their age restarts too, unless `is_retry` is set.
+
+    At level 7, this does nothing.
+    """
     work = chunk.work
     number = chunk.queue.number
     if work.level < LIFETIMES_LEVEL or not segments:
@@ -126,21 +129,22 @@ def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int, *, is_retry
 
 
 def start_age(work: Work, lifetime: AgedLifetime, at_ms: int) -> None:
-    """Let the age of a chunk's messages count from `at_ms`. The caller writes the record."""
+    """Set the start of the age in a chunk's lifetime record, from level 12 on. The caller writes the record."""
     if work.level >= MESSAGE_AGE_LEVEL:
         lifetime.first_due_ms = at_ms
 
 
 def age_start_ms(lifetime: AgedLifetime, chunk: Chunk) -> int:
-    """Return when the messages of a chunk first became due. If they did so at different times, it is the latest.
+    """Return when the messages of a chunk first became due. If their times differ, return the latest.
 
-    Below level 12, the record does not distinguish retries from other delays. The age then counts from the latest.
+    A record that was written below level 12 does not distinguish retries from other delays. The age then counts from
+    the end of the latest delay of either kind.
     """
     return lifetime.first_due_ms or max((each.at_ms for each in lifetime.starts), default=chunk.sent_ms)
 
 
 def first_due_ms(state: State, number: int, chunk_id: int, chunk: Chunk) -> int:
-    """Like `age_start_ms`, for a query."""
+    """Read a chunk's lifetime record, and return its `age_start_ms`. Queries use this, as they have no unit of work."""
     found = state.get(keys.lifetime_key(number, chunk_id))
     return age_start_ms(AgedLifetime() if found is None else records.decode_lifetime(found), chunk)
 

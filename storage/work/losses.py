@@ -1,9 +1,11 @@
-"""Counts the messages that a queue has lost to expiry or eviction. An ack writes nothing here.
+"""Counts the messages that a queue has lost to expiry or eviction, so that continuing losses can be reported.
 
-The record covers one *series* of losses, which is over when the queue has lost nothing for `SERIES_TIMEOUT_MS`. A few
-stray losses among more acks are over after `WARNING_AGE_MS`. The next loss then begins a new series.
+A queue's record covers one *series* of losses. A series is over when the queue has lost nothing for
+`SERIES_TIMEOUT_MS`, and the next loss then begins a new series. A series of only a few losses is over sooner, after
+`WARNING_AGE_MS`, if the queue has acked at least as many messages as it has lost.
 
-At level 11, any ack ends the series.
+At level 11, any ack ends the series. An ack never writes the record: readers compare the queue's count of acks with the
+count in the record.
 """
 
 from __future__ import annotations
@@ -16,11 +18,13 @@ from trimaran.storage.settings import MINUTE_MS, WARNING_AGE_MS
 
 SERIES_TIMEOUT_MS = 60 * MINUTE_MS
 STRAY_LOSSES_MAX = 9
-"""More losses are remembered for the whole timeout, so that bursts which recur belong to one series."""
+"""The largest series that can end before `SERIES_TIMEOUT_MS`. A larger series lasts for the whole timeout, so that
+recurring bursts of losses count as one series.
+"""
 
 
 def read(state: State, queue: Queue) -> Losses | None:
-    """Return the queue's last series of losses, which may be over, or None if it has none."""
+    """Return the queue's latest series of losses, even if `is_over` is true for it. Return None if there is none."""
     record = state.get(keys.LOSSES + queue.name.encode())
     if record is None:
         return None

@@ -97,13 +97,13 @@ def waits_for_retry(segment: Segment, now_ms: int) -> bool:
 
 
 def is_scheduled(segment: Segment) -> bool:
-    """Whether delayed messages wait for a time that was chosen for them, so that they are not late.
+    """Whether a segment's delayed messages were deliberately scheduled for later, as opposed to waiting for a retry.
 
-    They have either never been due, or a consumer has handed them back for longer than `HAND_BACK_MS_MAX`.
+    They were if they have never been due, or if a consumer handed them back with a delay above `HAND_BACK_MS_MAX`.
     """
     if not segment.ready_ms:
         return True
-    is_handed_back = segment.token == 0  # A failed delivery leaves its token, negated.
+    is_handed_back = segment.token == 0  # a failed delivery would have left its token, negated
     return is_handed_back and segment.due_ms - segment.ready_ms > HAND_BACK_MS_MAX
 
 

@@ -1,7 +1,7 @@
-"""The traceback of each message's latest failure, or of the failure that dead-lettered it.
+"""Stores one traceback for each message: that of its latest failure, or of the failure that dead-lettered it.
 
-A traceback moves with its message, and is deleted when the chunk's last message is removed. Tracebacks have their own
-size limit, so that a flood of failures displaces no results.
+When a message moves to another queue, its traceback moves too. Tracebacks are deleted when the last message of their
+chunk is removed. They do not share the size limit of notes, so a flood of failures cannot displace stored task results.
 """
 
 from __future__ import annotations
@@ -17,13 +17,19 @@ def read(state: State, number: int, message_id: int) -> str:
 
 
 def movable(state: State, number: int, wanted: int) -> int:
-    """Return how many of `wanted` messages one operation may move out of the queue `number`."""
+    """Return how many messages, at most `wanted`, one operation may move out of the queue `number`.
+
+    If the queue has tracebacks, the count is limited so that moving them stays within `TRACEBACK_BATCH_BYTES_MAX`.
+    """
     has_any = int.from_bytes(state.get(keys.traceback_prefix(number)) or b"") > 0
     return min(wanted, TRACEBACK_BATCH_BYTES_MAX // TRACEBACK_BYTES_MAX) if has_any else wanted
 
 
 def put(state: State, number: int, message_id: int, text: bytes) -> None:
-    """Store a traceback for a message that has none, if space allows. The message's chunk needs a history."""
+    """Store a traceback for a message that has none. It is discarded if the queue's tracebacks are at their limit.
+
+    The message's chunk must have a history record, because `history.chunk_gone` deletes tracebacks only then.
+    """
     prefix = keys.traceback_prefix(number)
     total = int.from_bytes(state.get(prefix) or b"") + len(text)
     if total <= TRACEBACKS_BYTES_MAX:
@@ -32,7 +38,7 @@ def put(state: State, number: int, message_id: int, text: bytes) -> None:
 
 
 def take(state: State, number: int, first_id: int, count: int) -> dict[int, bytes]:
-    """Delete the tracebacks of consecutive messages, and return them by their distance from `first_id`."""
+    """Delete the tracebacks of `count` messages from `first_id` on, and return them by offset from `first_id`."""
     prefix = keys.traceback_prefix(number)
     total = int.from_bytes(state.get(prefix) or b"")
     end = prefix + keys.u64(first_id + count)

@@ -95,7 +95,9 @@ class UnitOfWork:
         self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The idempotency records that the entry has touched, by access key."""
         self.next_position = index << 16
-        """The position of the next appended record (`storage.work.identifiers`). Positions need not be unique."""
+        """The position for the next appended record (`storage.work.identifiers`). Two records may get the same
+        position, because their stored keys also include their own keys.
+        """
         self.histories: dict[bytes, History] = {}
         """Modified histories that have not been written yet, by key."""
         self._queues: dict[str, Queue] = {}

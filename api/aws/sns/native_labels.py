@@ -33,9 +33,11 @@ from trimaran.storage.operations.topics import PutTopic
 
 
 def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_check: bool) -> tuple[dict[str, str], list[Problem]]:
-    """Return the labels as SNS stores them, and a problem for each that SNS would refuse or ignore.
+    """Check a topic's labels as SNS attributes. Return the labels in SNS's spelling, and a list of warnings.
 
-    Raises `Problem` if they are too large. With `is_check`, also for a malformed value of a known attribute.
+    There is a warning for each label that SNS would refuse, ignore or spell differently.
+
+    Raises `Problem` if the labels are too large. With `is_check`, an invalid value of a known attribute is raised too.
     """
     checked = dict(labels)
     problems: dict[str, Problem] = {}

@@ -146,7 +146,11 @@ def _with_dedup_ids(topic: TopicInfo, messages: dict[str, TopicMessage]) -> dict
 
 
 def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str]:
-    """Yield an id for each message. An SDK's retry gets the same ids, because the first attempt's are stored."""
+    """Yield a `MessageId` for each entry of a publish.
+
+    If the SDK sends an invocation id, the ids are derived from it. A retry must return the same ids, because the stored
+    messages have those of the first attempt.
+    """
     for entry in entries:
         if call.invocation.id is None:
             yield str(uuid.uuid4())

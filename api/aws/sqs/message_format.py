@@ -122,7 +122,10 @@ def _attributes(given: Mapping[str, shapes.AttributeValue]) -> dict[str, Attribu
 
 
 def _exceeds_limit_by_trace(attributes: Mapping[str, object]) -> bool:
-    """Whether only a trace makes the attributes too many. Its sender did not add it, so forwarding must not fail."""
+    """Whether a message exceeds SQS's limit of attributes only because of its trace attributes.
+
+    Tracing adds these without the sender's knowledge. They must not make a program fail that forwards the message.
+    """
     return len(attributes) > ATTRIBUTES_MAX >= len(attributes.keys() - TRACE_ATTRIBUTES)
 
 

@@ -23,7 +23,7 @@ _DOCS = "See docs/use/sqs.md for the attributes."
 
 
 def attribute_problems(queue: str, settings: QueueSettings) -> Iterator[Problem]:
-    """Yield a problem for each member of `sqs` that SQS would refuse or ignore. The queue can still store it."""
+    """Yield a warning for each attribute in `settings.sqs` that SQS would refuse or ignore. It is stored anyway."""
     checked: dict[str, str] = {}
     for name, text in settings.sqs.items():
         field = f"$.sqs.{name[:100]}"

@@ -1,4 +1,4 @@
-"""Reword the API's errors for people who have filled in a form, and have never seen the request that it became."""
+"""Rewords the API's errors for the console, whose user has filled in a form and has not seen the API request."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ _FIELDS = {
     "not-a-member": "member",
     "address-in-use": "address",
 }
-"""The field that causes each type of problem whose document names none."""
+"""The form field to mark as invalid, for the types of problem that do not name a field themselves."""
 _REMEDIES = {
     "queue-exists": "Choose another name.",
     "name-in-use": "Choose another name.",
     "not-a-member": "This page lists the nodes.",
 }
-"""Replacements for remedies that are written for programs."""
+"""The remedies to show in a form, by type of problem, in place of the API's remedies for programs."""
 _API_TERMS = re.compile(r"/openapi\.json|\b(?:GET|PUT|POST|PATCH|DELETE) /|body_json|smaller batches")
-"""Marks any other remedy that only a program can follow."""
+"""Matches the remedies that refer to the HTTP API. They are not shown, because a console user cannot follow them."""
 _DETAILS = {
     r"Expected `\w+` of length >= 1": "this field is empty",
     r"Expected `(?:array|object)` of length <= (\d+)": r"at most \1 entries are allowed",
@@ -38,19 +38,22 @@ _DETAILS = {
     r"Object contains unknown field `(.*)`": r"\1 is unknown",
     r"a request may have at most (\d+) bytes": r"the fields of this form may have \1 bytes in total",
 }
-"""The messages of the request decoder, and their replacements. The first match applies."""
+"""Patterns for the request decoder's error messages, each with the text to show instead. The first match applies."""
 DETAIL_CHARACTERS_MAX = 400
-"""A longer cause quotes a long value, and loses its middle."""
+"""The longest error detail that is shown in full. A longer one quotes a long value, and its middle is cut out."""
 
 
 def field_of(problem: Problem) -> str:
-    """Return the field that a problem is about, as names joined by dots; empty if it is about no single field."""
+    """Return the field that a problem is about, such as `backoff.max_ms`; empty if it is not about one field."""
     path: str = problem.document.get("field") or _FIELDS.get(problem.slug, "")
     return re.sub(r"\[[^\]]*\]", "", path).lstrip("$.")
 
 
 def explain(problem: Problem, label: str = "") -> tuple[str, str]:
-    """Return the cause and the remedy as sentences. The cause begins with `label`, that of the field in the form."""
+    """Return a problem's cause and its remedy as sentences for the console.
+
+    `label` is the form's label of the invalid field, if there is one. The cause then begins with it.
+    """
     detail = str(problem).removeprefix(f"{problem.document.get('field')}: ")
     for pattern, replacement in _DETAILS.items():
         if found := re.fullmatch(pattern, detail):

@@ -7,11 +7,17 @@ from typing import NamedTuple
 from trimaran.api.responses import WorkflowContainerOut, WorkflowStepOut, WorkflowStepsOut
 
 INDENTS_MAX = 8
-"""The number of nesting levels that are drawn. A deeper row states its depth."""
+"""The maximum number of nesting levels that are drawn as indents. A row that is nested deeper shows its depth in
+text.
+"""
 
 
 class Row(NamedTuple):
-    """A step or a container. `enclosing` has the kinds of the innermost containers around it, from the outside in."""
+    """One row of the outline: either a step, or a container (a chain or a group).
+
+    `enclosing` has the kinds of the containers around the row, outermost first. It has at most the innermost
+    `INDENTS_MAX`.
+    """
 
     node: int
     step: WorkflowStepOut | None

@@ -20,7 +20,7 @@ from trimaran.storage.operations.stuck import SKIPPING
 from trimaran.storage.records import Counts
 
 TOP = 20
-"""The number of queues in each ranking."""
+"""The number of queues that each `trimaran_top_*` metric lists."""
 
 
 def queue_metrics(scrape: Scrape) -> Iterator[Metric]:
@@ -132,7 +132,8 @@ def _stuck(scrape: Scrape, is_led: Callable[[str], bool], now_ms: int) -> Iterat
         f"The age of a queue's or schedule's problem, or 0 if unknown. At most {QUEUES_MAX} of each code.",
         *("code", "queue", "schedule"),
     )
-    # A queue can have two problems with one code. The older comes first, and wins.
+    # A queue can have two problems with the same code, but only one sample. The older problem is listed first, so
+    # reversing the list lets it overwrite the newer one.
     found = {(each.code, each.queue, getattr(each, "schedule", "")): each for each in reversed(scrape.problems.worst)}
     for (code, queue, schedule), each in found.items():
         if (schedule or queue) and each.severity != "note" and is_led(schedule or queue):

@@ -81,7 +81,7 @@ _Grants = Annotated[list[GrantIn], msgspec.Meta(min_length=1, max_length=ACCESS_
 
 
 class KeyEditIn(RequestBody):
-    """The parts of an access key to replace. The others stay, as do its id and its secret."""
+    """The parts of an access key to replace. Omitted parts, the key's id and its secret do not change."""
 
     grants: _Grants | UnsetType = UNSET
     trusts: Annotated[list[TrustIn], msgspec.Meta(max_length=ACCESS_TRUSTS_MAX)] | UnsetType = UNSET
@@ -252,7 +252,7 @@ def _trust(given: TrustIn, path: str) -> Trust:
     if len(trust.claim.encode()) > TRUST_CLAIM_BYTES_MAX or len(trust.value.encode()) > TRUST_VALUE_BYTES_MAX:
         detail = f"the claims may have {TRUST_CLAIM_BYTES_MAX} bytes in all, and the values {TRUST_VALUE_BYTES_MAX}"
         raise invalid(path, detail, "Use fewer or shorter conditions.")
-    # A trust that is copied from a response has all the fields.
+    # Accept `claim` and `value` beside `conditions` if they agree. A trust copied from a response has all three.
     if (given.claim, given.value) not in ((UNSET, UNSET), (trust.claim, trust.value)):
         raise invalid(path, "cannot be combined with another claim or value", "Give only the conditions.")
     return trust

@@ -134,7 +134,8 @@ async def retire_old_keys(request: web.Request) -> web.Response:
     use = next(each for each in key_uses(context.router) if each.kind == params.kind)
     _check_complete(use, params.key_id)
     rotation = KeyRotation(context.router, context.seal_file, context.timeout_ms)
-    keep_record(request)  # the request may be refused after it has recorded keys and resealed secrets
+    # Audit the request even if it is refused below, because it may have recorded keys and resealed secrets by then.
+    keep_record(request)
     await rotation.record(use)
     if use.kind == "seal":
         own = use.nodes.get(context.router.node) or NodeKeys()

@@ -1,7 +1,7 @@
-"""Finds the resources that keep using a right after it was removed from an access key.
+"""Finds the resources that keep using a right after an edit has removed that right from an access key.
 
-Rights are checked when a subscription, schedule, push target or dead-letter queue is set up. The cluster then moves
-messages without a key, so an edit of the key does not stop it.
+Rights are checked only when a subscription, schedule, push target or dead-letter queue is set up. Afterwards the
+cluster moves the messages by itself, so editing the key does not stop them. The admin gets a warning instead.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ WARNINGS_MAX = 100
 
 
 async def warnings_after_edit(request: web.Request, old: records.AccessKey, new: records.AccessKey) -> list[str]:
-    """Name each resource that still uses a removed right, with the command that ends it."""
+    """Return a warning for each resource that still uses a right which the edit removed, with a command to stop it."""
     if all(grant in new.grants for grant in old.grants):
         return []
     search = _Search(request, old, new)
@@ -44,7 +44,10 @@ async def warnings_after_edit(request: web.Request, old: records.AccessKey, new:
 
 
 class _Search:
-    """Only a schedule records the key that created it. Other resources match if the key could have set them up."""
+    """Searches each type of resource for uses of the rights that an edit has removed from a key.
+
+    Only schedules record which key created them. Any other resource is reported if the key could have set it up.
+    """
 
     def __init__(self, request: web.Request, old: records.AccessKey, new: records.AccessKey) -> None:
         self._request = request
@@ -75,7 +78,11 @@ class _Search:
             after = page[-1].name
 
     def _bypasses_the_edit(self, subscription: SubscriptionInfo) -> bool:
-        """Whether the key still reads a topic through its queue, or still sends to a queue through its topic."""
+        """Whether a subscription gives the key indirect access that the edit has removed.
+
+        The key may have lost the topic but still read the subscribed queue. Or it may have lost the right to send to
+        the queue, but still publish to the topic.
+        """
         topic = subscription.topic
         queue = subscription.queue
         if is_subscription_queue(queue) or not self._before.may(Right.SEND, queue):

@@ -105,7 +105,8 @@ async def start_resync(request: web.Request) -> web.Response:
     _check_resync(status, shard, source)
     nodes = [node.name for node in status.nodes if node.name != source]
     replicas = {node_of(name): name for name in router.layout.group(shard) if shard and shard_of(name) == shard}
-    keep_record(request)  # it may fail after some nodes have begun
+    # Audit the request even if it fails, because some nodes may have begun their resync by then.
+    keep_record(request)
     await router.client_of(shard).resync(
         [replicas.get(node, node) for node in nodes],
         replicas.get(source, source),

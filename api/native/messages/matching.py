@@ -1,6 +1,8 @@
-"""Routes that retry or delete all messages that match a filter, a bounded part in each request.
+"""Routes that retry or delete all messages that match a filter.
 
-They list the matches, and submit the operation for a single message for each. The rules have no filter of their own.
+One request handles a bounded part of the queue, and returns a cursor with which the client continues.
+
+The rules have no operation for this. The gateway lists the matching messages, and submits one operation for each.
 """
 
 from __future__ import annotations
@@ -33,15 +35,17 @@ from trimaran.storage.operations.search import BrowsedWithTasks, TaskSummary
 from trimaran.storage.rights import Right
 
 MATCHES_MAX = 1000
-"""A request ends once it has found this many matches."""
+"""A request stops scanning, and returns a cursor, once it has handled this many matching messages."""
 _CURSOR = r"^([0-9]{1,15})-([0-9]{1,15})-([0-9]{1,15})$"
-"""The due time and the id at which the scan continues, and the time at which the first request began."""
+"""The syntax of a cursor, DUE-ID-BEGAN. The scan continues at the due time DUE and the message id ID. BEGAN is the
+cluster time at which the first request began.
+"""
 _Operation = CancelMessage | ChangeMessage | RetryDeadLetter | RetryNow
 _Action = Literal["retry", "delete"]
 
 
 class MatchingIn(RequestBody):
-    """Selects messages. All given filters must match."""
+    """The filters that select the messages. A message must match all filters that are given."""
 
     state: Annotated[StateFilter, describe("As in `GET …/browse`.")] = "all"
     task: Annotated[str | None, describe("Only messages of this task; if empty, of no task.")] = None
@@ -55,7 +59,7 @@ class MatchingIn(RequestBody):
 
 
 class MatchingOut(msgspec.Struct):
-    """The result for one part of the queue. Add up the counts of all parts."""
+    """The result of one request, which covers a part of the queue. For totals, add up the counts of all requests."""
 
     messages: Annotated[
         dict[str, Count],
@@ -81,7 +85,7 @@ async def delete_matching(request: web.Request) -> web.Response:
 
 async def _change_matching(request: web.Request, action: _Action) -> web.Response:
     params = await read_either(request, MatchingIn, MatchingIn)
-    # The dead letters in a dead-letter queue have the state `ready`.
+    # In a dead-letter queue, dead letters are stored as `ready`. So scan all states there, and filter afterwards.
     scans_all = params.state == "dead" and queue_name(request) in (await visible_queues(request)).sources
     state = "all" if scans_all else params.state
     wanted = selecting_query(request, state, params.task, params.reason_type, params.source, dead_only=False)
@@ -89,7 +93,8 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
     if params.dry_run:
         note_no_change(request)
     else:
-        # Only this empty operation has the idempotency key. A repeated request gets the same time, and continues.
+        # Submit a `RetryNow` without messages to learn the cluster time. It is the only operation that carries the
+        # request's idempotency key, so a repeated request gets the same time and then handles the remaining messages.
         now_ms = (await submit(request, RetryNow(wanted.queue, []))).outcome.now_ms
         began_ms = began_ms or now_ms
     resume: tuple[int, int] | None = after_ms, after_id
@@ -106,7 +111,8 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
             last_id = page.last_id if last_id is None else last_id
             resume = page.resume
             if resume is not None and not resume[0] and resume[1] >= last_id:
-                resume = None  # a scan by id has reached the newer messages
+                # The scan goes by id, and has passed `last_id`. Only messages that were sent later remain.
+                resume = None
             matches = [each for each in summaries_in(page) if each[0].info.message_id <= last_id]
             if scans_all:
                 matches = [each for each in matches if _state_of(each) == "dead"]
@@ -156,7 +162,10 @@ def _state_of(summary: Summary) -> str:
 
 
 def _is_newer(task: TaskSummary, action: _Action, began_ms: int) -> bool:
-    """Whether a message has arrived since the change began, or was retried. Further retries would use its attempts."""
+    """Whether to skip a message because it arrived, or for a retry was delivered, after the bulk change began.
+
+    A retried message may fail again while the scan continues. Retrying it repeatedly would use up its attempts.
+    """
     return task.sent_ms > began_ms or (action == "retry" and task.last_ms > began_ms)
 
 
@@ -178,7 +187,10 @@ def _operation(action: _Action, queue: str, summary: Summary) -> _Operation:
 async def _perform(
     request: web.Request, steps: list[tuple[Summary, _Operation]], done: Counter[str], failed: Counter[str]
 ) -> None:
-    """Submit the operations together, and count their results. Raises `ClusterError` after all have ended."""
+    """Submit the operations concurrently, and count their results in `done` and `failed`.
+
+    A `ClusterError` is raised only after all operations have ended.
+    """
 
     async def perform(summary: Summary, operation: _Operation) -> None:
         try:

@@ -1,4 +1,4 @@
-"""The route with which an operator takes a message from its holder."""
+"""The route with which an operator ends a message's lease, so that the message is delivered again."""
 
 from __future__ import annotations
 
@@ -18,18 +18,21 @@ from trimaran.storage.rights import Right
 
 
 class ReleaseIn(RequestBody):
-    """The lease to end."""
+    """Identifies the lease to end, by the time of its delivery."""
 
     last_delivered: Annotated[Time, describe("This field of the message. A later delivery keeps its lease.")]
 
 
 async def release_message(request: web.Request) -> web.Response:
-    """Take a message from its holder, whose receipt becomes stale. The delivery does not count as an attempt."""
+    """End the lease of a message. The consumer's receipt becomes stale, and the delivery is not counted as an
+    attempt.
+    """
     queue = queue_name(request)
     message_id = path_number(request, "message_id", "Use the message_id that the send returned.")
     last_ms = read_time((await read(request, ReleaseIn)).last_delivered, "$.last_delivered")
     found = (await submit(request, ListLeases(queue, 1, message_id))).outcome
-    # The token 0 is always stale. The nack is submitted anyway, so that a retry gets the outcome of its first attempt.
+    # If the lease has ended, nack with the token 0, which is always stale. The nack is still needed: if this request is
+    # a retry with the same idempotency key, it then gets the outcome of its first attempt.
     token = next((each.token for each in found.messages if each.last_ms == last_ms), 0)
     nack = Nack(queue, [Claim(token, message_id, 1)], 0, "released by an operator", unseen=True)
     if (await submit(request, nack, is_counted=True)).outcome.stale:

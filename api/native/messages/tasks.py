@@ -1,4 +1,4 @@
-"""Adds tasks and retries to the messages in responses."""
+"""Adds details to the messages in API responses: the task that each one calls, and whether it waits for a retry."""
 
 from __future__ import annotations
 
@@ -28,20 +28,22 @@ from trimaran.storage.queries.task_arguments import format_arguments
 from trimaran.storage.queries.task_names import find_call
 
 SUMMARY_QUERIES_MAX = 20
-"""The most queries for the summaries of one list. Each reads up to a megabyte, and later messages get no summary."""
+"""The maximum number of summary queries for one list of messages. Each query reads up to a megabyte. Messages beyond
+the last query are listed without a summary.
+"""
 COUNT_QUERIES_MAX = 4
-"""The most scans for a count of retries, which a page repeats with each update."""
+"""The maximum number of queries for one count of retries. It is low, because the console recounts at every refresh."""
 
 Summary = tuple[MessageSummary, TaskSummary]
 
 
 def has_task_lists(request: web.Request, queue: str) -> bool:
-    """Whether the queue's shard finds tasks and retries in any state."""
+    """Whether the queue's shard is at level 12 or higher, and so can list any message with its task and retry state."""
     return router_of(request).level_for(queue) >= TASK_LISTS_LEVEL
 
 
 def summaries_in(page: Browsed) -> Iterator[Summary]:
-    """Yield the messages of a listing with their tasks, which are empty during an upgrade."""
+    """Yield each message of a listing with its `TaskSummary`. Below level 12, the task summaries are empty."""
     tasks = page.tasks if isinstance(page, BrowsedWithTasks) else repeat(TaskSummary())
     return zip(page.messages, tasks, strict=False)
 
@@ -54,11 +56,15 @@ async def read_summaries(
     is_local: bool = True,
     queries_max: int = SUMMARY_QUERIES_MAX,
 ) -> dict[int, Summary]:
-    """Return summaries by id, as far as they are available. The caller has checked that the key may read the queue."""
+    """Return the summaries of these messages, by id. Some may be missing because of an error or of `queries_max`.
+
+    The caller must have checked that the key may read the queue.
+    """
     found: dict[int, Summary] = {}
     if not (message_ids and has_task_lists(request, queue)):
         return found
-    with suppress(ClusterError, Problem):  # the list is useful without them
+    # After an error, the caller can still list its messages without the summaries.
+    with suppress(ClusterError, Problem):
         for _ in range(queries_max):
             if not message_ids:
                 break
@@ -76,7 +82,10 @@ async def read_summaries(
 async def add_tasks(
     request: web.Request, queue: str, messages: Sequence[dict[str, Any]], bodies: Sequence[StoredMessage]
 ) -> None:
-    """Add the task of each whole message, and the last error of each one that waits for a retry."""
+    """Add each message's task and arguments to its response object. `bodies` has the stored form of each message.
+
+    A message that waits for a retry also gets `retrying` and its last error.
+    """
     for message, stored in zip(messages, bodies, strict=True):
         if time_slice.is_used_up():
             await time_slice.wait_for_next()
@@ -94,7 +103,7 @@ async def add_tasks(
 
 
 async def count_retries(request: web.Request, queue: str) -> RetryCount:
-    """Count the retries among the delayed messages that are due first. The count is partial if `resume` is set."""
+    """Count a queue's messages that wait for a retry. If the result's `resume` is set, the count is a lower bound."""
     total = RetryCount(0, (0, 0))
     with suppress(ClusterError):
         for _ in range(COUNT_QUERIES_MAX):

@@ -1,4 +1,7 @@
-"""The findings about unfinished work: what each one says, and what it advises. `stuck` decides which ones apply."""
+"""Words the findings about unfinished work: their descriptions, remedies and suggested commands.
+
+`api.native.overview.stuck` decides which findings apply.
+"""
 
 from __future__ import annotations
 
@@ -26,13 +29,14 @@ class StuckFinding(Finding, frozen=True):
 
 
 class SlowedBacklog(Finding, frozen=True):
-    """The backlog of a queue whose push target is slowed down."""
+    """A finding about a backlog that is caused by the queue's push target being slowed down."""
 
 
 def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
-    """Report ready messages that are too old.
+    """Report that a queue's ready messages have waited too long.
 
-    `related` is a finding that explains them: about a slowed push target, or about a lease if all leases are old.
+    `related` is another finding that explains the backlog, if there is one: the queue's push target is slowed down, or
+    all of its leases are old.
     """
     name = queue.queue
     is_slowed = related is not None and related.code == "push-slowed"
@@ -53,7 +57,10 @@ def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
 
 
 def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
-    """Return the likely cause of a backlog, a remedy and a command. More consumers do not help against a limit."""
+    """Return the likely cause of a backlog, a remedy and a command.
+
+    The queue's own limits are checked first, because more consumers would not help against them.
+    """
     settings = queue.settings
     change = f"trimaran queues set {queue.queue}"
     explain = f"trimaran message list {queue.queue}"
@@ -85,7 +92,7 @@ def _if_intended(subject: str, setting: str = "age_warning") -> str:
 
 
 def overdue_message(queue: str, message: StuckMessage) -> Finding:
-    """Report a message that is too old, although it has been neither ready nor leased for long at a stretch."""
+    """Report a message whose total age is too high, although no single wait or lease has lasted too long."""
     command = f"trimaran message history {queue} {message.message_id}"
     if message.failures:
         cause = f"it has failed {_times(message.failures)}, and {_present_state(message)}"
@@ -121,8 +128,8 @@ def _present_state(message: StuckMessage) -> str:
 def old_lease(queue: QueueInfo, message: StuckMessage) -> Finding:
     """Report a lease that has lasted too long.
 
-    The advice is never to release the message. That frees no consumer, and one that has only prefetched the message
-    would run it a second time.
+    The remedy never suggests releasing the message. A release does not free a consumer that hangs. Also, a consumer
+    that has only prefetched the message would still run it later, so it would run twice.
     """
     name = queue.queue
     what = f"Message {message.message_id} of {name} is still held by {message.consumer or 'an unnamed consumer'}"

@@ -63,13 +63,13 @@ def _change(record: ChangeRecord) -> AuditedChangeOut:
 
 
 def _with_note(request: web.Request, record: ChangeRecord) -> ChangeRecord:
-    """Add the key's current note to a record that has none."""
+    """If an audit record has no note for its access key, fill in the key's current note."""
     note = record.key_note or request.app[KEYS].note_of(record.key)
     return record if note == record.key_note else msgspec.structs.replace(record, key_note=note)
 
 
 async def list_changes(request: web.Request) -> web.Response:
-    """List the latest changes from all nodes. A text filter matches any part of its fields, in any case."""
+    """List the latest changes from all nodes. Text filters match substrings, and ignore case."""
     limit = integer(request, "limit", 100, 1, KEPT)
     outcome = choice(request, "outcome", *_OUTCOMES)
     wanted = AuditFilter(

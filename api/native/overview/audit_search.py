@@ -18,14 +18,14 @@ _CURSOR = re.compile(r"([0-9]{1,19})\.([0-9a-f]{16})\.([0-9]{1,9})\.(.*)")
 
 
 def outcome_of(record: ChangeRecord) -> AuditOutcome:
-    """Classify the response that a record's request got."""
+    """Return whether an audited request was done or refused, or whether its outcome is unknown."""
     if record.status >= ABANDONED:
         return "unknown"
     return "refused" if record.refusal else "done"
 
 
 class AuditFilter(NamedTuple):
-    """Conditions on a record. Each text matches any part of its fields, in any case. An empty one matches all."""
+    """The filters of an audit search. Texts match as substrings, ignoring case. An empty filter matches all records."""
 
     contains: str = ""
     key: str = ""
@@ -51,7 +51,7 @@ class AuditFilter(NamedTuple):
 
 
 def _names_of(action: str) -> tuple[str, str]:
-    """Return the name of an action in the log, and its name in the console."""
+    """Return both names by which a user may search for an action: the audit log's, and the console's."""
     return action, action.replace("cancel message", "delete message")
 
 
@@ -60,12 +60,15 @@ def _has(wanted: str, *texts: str) -> bool:
 
 
 class Cursor(NamedTuple):
-    """Identifies the first record of a page. Records have no ids, and new ones shift all positions."""
+    """Identifies the first audit record of a page by its time, its node and a digest of its contents.
+
+    Records have no ids, and an offset would not work, because each new record shifts all others.
+    """
 
     at_ms: int
     digest: str
     earlier_copies: int
-    """The number of older records that are identical to this one."""
+    """How many older records are identical to this one. The count distinguishes records with the same digest."""
     node: str
 
     def __str__(self) -> str:
@@ -81,14 +84,14 @@ class Cursor(NamedTuple):
 
 
 class AuditPage(NamedTuple):
-    """Matching records, newest first, and the start of the next page if more match."""
+    """One page of matching audit records, newest first. `next` is the start of the next page, or None at the end."""
 
     records: list[ChangeRecord]
     next: Cursor | None
 
 
 def find_page(records: Sequence[ChangeRecord], wanted: AuditFilter, start: Cursor | None, limit: int) -> AuditPage:
-    """Return the first `limit` matches from `start` on. In `records`, those of each node are newest first."""
+    """Return up to `limit` matching records from `start` on. Each node's `records` must be ordered newest first."""
     ordered = sorted(records, key=_order)
     found: list[ChangeRecord] = []
     for position in range(0 if start is None else _position_of(ordered, start), len(ordered)):
@@ -107,7 +110,11 @@ def _order(record: ChangeRecord | Cursor) -> tuple[int, str]:
 
 
 def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
-    """If the cursor's record is gone, so are its node's older ones, and the page begins with those of other nodes."""
+    """Return the position in `ordered` at which the cursor's page begins.
+
+    A node drops its oldest records first. If the cursor's record has been dropped, that node has no older ones, so the
+    page begins with the next record of another node.
+    """
     same_second = [position for position, record in enumerate(ordered) if _order(record) == _order(cursor)]
     copies = [position for position in same_second if _digest(ordered[position]) == cursor.digest]
     if copies:
@@ -116,6 +123,6 @@ def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
 
 
 def _digest(record: ChangeRecord) -> str:
-    """Omit the note, which may be the key's current one."""
+    """Hash a record for a cursor. The key's note is left out, because it may be edited between two pages."""
     encoded = msgspec.json.encode(msgspec.structs.replace(record, key_note=""))
     return hashlib.blake2b(encoded, digest_size=8).hexdigest()

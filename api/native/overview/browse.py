@@ -33,7 +33,7 @@ QUERIES_MAX = 60
 _CURSOR = r"^([0-9]{1,16})-([0-9]{1,16})$"
 StateFilter = Literal["all", "ready", "leased", "delayed", "retrying", "scheduled", "dead"]
 _KINDS_OF_DELAY = {"retrying": True, "scheduled": False}
-"""The filters that divide the delayed messages, each with its value of `is_retrying`."""
+"""The two `state` filters that select a part of the delayed messages, each with its `BrowseByState.is_retrying`."""
 
 
 class DeadSummaryOut(msgspec.Struct):
@@ -77,14 +77,15 @@ class BrowseOut(msgspec.Struct):
 def selecting_query(
     request: web.Request, state: str, task: str | None, reason_type: str | None, source: str, *, dead_only: bool
 ) -> BrowseByState:
-    """Return the query for the messages of the request's queue that match these filters. Raises `Problem`."""
+    """Build the query that lists the messages which match these filters, in the request's queue. Raises `Problem`."""
     name = queue_name(request)
     check_text(reason_type or "", REASON_BYTES_MAX, "reason_type", empty=True)
     check_text(task or "", REASON_BYTES_MAX, "task", empty=True)
     if source:
         check_existing_name(source, "source")
     is_retrying = _KINDS_OF_DELAY.get(state)
-    # Local reads skip the replica's check, and an older replica of another shard would ignore the newer fields.
+    # Check the level here, because replicas do not check it for a local `BrowseByState`. The read may go to a data
+    # shard's replica of an older release, which would silently ignore the filters that it does not know.
     if task is not None and router_of(request).status().level < TASK_VIEWS_LEVEL:
         raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_VIEWS_LEVEL))
     if has_task_lists(request, name):

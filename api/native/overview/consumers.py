@@ -1,4 +1,7 @@
-"""The live consumers of all queues: the stored leases, joined with the gateways' records (`api.gateway.consumers`)."""
+"""The route that lists live consumers.
+
+It joins the leases that the cluster stores with each gateway's record of its consumers (`api.gateway.consumers`).
+"""
 
 from __future__ import annotations
 
@@ -33,10 +36,12 @@ from trimaran.storage.operations.search import LeasedMessage, ListHolders, ListL
 from trimaran.storage.rights import Need, Right
 
 LEASES_MAX = 2000
-"""The leased messages in one listing. They are divided evenly among at most `LEASING_QUEUES_MAX` queues."""
+"""The maximum number of leased messages in one response. Each inspected queue gets an equal share, and at most
+`LEASING_QUEUES_MAX` queues are inspected.
+"""
 LEASING_QUEUES_MAX = 200
 TASK_BYTES_MAX = 32 * 1024 * 1024
-"""The bytes of bodies after which a listing names no tasks in further queues."""
+"""Finding task names reads message bodies. After this many bytes, the remaining queues are listed without tasks."""
 TIMEOUT_MS = 1000
 
 
@@ -51,7 +56,7 @@ class HeldMessageOut(msgspec.Struct):
 
 
 class LiveConsumerOut(msgspec.Struct):
-    """A process that consumes from a queue. Unknown fields are empty or 0."""
+    """A process that consumes from a queue. A field whose value is not known is empty or 0."""
 
     queue: str
     consumer: str
@@ -64,7 +69,7 @@ class LiveConsumerOut(msgspec.Struct):
 
 
 class LiveConsumersOut(msgspec.Struct):
-    """The consumers with leases, oldest lease first, and then the idle ones."""
+    """The live consumers. Those that hold leases come first, ordered by their oldest lease. Idle ones follow."""
 
     consumers: list[LiveConsumerOut]
     more: Annotated[Count, describe("The number of leased messages that were not inspected.")]
@@ -74,7 +79,10 @@ class LiveConsumersOut(msgspec.Struct):
 async def find_consumers(
     request: web.Request, queues: list[str], leases: list[LeasedMessage]
 ) -> tuple[dict[LiveConsumer, list[LeasedMessage]], list[str]]:
-    """Return the consumers of `queues`, each with its part of `leases`, and the nodes that did not report all."""
+    """Ask all gateways which processes consume from `queues`, and which of them hold `leases`.
+
+    Return each consumer with the leases that it holds, and the nodes whose reports are missing or incomplete.
+    """
     question = ConsumersRequest(0, set(queues), defaultdict(set))
     for lease in leases:
         question.leases[lease.token].add(lease.message_id)
@@ -100,7 +108,8 @@ async def list_live_consumers(request: web.Request) -> web.Response:
         (found, _), _ = await query(request, ListHolders(name))
         leased = {name: found.more + sum(each.leased for each in found.holders)}
     else:
-        choice(request, "consistency", "linearizable", "local")  # Only validated: the list of all queues is local.
+        # Validate the parameter, but ignore its value. The list of all queues always comes from the local replica.
+        choice(request, "consistency", "linearizable", "local")
         batches = in_batches((await visible_queues(request)).all)
         may = request[GRANT].may
         leased = {each.queue: each.leased async for batch in batches for each in batch if may(Right.READ, each.queue)}
@@ -113,7 +122,10 @@ async def list_live_consumers(request: web.Request) -> web.Response:
 
 
 async def _add_tasks(request: web.Request, consumers: list[LiveConsumerOut]) -> None:
-    """Name the tasks of held messages. Each consumer's oldest leases come first, because the reads are limited."""
+    """Add the task name and the arguments to the consumers' leased messages.
+
+    Only a limited number of bodies is read, so each queue begins with the oldest lease of each of its consumers.
+    """
     held = defaultdict[str, list[tuple[int, HeldMessageOut]]](list)
     for consumer in consumers:
         held[consumer.queue] += enumerate(consumer.messages)
@@ -130,9 +142,12 @@ async def _add_tasks(request: web.Request, consumers: list[LiveConsumerOut]) -> 
 
 
 async def live_consumers(request: web.Request, leased: dict[str, int]) -> LiveConsumersOut:
-    """List the consumers of queues that the key may read, given the number of leased messages in each."""
+    """List the consumers of the queues in `leased`, which maps each queue to its number of leased messages.
+
+    The caller must have checked that the key may read these queues.
+    """
     router = router_of(request)
-    # During an upgrade, the replica that answers for a data shard may be on a node that does not know the query.
+    # Below level 11, a data shard's read may go to a node of an older release, which does not know `ListLeases`.
     can_list = router.status().level >= LIVE_CONSUMERS_LEVEL or not router.data_shards
     inspected = [name for name, count in leased.items() if count and can_list]
     if len(inspected) > LEASING_QUEUES_MAX:

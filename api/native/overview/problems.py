@@ -42,7 +42,7 @@ from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
 
 STRICT_ONLY = ("lease-old", "message-overdue", "messages-lost", "schedule-skipping")
-"""The codes of warnings about work that may be intended."""
+"""The codes of the warnings that fail only `trimaran doctor --strict`, because what they report may be intended."""
 CHECK_INTERVAL_S = 1.0
 """The interval between background checks, and so the precision of a problem's start time."""
 PER_CODE_MAX = 10
@@ -101,7 +101,7 @@ def _held(queue: QueueInfo) -> int:
 def problems_of(
     queues: Queues, name: str, now_ms: int, stuck: StuckWork, targets: Sequence[PushTarget] = ()
 ) -> list[Finding]:
-    """Return all problems of one queue. `stuck` and `targets` must cover only that queue."""
+    """Return all problems of the queue `name`. `stuck` and `targets` must contain nothing about other queues."""
     own = [queues.by_name[name]] if name in queues.by_name else []
     of_targets = list(target_problems(targets))
     failing = _with_failing_target(of_targets)
@@ -113,12 +113,12 @@ def problems_of(
 
 
 def _with_failing_target(of_targets: list[Finding]) -> set[str]:
-    """Return the queues whose push target fails. That finding replaces those about their old messages."""
+    """Return the queues whose push target is failing. Their old messages are not reported as a separate problem."""
     return {each.queue for each in of_targets if each.code == "push-failing"}
 
 
 def _related_findings(stuck: StuckWork, of_targets: list[Finding]) -> dict[str, Finding]:
-    """Return, by queue, the finding that would explain a backlog."""
+    """Return, for each queue, a finding that would explain a backlog: a slowed push target, or only old leases."""
     return stuck.hung | {each.queue: each for each in of_targets if each.code == "push-slowed"}
 
 
@@ -255,7 +255,7 @@ class Problems:
 
 
 async def find_problems(request: web.Request, limit: int) -> Problems:
-    """Find all problems that the request's key may see, and keep `limit` of each code. Raises `Problem`."""
+    """Find the problems that the request's key may see, and keep at most `limit` of each code. Raises `Problem`."""
     now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(request)
@@ -303,7 +303,7 @@ async def track_start_times(client: ShardRouter) -> None:
 
 
 def _is_strict_only(found: Finding) -> bool:
-    """Whether only `doctor --strict` fails for a finding. Earlier releases exited with 0 in these cases."""
+    """Whether a finding fails only `doctor --strict`. Plain `doctor` must exit with 0, as earlier releases did."""
     return found.code in STRICT_ONLY or isinstance(found, SlowedBacklog)
 
 
@@ -331,7 +331,8 @@ async def get_problems(request: web.Request) -> web.Response:
     problems = await find_problems(request, PER_CODE_MAX)
     worst = problems.worst
     if re.match(r"trimaran-python/0\.[1-4]\.", request.headers.get("User-Agent", "")):
-        # The `doctor` of these releases ignores `strict_only`, and keeps its exit code only for a note.
+        # The `doctor` command of releases 0.1 to 0.4 ignores `strict_only`, and fails for every warning. Send it these
+        # findings as notes, so that its exit code does not change.
         worst = sort_by_severity(replace(each, severity="note") if _is_strict_only(each) else each for each in worst)
     return respond(request, ProblemsOut([problem_out(found) for found in worst], problems.more))
 

@@ -1,18 +1,19 @@
-"""Decide which work is reported as unfinished. `advice` has the words of the findings.
+"""Decides which unfinished work is reported as a problem. `api.native.overview.advice` words the findings.
 
-One question decides: is any message older than its queue allows (`QueueSettings.allowed_age_ms`)? The finding's code
-says where the message has spent that time:
+A message is reported when it is older than its queue allows (`QueueSettings.allowed_age_ms`). The finding's code says
+where the message has spent that time:
 
     queue-waits      it has been ready
     lease-old        one consumer has held it
     group-blocked    it has held up its FIFO group
     message-overdue  any mixture of waiting, running, retry delays and being handed back
 
-Three findings do not wait for an age: a message that has failed many times, lost messages, and a failing schedule.
+Three other findings do not depend on a message's age: a message that has failed many times, lost messages, and a
+failing schedule.
 
-Only queues whose counters allow for a stuck message are inspected, and of each only a bounded sample
-(`storage.queries.stuck`). All reads go to this node's own replica. Below level 8 the replica refuses these queries,
-and only backlogs are reported.
+A queue is inspected only if its counters show that it could have a stuck message, and only a bounded sample of its
+messages is read (`storage.queries.stuck`). All reads go to this node's own replica. Below level 8 the replica refuses
+these queries, and only backlogs are reported.
 """
 
 from __future__ import annotations
@@ -55,7 +56,9 @@ FAILURES_MIN = 10
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
 _CELERY_REPLIES = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
-"""The end of the name of a reply queue of `rpc://`. It lasts as long as `result_expires`, which may be many days."""
+"""Matches the UUID at the end of the name of a reply queue of Celery's `rpc://` result backend. Such a queue deletes
+itself only after `result_expires`, which may be many days.
+"""
 QUEUES_PER_QUERY = 50
 WAIT_S = 2.0
 """How long a request waits for a check of all queues. A scrape that timed out would make the node look down."""
@@ -71,20 +74,23 @@ class StuckWork(msgspec.Struct):
     failing: dict[str, StuckMessage] = {}
     """The message with the most failed deliveries."""
     lease_ages_ms: dict[str, int] = {}
-    """The age of the oldest lease."""
+    """The age of each queue's oldest lease."""
     hung: dict[str, Finding] = {}
-    """The finding about the oldest lease, if all leases of the queue are old."""
+    """For each queue in which all leases are old, the finding about its oldest lease. It explains the queue's
+    backlog.
+    """
     of_queues: dict[str, list[Finding]] = {}
     schedules: list[FailingSchedule] = []
     is_outdated: bool = False
     """Whether a newer check is overdue and still running."""
 
     def visible(self, sees: Callable[[str, str], bool]) -> StuckWork:
-        """Return only the queues and schedules whose names and kinds `sees` accepts."""
+        """Return a copy with only the queues and schedules for which `sees(name, kind)` is true."""
         return StuckWork(
             {name: message for name, message in self.blocking.items() if sees(name, QUEUES)},
             {name: message for name, message in self.failing.items() if sees(name, QUEUES)},
-            self.lease_ages_ms,  # These two are only looked up, by the names of visible queues.
+            # The next two need no filtering, because callers only look up visible queues in them.
+            self.lease_ages_ms,
             self.hung,
             {name: found for name, found in self.of_queues.items() if sees(name, QUEUES)},
             [
@@ -99,7 +105,10 @@ class StuckWork(msgspec.Struct):
     def add(
         self, queue: QueueInfo, found: StuckQueue, progress: QueueProgress, oldest: Sequence[StuckMessage], now_ms: int
     ) -> None:
-        """Judge an inspected queue. A message that blocks its group is reported only as such."""
+        """Add the findings for one inspected queue.
+
+        A message that blocks its FIFO group is not also reported as failing, or for its old lease.
+        """
         name = queue.queue
         settings = queue.settings
         findings = list[Finding]()
@@ -118,7 +127,7 @@ class StuckWork(msgspec.Struct):
                 findings.append(advice.old_lease(queue, lease))
                 if now_ms - progress.newest_lease_ms > settings.old_lease_ms:
                     self.hung[name] = findings[-1]
-        # Each of the other findings would explain why messages are overdue.
+        # Report an overdue message only if no other finding, and no backlog, already explains why messages are late.
         is_explained = bool(findings) or has_old_backlog(queue, now_ms)
         if not is_explained and (message := _most_overdue(queue, oldest, now_ms)):
             findings.append(advice.overdue_message(name, message))
@@ -128,10 +137,10 @@ class StuckWork(msgspec.Struct):
             self.of_queues[name] = findings
 
     def findings(self, dead_letter_queues: Container[str], failing_targets: Container[str] = ()) -> Iterator[Finding]:
-        """Yield a finding for each case.
+        """Yield the findings about all queues and schedules, except those that are expected or redundant.
 
-        Dead letters are meant to grow old and to expire in the end. A failing push target has a finding of its own,
-        which explains why the messages of its queue are overdue.
+        In `dead_letter_queues`, messages are expected to grow old and to expire. The queues in `failing_targets`
+        already have a finding about their push target, which explains why their messages are overdue.
         """
         for name, found in self.of_queues.items():
             expected = set[str]()
@@ -163,9 +172,10 @@ def has_old_backlog(queue: QueueInfo, now_ms: int) -> bool:
 
 
 def _holds_replies(queue: QueueInfo) -> bool:
-    """Whether old messages are normal in a queue, because they are replies or events that a client may never read.
+    """Whether a queue seems to hold replies or events that its client may never read, so that old messages are normal.
 
-    Such a queue deletes itself soon after its client has left. An explicit time for a warning shows that it holds work.
+    Such a queue is recognized by deleting itself within a day of its last use, or by the name that Celery gives it. A
+    queue that sets `age_warning_ms` or `lease_warning_ms` is always taken to hold work.
     """
     settings = queue.settings
     if not settings.delete_unused_after_ms or settings.age_warning_ms or settings.lease_warning_ms:
@@ -174,13 +184,14 @@ def _holds_replies(queue: QueueInfo) -> bool:
 
 
 def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int) -> StuckMessage | None:
-    """Return the oldest of the messages that are older than their queue allows, if there is one."""
+    """Return the oldest message in `oldest` that exceeds the age that its queue allows, or None."""
     settings = queue.settings
     if _holds_replies(queue):
         return None
     for message in sorted(oldest, key=lambda each: each.since_ms):
         if message.is_running_normally and settings.lease_warning_ms:
-            continue  # The queue has said how long a delivery may last, and `lease-old` checks that.
+            # With `lease_warning_ms`, a running message is judged only by its lease, in the finding `lease-old`.
+            continue
         allowed_ms = settings.old_lease_ms if message.is_running_normally else settings.allowed_age_ms
         if now_ms - message.since_ms > allowed_ms:
             return message
@@ -188,11 +199,15 @@ def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int)
 
 
 def _keeps_losing(queue: QueueInfo, series: Losses, now_ms: int) -> bool:
-    """Whether a series of losses is reported. A short one is not, if the queue's consumers make up for it."""
+    """Whether to report a queue's series of lost messages.
+
+    A queue that has never had a consumer is reported at once. Otherwise the series must be older than `WARNING_AGE_MS`.
+    If the queue acks at least as many messages as it loses, the losses must also span that time, and still continue.
+    """
     acked = queue.counts.acked
     if not _may_report_losses(queue) or losses.is_over(series, acked, now_ms):
         return False
-    if not (acked or queue.leased):  # no consumer has ever worked here
+    if not (acked or queue.leased):  # no consumer has ever acked a message here, and none holds one
         return True
     if losses.is_mostly_acked(series, acked):
         return series.last_ms - series.first_ms > WARNING_AGE_MS > now_ms - series.last_ms
@@ -200,7 +215,10 @@ def _keeps_losing(queue: QueueInfo, series: Losses, now_ms: int) -> bool:
 
 
 def _may_report_losses(queue: QueueInfo) -> bool:
-    """Queues that delete themselves are exempt, unless `age_warning_ms` shows that they hold work."""
+    """Whether a queue has ever lost messages, and wants losses reported.
+
+    A queue that deletes itself when unused usually holds replies, so it is exempt unless it sets `age_warning_ms`.
+    """
     settings = queue.settings
     has_losses = queue.counts.expired + queue.counts.dropped > 0
     is_exempt = settings.delete_unused_after_ms > 0 and not settings.age_warning_ms
@@ -258,7 +276,7 @@ async def find_stuck_messages(request: web.Request, queues: Sequence[QueueInfo],
 async def _inspect(
     request: web.Request, queues: list[QueueInfo], allowed_ms: int, now_ms: int, stuck: StuckWork
 ) -> None:
-    """Inspect queues that allow the same age, and add the results to `stuck`."""
+    """Inspect `queues`, whose `allowed_age_ms` must all be `allowed_ms`, and add the findings to `stuck`."""
     done = 0
     while batch := queues[done : done + QUEUES_PER_QUERY]:
         query = FindStuckMessages([each.queue for each in batch], now_ms - allowed_ms)
@@ -274,7 +292,7 @@ async def _inspect(
 
 
 def _may_be_stuck(queue: QueueInfo) -> bool:
-    """Whether the queue's counters and settings allow for any finding other than a backlog."""
+    """Whether a queue is worth inspecting: its counters show that it could have a finding other than a backlog."""
     if queue.leased or _may_report_losses(queue):
         return True
     if queue.settings.fifo and queue.ready and queue.delayed:

@@ -46,11 +46,11 @@ class StepCountsOut(msgspec.Struct):
 
 
 _STATES = StepCountsOut.__struct_fields__[1:]
-"""The name of each `NodeState`."""
+"""The API's name for each `NodeState`, indexed by the state's value."""
 
 
 class WorkflowStepOut(msgspec.Struct):
-    """A step. Its last place is omitted if the access key does not cover that queue."""
+    """A step of a workflow. `queue` and `message_id` are omitted if the access key may not see the step's queue."""
 
     node: Count
     name: str

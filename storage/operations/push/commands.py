@@ -46,7 +46,7 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
     keeps_health: bool = False
     """Whether a failing, throttled or disabled target stays so."""
     by_program: bool = False
-    """Whether a program makes this request. See `storage.records.owners`."""
+    """Whether a running program, and not an operator, declares the target. See `storage.records.owners`."""
 
     @property
     def level_required_by_values(self) -> int:

@@ -57,7 +57,7 @@ class ReadStepInput(Returns["ResultPage"], frozen=True, tag=166):
 
 
 class ListSteps(Returns["StepPage"], frozen=True, tag=167):
-    """List the steps among a bounded number of a workflow's nodes, from the node `start` on."""
+    """List one page of a workflow's steps. The page covers a bounded number of nodes, beginning with node `start`."""
 
     traits = Traits(TASK_VIEWS_LEVEL, Right.LOOK, Scope.QUEUE)
 
@@ -65,7 +65,7 @@ class ListSteps(Returns["StepPage"], frozen=True, tag=167):
     workflow: str
     start: int = 0
     with_containers: bool = False
-    """Also list the chains and groups among these nodes, and those that contain the first one."""
+    """Whether to list chains and groups too: those on the page, and those that enclose the page's first node."""
 
     @property
     def level_required_by_values(self) -> int:
