@@ -34,11 +34,11 @@ from trimaran.storage.keys import LEVEL_KEY
 from trimaran.storage.levels import ENCRYPTION_LEVEL, decode_level
 from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.log.encrypted_files import open_folder
+from trimaran.storage.log.end_marker import read_marked_frame
 from trimaran.storage.log.format import decode_fingerprint
 from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.rebuild import LogBuilder, live_bytes
 from trimaran.storage.log.tolerance import Tolerance
-from trimaran.storage.log.witness import read_witness
 
 UPGRADE_FIRST = "the upgrade was not finished: run trimaran cluster upgrade finish"
 REPAIR_FIRST = "run trimaran scrub, and wait until the replica is repaired"
@@ -96,8 +96,8 @@ def _build(
         if key == keys[0]:
             return False
         files = open_folder(directory / STORE / LOG, key)
-        witnessed = read_witness(directory / STORE)
-        log = DiskLog(files, state.checkpoint, witnessed=witnessed, segment_bytes=segment_bytes)
+        marked_frame = read_marked_frame(directory / STORE)
+        log = DiskLog(files, state.checkpoint, marked_frame=marked_frame, segment_bytes=segment_bytes)
         # A new store would hide the evidence from which a starting replica learns that it may have lost entries.
         is_stateless = state.checkpoint.frame == 0 and log.last_index > 1
         if log.was_torn or log.has_lost_data or is_stateless or log.first_index > state.checkpoint.index + 1:

@@ -2,7 +2,7 @@
 
     directory/store/log/       entries with their message bodies, and local metadata (`storage.log`)
     directory/store/state/     the state (`storage.database.lmdb_state`)
-    directory/store/last-frame evidence of where the log ends (`storage.log.witness`)
+    directory/store/last-frame evidence of where the log ends (`storage.log.end_marker`)
     directory/store/key-ID     present if the store is encrypted (`storage.base.store_key`)
     directory/damaged/         a damaged store that was set aside, kept until its space is needed
     directory/owner.lock       locked by the one process that uses the directory
@@ -55,19 +55,19 @@ from trimaran.storage.database.snapshots import SnapshotFile, start_snapshot
 from trimaran.storage.database.store_directory import find_segment_bytes, finish_conversion, open_state
 from trimaran.storage.database.store_repair import StoreRepair
 from trimaran.storage.log.encrypted_files import open_folder
+from trimaran.storage.log.end_marker import MARKER_FILE, LogEndMarker, read_marked_frame
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.held_files import HeldFiles
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, DiskLog
 from trimaran.storage.log.tolerance import Tolerance
-from trimaran.storage.log.witness import WITNESS_FILE, Witness, read_witness
 
 SEGMENT_BYTES_MIN = 512 * 1024
 """Minimum segment size, which applies to stores with a small size limit."""
 
-WITNESS_FRAME_S = 0.05
-"""Delay after which an empty frame is written as a witness that the last frame was durable."""
+EMPTY_FRAME_S = 0.05
+"""How long after the last write an empty frame is written. It proves that the frame before it was durable."""
 
 HOUSEKEEPING_S = 1.0
 """Interval of housekeeping when no checkpoint triggers it, so that an idle store still releases freed space."""
@@ -152,8 +152,8 @@ class DiskStore:
             self.is_encrypted = key is not None
             self.key_id = "" if key is None else key.id
             files = open_folder(self._directory / STORE / LOG, key, self._held.open_log if self._held else Folder)
-            witnessed = read_witness(self._directory / STORE)
-            self._log = DiskLog(files, checkpoint, witnessed=witnessed, segment_bytes=self._segment_bytes)
+            marked_frame = read_marked_frame(self._directory / STORE)
+            self._log = DiskLog(files, checkpoint, marked_frame=marked_frame, segment_bytes=self._segment_bytes)
             self._live = CheckpointLiveRanges(self._state.tables)
             self._repair = LogEntryRepair(self._log, self._state, self._checkpoint)
             self.repair = StoreRepair(self._repair, self._guard, lambda: self._writing)
@@ -165,12 +165,12 @@ class DiskStore:
         except BaseException:
             self._state.close()
             raise
-        self._witness = Witness(self._directory / STORE)
+        self._end_marker = LogEndMarker(self._directory / STORE)
         if self._held:
-            self._held.hold(str(self._directory / STORE / WITNESS_FILE))
+            self._held.hold(str(self._directory / STORE / MARKER_FILE))
         # Record the loss in the log-end marker now. Starting the next segment can destroy the other evidence of it.
         if self._log.has_lost_data:
-            self._witness.record(self._log.frame, sync=True)
+            self._end_marker.record(self._log.frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)
         self.is_stateless = checkpoint.frame == 0 and self._log.last_index > 1
         """Whether the log was found without its state. Only the state could prove that the log's end is not missing."""
@@ -178,7 +178,7 @@ class DiskStore:
         self._checkpoint_policy = CheckpointPolicy()
         self._appended_bytes = 0
         """The size of the entries that were appended since the last checkpoint."""
-        self._witness_due_s = inf
+        self._empty_frame_due_s = inf
         self._housekeeping_due_s = 0.0
 
     def _check_log(self) -> DamageError | None:
@@ -383,7 +383,7 @@ class DiskStore:
     @property
     def due_s(self) -> float:
         """Monotonic time at which `commit` should be called even if nothing has changed."""
-        return min(self._witness_due_s, self._checkpoint_policy.due_s, self._housekeeping_due_s)
+        return min(self._empty_frame_due_s, self._checkpoint_policy.due_s, self._housekeeping_due_s)
 
     @fail_stop
     def begin(self) -> None:
@@ -411,16 +411,18 @@ class DiskStore:
         self._writing = False
         log = self._log
         now_s = time.monotonic()
-        if log.has_changes or now_s >= self._witness_due_s:
+        if log.has_changes or now_s >= self._empty_frame_due_s:
             # An empty frame proves that the previous one was durable, in case that one is damaged later.
-            self._witness_due_s = now_s + WITNESS_FRAME_S if log.has_changes else inf
+            self._empty_frame_due_s = now_s + EMPTY_FRAME_S if log.has_changes else inf
             log.write(committed_index)
             log.sync()
             if self._held:
                 self._held.check([f"{self._log_path}/{log.newest_name}"])
             # After a power cut, only the log-end marker or a checkpoint can show that a new segment has existed. So
             # sync the marker for a segment's first frame, unless a checkpoint follows.
-            self._witness.record(log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s)
+            self._end_marker.record(
+                log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s
+            )
         # Count applied entries too: even one that changes no record occupies the log until it is checkpointed.
         changes = self._state.changes + (self.applied[0] - self.checkpoint_index)
         self._checkpoint_policy.record_changes(changes, now_s)
@@ -440,12 +442,12 @@ class DiskStore:
         marker provides that evidence.
         """
         policy = self._checkpoint_policy
-        is_busy = self._witness_due_s < inf  # entries were written within the last `WITNESS_FRAME_S`
+        is_busy = self._empty_frame_due_s < inf  # entries were written within the last `EMPTY_FRAME_S`
         # The existence of a new segment must be recorded durably at once, and not by a background sync.
         is_new_segment = self._log.frame == self._log.first_frame
         if not is_busy or is_new_segment or not policy.may_postpone(changes, self._appended_bytes, now_s):
             return False
-        if not self._witness.start_sync():
+        if not self._end_marker.start_sync():
             return False
         policy.postpone(now_s)
         return True
@@ -473,12 +475,12 @@ class DiskStore:
             self._installer.close()
         self._space.close()
         # A checkpoint also proves that the last frame was durable.
-        has_changes = self._state.changes or self.applied[0] > self.checkpoint_index or self._witness_due_s < inf
+        has_changes = self._state.changes or self.applied[0] > self.checkpoint_index or self._empty_frame_due_s < inf
         if self._guard.failure is None and not self._writing and has_changes:
             with suppress(StorageFailure):
                 self._checkpoint()
         self._log.close()
-        self._witness.close()
+        self._end_marker.close()
         self._state.close()
         self._guard.stop(StorageFailure("the store is closed"))
         self._release()

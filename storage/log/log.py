@@ -90,21 +90,21 @@ class DiskLog:
         files: Files,
         checkpoint: Checkpoint = NO_CHECKPOINT,
         *,
-        witnessed: int = 0,
+        marked_frame: int = 0,
         segment_bytes: int = SEGMENT_BYTES,
         spares: int = SPARES,
         salt: Callable[[], int] = lambda: secrets.randbits(63),
     ) -> None:
         """Open and recover the log in `files`, given the state's last checkpoint. Raises `StorageFailure`.
 
-        `witnessed` is the frame number in the witness file.
+        `marked_frame` is the frame number in the log-end marker.
         """
         self._files = files
         self._segment_bytes = segment_bytes = -(-segment_bytes // PAGE_BYTES) * files.page_bytes
         self._salt = salt
         self._failure: BaseException | None = None
         try:
-            found = recover_log(files, checkpoint, witnessed)
+            found = recover_log(files, checkpoint, marked_frame)
             self.spares = SparePool(files, found.numbers, segment_bytes, spares)
             self.spares.recycle(found.unused)
         except OSError as error:

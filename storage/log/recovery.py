@@ -15,7 +15,7 @@ The checkpoint records whether the state came from a snapshot. If the log did no
 restarts after that entry. Later entries in older segments are then ignored, and for earlier entries the imported files
 take precedence.
 
-Any later frame, the header of a later segment, the checkpoint, or the witness file (`storage.log.witness`) proves that
+Any later frame, the header of a later segment, the checkpoint, or the log-end marker (`storage.log.end_marker`) proves that
 a frame was once durable. Only after a power cut can the last frames lack such a proof.
 """
 
@@ -122,8 +122,8 @@ class RecoveredLog:
         return header.since == self.since and (self.snapshot is None or self.snapshot.number < header.number)
 
 
-def recover_log(files: Files, checkpoint: Checkpoint, witnessed: int = 0) -> RecoveredLog:
-    """Scan the folder and reconstruct the log. Frame number `witnessed` is known to have been durable."""
+def recover_log(files: Files, checkpoint: Checkpoint, marked_frame: int = 0) -> RecoveredLog:
+    """Scan the folder and reconstruct the log. Frame number `marked_frame` is known to have been durable."""
     sizes = files.sizes()
     names = sorted(
         (int(fragments[1]), fragments[2], name) for name in sizes if (fragments := _NAME_FORMAT.fullmatch(name))
@@ -133,7 +133,7 @@ def recover_log(files: Files, checkpoint: Checkpoint, witnessed: int = 0) -> Rec
     found.unused = [(name, sizes[name]) for _, kind, name in names if kind == SPARE_SUFFIX]
     _open_compacted_files(files, sizes, names, IMPORTED_SUFFIX, found.imported.append, found)
     numbers = [number for number, kind, _ in names if kind == SEGMENT_SUFFIX]
-    scans = _open_segments(files, sizes, numbers, checkpoint, max(checkpoint.frame, witnessed), found)
+    scans = _open_segments(files, sizes, numbers, checkpoint, max(checkpoint.frame, marked_frame), found)
     has_damaged_files = bool(found.unreadable) or any(scanned.is_truncated for _, scanned in scans)
     _open_compacted_files(files, sizes, names, COMPACTED_SUFFIX, found.file_index.add_compacted, found)
     for segment, scanned in scans:
@@ -141,10 +141,10 @@ def recover_log(files: Files, checkpoint: Checkpoint, witnessed: int = 0) -> Rec
             i: fingerprint for i, fingerprint in scanned.damaged.items() if found.file_index.find(i) is segment
         }
     _set_log_bounds(checkpoint, found, has_damaged_files)
-    # Skip a frame number. Once the witness file records it, the gap remains as evidence of the loss until the next
+    # Skip a frame number. Once the log-end marker records it, the gap remains as evidence of the loss until the next
     # frame is written.
     if found.loss:
-        found.frame = max(found.frame + 1, witnessed)
+        found.frame = max(found.frame + 1, marked_frame)
     return found
 
 

@@ -41,7 +41,7 @@ def home(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """A directory with the intact store `whole`: compacted, applied and unapplied entries. Even entries are live."""
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 40 * 1024)
     monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)
-    monkeypatch.setattr(disk_store, "WITNESS_FRAME_S", 3600.0)
+    monkeypatch.setattr(disk_store, "EMPTY_FRAME_S", 3600.0)
     monkeypatch.setattr(SparePool, "is_filled", True)
     with quick_directory() as directory:
         with closing(opened(Path(directory) / "whole")) as store:

@@ -18,7 +18,7 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.log.format import HEADER_PAGES, PAGE_BYTES
 from trimaran.storage.log.segment import LogSegment
 
-WITNESS = "store/last-frame"
+MARKER = "store/last-frame"
 SECOND_FRAME = (HEADER_PAGES + 1) * PAGE_BYTES
 LAST_FRAME = SECOND_FRAME + PAGE_BYTES
 END = LAST_FRAME + 3 * PAGE_BYTES
@@ -57,9 +57,9 @@ class Crashed:
         store._guard.stop(RuntimeError("the process ends"))
         store.close()
 
-    def forget_witness(self) -> None:
+    def forget_marker(self) -> None:
         """As after a power cut, or an earlier release."""
-        (self.path / WITNESS).unlink(missing_ok=True)
+        (self.path / MARKER).unlink(missing_ok=True)
 
     def roll_back(self, folder: str) -> None:
         shutil.rmtree(self.path / folder)
@@ -99,11 +99,11 @@ def crashed(request, tmp_path, monkeypatch) -> Crashed:
     return Crashed(tmp_path, request.param)
 
 
-@pytest.mark.parametrize("has_witness", [True, False])
+@pytest.mark.parametrize("has_marker", [True, False])
 @pytest.mark.parametrize("size", CUTS)
-def test_cut_log_is_lost_data(crashed, size, has_witness):
-    if not has_witness:
-        crashed.forget_witness()
+def test_cut_log_is_lost_data(crashed, size, has_marker):
+    if not has_marker:
+        crashed.forget_marker()
     os.truncate(crashed.newest, size)
     crashed.check_lost()
 
@@ -135,11 +135,11 @@ def test_older_state_is_replayed_from_the_log(crashed):
 
 
 def test_deleted_segment_is_lost_data_even_after_a_power_cut(crashed, monkeypatch):
-    witness, synced, fdatasync = crashed.path / WITNESS, [], os.fdatasync
+    marker, synced, fdatasync = crashed.path / MARKER, [], os.fdatasync
 
     def record_sync(descriptor):
-        if Path(f"/proc/self/fd/{descriptor}").resolve() == witness.resolve():
-            synced.append(witness.read_bytes())
+        if Path(f"/proc/self/fd/{descriptor}").resolve() == marker.resolve():
+            synced.append(marker.read_bytes())
         fdatasync(descriptor)
 
     store = crashed.open()
@@ -149,24 +149,24 @@ def test_deleted_segment_is_lost_data_even_after_a_power_cut(crashed, monkeypatc
     crashed.append(store, 1)
     crashed.kill(store)
     assert len(synced) == 2, "one sync for each segment that no checkpoint follows, and none for other frames"
-    witness.write_bytes(synced[-1])
+    marker.write_bytes(synced[-1])
     crashed.newest.unlink()
     crashed.check_lost()
 
 
 @pytest.mark.parametrize("contents", [b"", b"\xff" * 7, b"\x7f" * 16, bytes(PAGE_BYTES)], ids=len)
-def test_damaged_witness_proves_nothing(crashed, contents):
-    (crashed.path / WITNESS).write_bytes(contents)
+def test_damaged_marker_proves_nothing(crashed, contents):
+    (crashed.path / MARKER).write_bytes(contents)
     crashed.check_intact()
 
 
-def test_unwritable_witness_stops_nothing(crashed, monkeypatch):
-    monkeypatch.setattr("trimaran.storage.log.witness.os", SimpleNamespace(**vars(os) | {"pwrite": raise_disk_full}))
+def test_unwritable_marker_stops_nothing(crashed, monkeypatch):
+    monkeypatch.setattr("trimaran.storage.log.end_marker.os", SimpleNamespace(**vars(os) | {"pwrite": raise_disk_full}))
     crashed.check_intact()
 
 
 def test_cut_is_remembered_across_a_crash_before_the_next_frame(crashed, monkeypatch):
-    crashed.forget_witness()
+    crashed.forget_marker()
     os.truncate(crashed.newest, LAST_FRAME)
     store = crashed.open()
     with monkeypatch.context() as patch:

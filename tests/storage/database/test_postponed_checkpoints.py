@@ -17,7 +17,7 @@ from trimaran.storage.database.checkpoint_policy import (
     POSTPONED_LOG_BYTES_MAX,
     POSTPONED_S_MAX,
 )
-from trimaran.storage.log.witness import WITNESS_FILE, read_witness
+from trimaran.storage.log.end_marker import MARKER_FILE, read_marked_frame
 
 STEP_S = 1 / 32
 """The time between two entries. It is exact in binary, so that the times add up."""
@@ -30,24 +30,24 @@ class Traffic:
         self.now_s = 1000.0
         self.index = 0
         self.checkpoints_s = []
-        self.witnessed = []
-        """For each sync of the witness file, its time and how many frames the file is behind."""
+        self.marker_syncs = []
+        """For each sync of the log-end marker, its time and how many frames the file is behind."""
         self.folder = directory / "store"
         self.store = opened(directory, on_checkpoint=lambda seconds: self.checkpoints_s.append(self.now_s))
-        self.before_witness_sync = lambda: None
+        self.before_marker_sync = lambda: None
         sync = os.fdatasync
 
         def fdatasync(descriptor):
-            if Path(f"/proc/self/fd/{descriptor}").readlink().name.startswith(WITNESS_FILE):
-                self.before_witness_sync()
-                self.witnessed.append((self.now_s, self.store._log.frame - read_witness(self.folder)))
+            if Path(f"/proc/self/fd/{descriptor}").readlink().name.startswith(MARKER_FILE):
+                self.before_marker_sync()
+                self.marker_syncs.append((self.now_s, self.store._log.frame - read_marked_frame(self.folder)))
             sync(descriptor)
 
         monkeypatch.setattr(os, "fdatasync", fdatasync)
         monkeypatch.setattr(disk_store, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         self.run(STEP_S)  # the first commit writes a checkpoint
         self.start_s = self.checkpoints_s.pop()
-        self.witnessed.clear()
+        self.marker_syncs.clear()
 
     def run(self, seconds, *, size=10, records=1, waits_for_sync=True):
         for _ in range(round(seconds / STEP_S)):
@@ -58,7 +58,7 @@ class Traffic:
                 for number in range(records):
                     self.store.put(b"key %d %d" % (self.index, number), b"value")
                 self.store.set_applied(self.index, 1)
-            if waits_for_sync and (syncing := self.store._witness._syncing):
+            if waits_for_sync and (syncing := self.store._end_marker._syncing):
                 syncing.join()
 
     def idle(self, seconds):
@@ -81,11 +81,11 @@ def traffic(tmp_path, monkeypatch):
         yield traffic
 
 
-def test_light_traffic_postpones_the_checkpoint_and_syncs_the_witness_in_its_place(traffic):
+def test_light_traffic_postpones_the_checkpoint_and_syncs_the_marker_in_its_place(traffic):
     traffic.run(POSTPONED_S_MAX + 1)
     assert (len(traffic.checkpoints_s), traffic.first_checkpoint_s) == (1, POSTPONED_S_MAX)
     expected = [(traffic.start_s + STEP_S + INTERVAL_S * number, 0) for number in range(1, 10)]
-    assert set(expected) <= set(traffic.witnessed)  # the first frame of a segment causes one more
+    assert set(expected) <= set(traffic.marker_syncs)  # the first frame of a segment causes one more
 
 
 def test_checkpoint_follows_within_an_interval_when_the_traffic_stops(traffic):
@@ -111,12 +111,12 @@ def test_requested_checkpoint_is_not_postponed(traffic):
 
 
 @pytest.mark.parametrize("fault", ["deleted", "sync fails", "sync hangs"])
-def test_checkpoints_return_if_the_witness_gives_no_evidence(traffic, fault):
+def test_checkpoints_return_if_the_marker_gives_no_evidence(traffic, fault):
     may_finish = threading.Event()
     if fault == "deleted":
-        (traffic.folder / WITNESS_FILE).unlink()
+        (traffic.folder / MARKER_FILE).unlink()
     else:
-        traffic.before_witness_sync = raise_disk_full if fault == "sync fails" else may_finish.wait
+        traffic.before_marker_sync = raise_disk_full if fault == "sync fails" else may_finish.wait
     try:
         traffic.run(3, waits_for_sync=fault != "sync hangs")
     finally:

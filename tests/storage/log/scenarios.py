@@ -85,7 +85,7 @@ def damage(seed: int) -> None:
     random = replica.random
     for _ in range(random.randrange(5, 60)):
         replica.tick()
-    replica.log.write(replica.commit_index)  # a witness for the last frame with data
+    replica.log.write(replica.commit_index)  # an empty frame proves that the last one with data was durable
     replica.log.sync()
     for _ in range(10):
         replica.folder = files = deepcopy(replica.files)
@@ -109,7 +109,7 @@ def lost_writes(seed: int) -> None:
     files.is_losing = not files.astray_bytes
     replica.log.sync()
     files.is_losing, files.astray_bytes = False, 0
-    replica.commit()  # a witness
+    replica.commit()  # an empty frame
     files.restart(power=True)
     if not replica.open().has_lost_data:
         check_reports_are_true(replica)

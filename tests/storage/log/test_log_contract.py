@@ -53,7 +53,7 @@ def test_log_makes_a_segment_durable_before_its_first_frame(disk: Disk) -> None:
     completion, header = ["write", "write", "sync"], ["create", "write", "sync", "rename", "sync of names"]
     assert disk.take_events() == [*completion, *header, "write", "sync"]
     assert (log.frame, log.first_frame, log.spans()) == (5, 5, [(0, 1), (1, 5), (5, END)])
-    assert open_log(disk, witnessed=6).has_lost_data
+    assert open_log(disk, marked_frame=6).has_lost_data
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ def harness() -> LogHarness:
     return LogHarness()
 
 
-def test_last_frame_is_torn_without_a_witness(harness: LogHarness) -> None:
+def test_last_frame_is_torn_without_a_later_frame(harness: LogHarness) -> None:
     harness.add(3)
     harness.damage(2)
     log = harness.open(Checkpoint(2, 1, 2, {"hard": payload(2)}))

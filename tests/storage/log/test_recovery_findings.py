@@ -1,4 +1,4 @@
-"""What recovery concludes from each combination of files, checkpoint and witness."""
+"""What recovery concludes from each combination of files, checkpoint and marker."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ def bounds(found: RecoveredLog) -> tuple[int, int, int, int]:
 
 
 @pytest.mark.parametrize(
-    ("frame", "witnessed", "loss", "next_frame"),
+    ("frame", "marked_frame", "loss", "next_frame"),
     [(0, 0, "", 0), (1, 0, "no log file is left", 2), (0, 9, "no log file is left", 9)],
-    ids=["new", "checkpointed", "witnessed"],
+    ids=["new", "checkpointed", "marked"],
 )
 def test_recovery_without_files_continues_from_the_checkpoint(
-    disk: Disk, frame: int, witnessed: int, loss: str, next_frame: int
+    disk: Disk, frame: int, marked_frame: int, loss: str, next_frame: int
 ) -> None:
-    found = recover_log(disk, Checkpoint(4, 2, frame, {"vote": b"a"}), witnessed)
+    found = recover_log(disk, Checkpoint(4, 2, frame, {"vote": b"a"}), marked_frame)
     assert (bounds(found), found.commit_index, found.metadata) == ((5, 2, 5, 5), 4, {"vote": b"a"})
     assert (found.loss, found.frame, found.can_append, next(found.numbers)) == (loss, next_frame, False, 1)
 
@@ -50,10 +50,10 @@ def test_recovery_sorts_files_by_kind_and_never_reuses_a_number(disk: Disk) -> N
 
 
 @pytest.mark.parametrize(
-    ("flips", "checkpoint", "witnessed", "expected"),
+    ("flips", "checkpoint", "marked_frame", "expected"),
     [
         pytest.param([], NO_CHECKPOINT, 4, ("", 4, True), id="intact"),
-        pytest.param([], NO_CHECKPOINT, 5, (MISSING, 5, False), id="behind the witness"),
+        pytest.param([], NO_CHECKPOINT, 5, (MISSING, 5, False), id="behind the marker"),
         pytest.param([], Checkpoint(frame=5), 0, (MISSING, 6, False), id="behind the checkpoint"),
         pytest.param([], Checkpoint(3, 1, 4), 0, ("", 4, True), id="all applied"),
         pytest.param([], Checkpoint(4, 1, 4), 0, ("", 4, False), id="state is ahead"),
@@ -70,23 +70,23 @@ def test_recovery_sorts_files_by_kind_and_never_reuses_a_number(disk: Disk) -> N
     ],
 )
 def test_recovery_reports_loss_and_appends_only_to_an_intact_segment(
-    disk: Disk, flips: list[int], checkpoint: Checkpoint, witnessed: int, expected: tuple[str, int, bool]
+    disk: Disk, flips: list[int], checkpoint: Checkpoint, marked_frame: int, expected: tuple[str, int, bool]
 ) -> None:
     disk.flip(disk.segment(1, 1, [1, 1, 0, 1]), *flips)
-    found = recover_log(disk, checkpoint, witnessed)
+    found = recover_log(disk, checkpoint, marked_frame)
     assert (found.loss, found.frame, found.can_append) == expected
 
 
 @pytest.mark.parametrize(
-    ("pages", "witnessed", "loss"),
+    ("pages", "marked_frame", "loss"),
     [(2, 0, "00000001.log was cut short"), (2, 5, "00000001.log was cut short"), (10, 5, MISSING)],
-    ids=["cut", "cut and witnessed", "witnessed"],
+    ids=["cut", "cut and marked", "marked"],
 )
 def test_recovery_keeps_an_empty_segment_that_may_have_had_frames(
-    disk: Disk, pages: int, witnessed: int, loss: str
+    disk: Disk, pages: int, marked_frame: int, loss: str
 ) -> None:
     disk.segment(1, 1, [], pages=pages, frame=5)
-    found = recover_log(disk, NO_CHECKPOINT, witnessed)
+    found = recover_log(disk, NO_CHECKPOINT, marked_frame)
     assert (found.loss, found.unused, found.frame) == (loss, [], 5)
 
 

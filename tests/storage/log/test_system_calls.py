@@ -1,4 +1,4 @@
-"""What the log's folder, its encryption and the witness file ask of the operating system."""
+"""What the log's folder, its encryption and the log-end marker ask of the operating system."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from tests.storage.log.builders import (
 )
 from trimaran.storage.base.cipher import Cipher
 from trimaran.storage.log.encrypted_files import DATA_BYTES, EncryptedFiles, open_folder
+from trimaran.storage.log.end_marker import MARKER_FILE, LogEndMarker, read_marked_frame
 from trimaran.storage.log.files import Folder, disk_bytes, read, read_whole
 from trimaran.storage.log.format import (
     UNREADABLE,
 )
-from trimaran.storage.log.witness import WITNESS_FILE, Witness, read_witness
 
 
 @pytest.fixture
@@ -134,30 +134,32 @@ def test_encrypted_page_is_unreadable_at_another_position(disk: Disk) -> None:
     assert files.open("a").pread(len(UNREADABLE), DATA_BYTES) == UNREADABLE
 
 
-def test_witness_syncs_its_name_once_and_its_number_on_request(tmp_path: Path, synced: list[int]) -> None:
-    Witness(tmp_path).close()
+def test_log_end_marker_syncs_its_name_once_and_its_number_on_request(tmp_path: Path, synced: list[int]) -> None:
+    LogEndMarker(tmp_path).close()
     assert synced == [tmp_path.stat().st_ino]
-    witness, status = Witness(tmp_path), (tmp_path / WITNESS_FILE).stat()
-    witness.record(7, sync=False)
-    assert (read_witness(tmp_path), synced[1:]) == (7, [])
-    witness.record(8, sync=True)
-    witness.close()
-    assert (read_witness(tmp_path), synced[1:], status.st_mode & 0o777) == (8, [status.st_ino], 0o600)
+    marker, status = LogEndMarker(tmp_path), (tmp_path / MARKER_FILE).stat()
+    marker.record(7, sync=False)
+    assert (read_marked_frame(tmp_path), synced[1:]) == (7, [])
+    marker.record(8, sync=True)
+    marker.close()
+    assert (read_marked_frame(tmp_path), synced[1:], status.st_mode & 0o777) == (8, [status.st_ino], 0o600)
 
 
 @pytest.mark.parametrize("contents", [b"", b"\7" * 15, b"\7" * 16], ids=["empty", "short", "damaged"])
-def test_witness_that_is_invalid_proves_nothing(tmp_path: Path, contents: bytes) -> None:
-    (tmp_path / WITNESS_FILE).write_bytes(contents)
-    assert read_witness(tmp_path) == 0
+def test_log_end_marker_that_is_invalid_proves_nothing(tmp_path: Path, contents: bytes) -> None:
+    (tmp_path / MARKER_FILE).write_bytes(contents)
+    assert read_marked_frame(tmp_path) == 0
 
 
-def test_witness_that_is_closed_or_unwritable_ignores_calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / WITNESS_FILE).touch()
-    closed, writes, closes = Witness(tmp_path), spy(monkeypatch, "pwrite"), spy(monkeypatch, "close")
+def test_log_end_marker_that_is_closed_or_unwritable_ignores_calls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / MARKER_FILE).touch()
+    closed, writes, closes = LogEndMarker(tmp_path), spy(monkeypatch, "pwrite"), spy(monkeypatch, "close")
     closed.record(7, sync=False)
     closed.close()
     closes.assert_any_call(writes.call_args.args[0])
-    for witness in (closed, Witness(tmp_path / "missing")):
-        witness.record(8, sync=True)
-        witness.close()
-    assert (read_witness(tmp_path), read_witness(tmp_path / "missing")) == (7, 0)
+    for marker in (closed, LogEndMarker(tmp_path / "missing")):
+        marker.record(8, sync=True)
+        marker.close()
+    assert (read_marked_frame(tmp_path), read_marked_frame(tmp_path / "missing")) == (7, 0)

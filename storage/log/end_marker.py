@@ -1,4 +1,6 @@
-"""The witness file: the number of the last durable frame, kept outside the log's folder.
+"""The log-end marker: a small file with the number of the last durable frame, kept outside the log's folder.
+
+Recovery compares that number with the frames that it finds, and so notices a log whose end has been lost.
 
 The number is written after the frame's sync, and is usually not synced itself. Whichever version a crash leaves is
 therefore true, although after a power cut it may be old. A file that is missing, damaged or not writable proves
@@ -15,23 +17,23 @@ from pathlib import Path
 from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause
 from trimaran.storage.base.disk import sync_directory
 
-WITNESS_FILE = "last-frame"
+MARKER_FILE = "last-frame"
 
 _RECORD = struct.Struct("<qq")
 """The number, and its complement as a check."""
 
 
-def read_witness(folder: Path) -> int:
+def read_marked_frame(folder: Path) -> int:
     """Return the number of a frame that was durable in the store `folder`, or 0."""
     with suppress(OSError, struct.error):
-        frame, complement = _RECORD.unpack((folder / WITNESS_FILE).read_bytes()[: _RECORD.size])
+        frame, complement = _RECORD.unpack((folder / MARKER_FILE).read_bytes()[: _RECORD.size])
         if frame == ~complement:
             return int(frame)
     return 0
 
 
-class Witness:
-    """Writes the witness file of the store `folder`."""
+class LogEndMarker:
+    """Writes the log-end marker of the store in `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self._descriptor = -1
@@ -39,8 +41,8 @@ class Witness:
         """Whether the last call of `record` succeeded."""
         self._syncing: BackgroundTask[bool] | None = None
         with suppress(OSError):
-            is_new = not (folder / WITNESS_FILE).exists()
-            self._descriptor = os.open(folder / WITNESS_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            is_new = not (folder / MARKER_FILE).exists()
+            self._descriptor = os.open(folder / MARKER_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             if is_new:
                 sync_directory(folder)
 
@@ -61,7 +63,7 @@ class Witness:
         previous = self._syncing
         if previous is not None and previous.is_running:
             return False
-        self._syncing = BackgroundTask("witness", self._sync, UNTHROTTLED)
+        self._syncing = BackgroundTask("log-end-marker", self._sync, UNTHROTTLED)
         return self._is_current and (previous is None or previous.result)
 
     def _sync(self, _: Pause) -> bool:
