@@ -26,8 +26,8 @@ from trimaran.api.console.pages import OPEN, add_console
 from trimaran.api.gateway.batcher import Batcher
 from trimaran.api.gateway.consumers import CONSUMERS, Consumers
 from trimaran.api.gateway.context import CLIENT, CONTEXT, GatewayContext
-from trimaran.api.hot_path.connection import HotConnection, shortcut_for
-from trimaran.api.hot_path.shapes import Shortcuts
+from trimaran.api.hot_path.connection import HotConnection, cached_route_for
+from trimaran.api.hot_path.header_templates import RouteCache
 from trimaran.api.http.decoder import DECODER, DecoderProcess
 from trimaran.api.http.drain import DRAIN, LINGER_S, Drain
 from trimaran.api.http.https import HANDSHAKES_MAX, Certificate, HttpsPort
@@ -141,9 +141,9 @@ class HttpServer:
         self.issuers = app[ISSUERS]
         self._streams = app[STREAMS]
         # The hot path bypasses middlewares, and an outer middleware (tracing) must see every request.
-        self._shortcuts = Shortcuts((lambda *_: None) if outer_middlewares else shortcut_for)
+        self._route_cache = RouteCache((lambda *_: None) if outer_middlewares else cached_route_for)
         self._batcher = Batcher(app, asyncio.create_task)
-        connect = partial(HotConnection, shortcuts=self._shortcuts, batcher=self._batcher)
+        connect = partial(HotConnection, route_cache=self._route_cache, batcher=self._batcher)
         self._runner = GuardedRunner(app, settings, self._drain, self.meter, connect, sockets_max)
         self._certificate = certificate
         self._port: HttpsPort | None = None

@@ -1,1 +1,1 @@
-"""The hot path: a request whose head has a known shape is served without the parser, the router and the middlewares."""
+"""The hot path: serves a request with a known header template without the parser, the router and the middlewares."""

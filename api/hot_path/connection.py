@@ -18,8 +18,8 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.protocols import new_request_id
 from trimaran.api.gateway.batcher import Batcher, Part
 from trimaran.api.hot_path import native, sqs
-from trimaran.api.hot_path.shapes import HEAD_BYTES_MAX, KnownHead, Shortcuts, is_exactly
-from trimaran.api.hot_path.shortcut import Content, Layout, Shortcut
+from trimaran.api.hot_path.cached_route import CachedRoute, Content, Layout
+from trimaran.api.hot_path.header_templates import HEAD_BYTES_MAX, KnownHead, RouteCache, is_exactly
 from trimaran.api.http.connection import Connection
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.meter import ABANDONED, PROBLEM
@@ -33,10 +33,10 @@ HEADERS_MAX = 40
 _log = structlog.get_logger()
 
 
-def shortcut_for(request: web.Request, prefixes: list[str]) -> Shortcut | None:
-    """Return a shortcut for a served request, or None if its shape cannot be reused."""
+def cached_route_for(request: web.Request, prefixes: list[str]) -> CachedRoute | None:
+    """Return a cached route for a request that aiohttp has served, or None if the hot path does not support it."""
     target = request.headers.get("X-Amz-Target")
-    kind = native.KINDS.get(request.match_info.handler) if target is None else sqs.SqsShortcut
+    kind = native.KINDS.get(request.match_info.handler) if target is None else sqs.SqsRoute
     names = {name.lower() for name in request.headers}
     if kind is None or (target and target not in sqs.TARGETS) or GRANT not in request or "?" in request.raw_path:
         return None
@@ -48,22 +48,24 @@ def shortcut_for(request: web.Request, prefixes: list[str]) -> Shortcut | None:
 
 
 class HotConnection(Connection):
-    """Serves a request of a known shape itself, one at a time, and passes all other data to aiohttp.
+    """Serves requests with a known header template itself, one at a time, and passes all other data to aiohttp.
 
     While it has such a request, it may be a member of a batch (`api.gateway.batcher.Member`).
     """
 
     __slots__ = (
-        *("_batcher", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_shortcuts"),
-        *("_content", "_held_head", "_is_hot", "_layout", "_shortcut", "_started_s", "_values", "grant"),
+        *("_batcher", "_body_timer", "_hot_task", "_is_parser_idle", "_last_data", "_pending_data", "_route_cache"),
+        *("_content", "_held_head", "_is_hot", "_layout", "_route", "_started_s", "_values", "grant"),
     )
 
-    def __init__(self, server: GuardedServer, shortcuts: Shortcuts, batcher: Batcher, **options: Any) -> None:
+    def __init__(self, server: GuardedServer, route_cache: RouteCache, batcher: Batcher, **options: Any) -> None:
         super().__init__(server, **options)
-        self._shortcuts = shortcuts
+        self._route_cache = route_cache
         self._batcher = batcher
-        self._last_data = self._pending_data = b""
-        """The parser's data since it was idle, if that may be one request; and the data that is held back from it."""
+        self._last_data = b""
+        """The data that the parser has received since it was last idle, kept to learn the request's header template."""
+        self._pending_data = b""
+        """Data that is held back from the parser: a head that waits for its body, or what follows a hot request."""
         self._is_parser_idle = True
         """Whether all data given to the parser has been responded to, so that the parser may be bypassed. aiohttp
         itself becomes idle one event-loop iteration later, and by then a fast client has sent its next request.
@@ -81,11 +83,11 @@ class HotConnection(Connection):
             return
         held = b"" if self._body_timer is None else self._take_pending()
         may_bypass = self._is_parser_idle and not (self.writing_paused or self._close or self._force_close)
-        known = may_bypass and (self._held_head if held else self._shortcuts.find(self._remote, data, self._layout))
+        known = may_bypass and (self._held_head if held else self._route_cache.find(self._remote, data, self._layout))
         if known and known[0].is_current():
-            shortcut, values, head_bytes = known
+            route, values, head_bytes = known
             body = (held + data)[head_bytes:]
-            text = values[shortcut.length_at]
+            text = values[route.length_at]
             if text.isdecimal() and len(body) <= (length := int(text)) <= self._server.hot_bytes_max:
                 if len(body) < length and not (held or self._server.drain.begun.is_set()):
                     self._end_head()
@@ -93,8 +95,8 @@ class HotConnection(Connection):
                     self._held_head: KnownHead = known
                     self._body_timer = self._loop.call_later(BODY_WAIT_S, lambda: self._parse(self._take_pending()))
                     return
-                if len(body) == length and shortcut.is_authentic(values, body):
-                    self._enter_hot_path(shortcut, values, body)
+                if len(body) == length and route.is_authentic(values, body):
+                    self._enter_hot_path(route, values, body)
                     return
         if held:  # separately, because aiohttp discards a valid request if the same read also has malformed data
             self._parse(held)
@@ -119,11 +121,11 @@ class HotConnection(Connection):
         super()._on_request_data(data)
 
     def _on_response_sent(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
-        """Learn the shape of a request that aiohttp has served."""
+        """Learn the header template of a request that aiohttp has served."""
         if self._last_data and response.keep_alive and is_exactly(self._last_data, request):
             self._is_parser_idle = True
             if isinstance(request, web.Request) and response.status < 300:
-                self._shortcuts.learn(self._remote, self._last_data, request)
+                self._route_cache.learn(self._remote, self._last_data, request)
         self._last_data = b""
 
     def _buffer_pending(self, data: bytes) -> None:
@@ -141,25 +143,25 @@ class HotConnection(Connection):
 
     # --- serving ------------------------------------------------------------------------------------------------------
 
-    def _enter_hot_path(self, shortcut: Shortcut, values: list[str], body: bytes) -> None:
+    def _enter_hot_path(self, route: CachedRoute, values: list[str], body: bytes) -> None:
         self._end_head()
         self._is_hot = self._request_in_progress = True
-        self._shortcut = shortcut
-        self._layout = shortcut.layout
+        self._route = route
+        self._layout = route.layout
         self._values = values
         self._content = body
         self._started_s: float | None = time.monotonic()
-        self.grant = grant = shortcut.grant
+        self.grant = grant = route.grant
         if grant.key is not None:
             self.reservation.transfer_to(grant.key.id)
-        if shortcut.may_batch:
+        if route.may_batch:
             self._batcher.add(self)
         else:
             self.run_alone()
 
     def prepare(self) -> Part | None:
         """Decode the request, and return its part of a batch, or None if it must run alone."""
-        return self._shortcut.part(self._values, self._content)
+        return self._route.part(self._values, self._content)
 
     def run_alone(self) -> None:
         """Start the request in a task of its own."""
@@ -169,7 +171,7 @@ class HotConnection(Connection):
         try:
             if time_slice.is_used_up():
                 await time_slice.wait_for_next()
-            self._respond(await self._shortcut.serve(self._values, self._content, self.reservation))
+            self._respond(await self._route.serve(self._values, self._content, self.reservation))
         except asyncio.CancelledError:
             pass  # the connection is lost; a task that stored the error would form a reference cycle with it
         except Exception as error:
@@ -177,11 +179,11 @@ class HotConnection(Connection):
 
     def succeed(self, part: Part, result: Any) -> None:
         """Respond with the result of the request's part of a batch."""
-        self._respond(self._shortcut.content(part, result))
+        self._respond(self._route.content(part, result))
 
     def fail(self, error: Exception) -> None:
         """Respond with an error, and count it."""
-        response = self._shortcut.refusal(error)
+        response = self._route.refusal(error)
         self._count(response.status)
         self._server.meter.record_refusal(response[PROBLEM])
         self._hot_task = self._loop.create_task(self._respond_through_aiohttp(response))
@@ -189,22 +191,22 @@ class HotConnection(Connection):
     def _count(self, status: int) -> None:
         """Count the request once, as `api.http.meter.measure` counts all others."""
         if self._started_s is not None:
-            self._server.meter.record_request(self._shortcut.route, status, time.monotonic() - self._started_s)
+            self._server.meter.record_request(self._route.metric_label, status, time.monotonic() - self._started_s)
             self._started_s = None
 
     def _respond(self, content: Content) -> None:
         """Send a successful response. One that may have to wait for the client gets a task of its own."""
-        shortcut = self._shortcut
-        self._count(shortcut.status)
+        route = self._route
+        self._count(route.status)
         if type(content) is not bytes or len(content) > UNCOUNTED_BYTES or self._server.drain.begun.is_set():
-            response = web.Response(status=shortcut.status, body=content, headers=shortcut.response_headers)
-            if shortcut.id_header:
-                response.headers[shortcut.id_header] = new_request_id()
+            response = web.Response(status=route.status, body=content, headers=route.response_headers)
+            if route.id_header:
+                response.headers[route.id_header] = new_request_id()
             self._hot_task = self._loop.create_task(self._respond_through_aiohttp(response))
             return
         if self.transport is not None and not self.transport.is_closing():
             try:
-                self.transport.write(raw_response(shortcut, content))
+                self.transport.write(raw_response(route, content))
             except Exception as error:
                 self._close_after(error)
         self.reservation.end()
@@ -215,7 +217,7 @@ class HotConnection(Connection):
         assert self._hot_task is not None
         try:
             writer = StreamWriter(self, self._loop)
-            request = self._server.request_factory(self._shortcut.message, EMPTY_PAYLOAD, self, writer, self._hot_task)
+            request = self._server.request_factory(self._route.message, EMPTY_PAYLOAD, self, writer, self._hot_task)
             sent, is_lost = await self.finish_response(request, response, None)
             if is_lost or not sent.keep_alive:
                 self.force_close()
@@ -278,14 +280,14 @@ class HotConnection(Connection):
             self._leave_hot_path()
 
 
-def raw_response(shortcut: Shortcut, content: bytes) -> bytes:
+def raw_response(route: CachedRoute, content: bytes) -> bytes:
     """Return a complete keep-alive response with a small body."""
-    request_id = f"{shortcut.id_header}: {new_request_id()}\r\n".encode() if shortcut.id_header else b""
-    head = _head(shortcut, rfc822_formatted_time())
+    request_id = f"{route.id_header}: {new_request_id()}\r\n".encode() if route.id_header else b""
+    head = _head(route, rfc822_formatted_time())
     return b"%b%bContent-Length: %d\r\n\r\n%b" % (head, request_id, len(content), content)
 
 
 @lru_cache(maxsize=256)
-def _head(shortcut: Shortcut, date: str) -> bytes:
-    lines = "".join(f"{name}: {value}\r\n" for name, value in shortcut.response_headers.items())
-    return f"HTTP/1.1 {shortcut.status} {HTTPStatus(shortcut.status).phrase}\r\n{lines}Date: {date}\r\n".encode()
+def _head(route: CachedRoute, date: str) -> bytes:
+    lines = "".join(f"{name}: {value}\r\n" for name, value in route.response_headers.items())
+    return f"HTTP/1.1 {route.status} {HTTPStatus(route.status).phrase}\r\n{lines}Date: {date}\r\n".encode()

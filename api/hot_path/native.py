@@ -1,4 +1,4 @@
-"""Shortcuts for the native API's sends, receives and acks."""
+"""Cached routes for the native API's sends, receives and acks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from aiohttp import web
 from trimaran.api.gateway.batcher import AckPart, Missed, SendPart
 from trimaran.api.gateway.submit import submit_with, submitter_of
 from trimaran.api.gateway.tracing import TRACEPARENT, X_RAY_HEADER, trace_of
-from trimaran.api.hot_path.shortcut import Content, Headers, Shortcut
+from trimaran.api.hot_path.cached_route import CachedRoute, Content, Headers
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.idempotency import KeyScope, RequestKey
 from trimaran.api.http.memory_budget import Reservation
@@ -31,7 +31,7 @@ from trimaran.api.native.messages import receive, send, settle
 from trimaran.storage.operations.send import Sent
 
 
-class _Native(Shortcut):
+class _Native(CachedRoute):
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
         super().__init__(request, prefixes)
         self._form = media_type(request)
@@ -39,7 +39,7 @@ class _Native(Shortcut):
             raise ValueError("an event, or a request without a body")
         self._type = response_type(request)
         self.response_headers = RESPONSE_HEADERS[self._type]
-        self.route = route_of(request)
+        self.metric_label = route_of(request)
         self.reads_headers = any(name in request.headers for name in ("Idempotency-Key", TRACEPARENT, X_RAY_HEADER))
         self._queue = queue_name(request)
         self._submitter = submitter_of(request)
@@ -106,4 +106,4 @@ KINDS: dict[object, type[_Send | _Receive | _Ack]] = {
     receive.receive_messages: _Receive,
     settle.ack_messages: _Ack,
 }
-"""The kind of shortcut for a route's handler."""
+"""The class of cached route for each handler that the hot path can replace."""

@@ -1,4 +1,4 @@
-"""Shortcuts for the SQS actions on messages, in the JSON protocol."""
+"""Cached routes for the SQS actions on messages, in the JSON protocol."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trimaran.api.aws.protocols import JSON_TYPE, REQUEST_ID, SQS, SQS_JSON, act
 from trimaran.api.aws.sqs import send, settle, shapes
 from trimaran.api.gateway.batcher import Part
 from trimaran.api.gateway.context import CONTEXT
-from trimaran.api.hot_path.shortcut import Content, Shortcut
+from trimaran.api.hot_path.cached_route import CachedRoute, Content
 from trimaran.api.http.memory_budget import Reservation
 from trimaran.api.http.problem import SERVER
 
@@ -25,8 +25,8 @@ TARGETS = frozenset(f"AmazonSQS.{action}" for action in _ACTIONS)
 """The values of `X-Amz-Target` whose requests can take the hot path."""
 
 
-class SqsShortcut(Shortcut):
-    """The shortcut for one action."""
+class SqsRoute(CachedRoute):
+    """The cached route for one SQS action."""
 
     response_headers = MappingProxyType({"Content-Type": JSON_TYPE, "Server": SERVER})
     id_header = REQUEST_ID
@@ -34,7 +34,7 @@ class SqsShortcut(Shortcut):
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
         super().__init__(request, prefixes)
         self._action = action_of_target(request.headers["X-Amz-Target"])
-        self.route = request[endpoint.ACTION]
+        self.metric_label = request[endpoint.ACTION]
         self.may_batch = self._action in _BATCHED
         self._new_call = endpoint.call_factory(request, self.grant, SQS.name, self._action)
 

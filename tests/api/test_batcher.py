@@ -59,7 +59,7 @@ async def node() -> AsyncIterator[Gateway]:
 
 
 async def learn(node: Gateway, asked: bytes, **headers: str) -> None:
-    """Give the request's head a shortcut, and remove the traces of that request."""
+    """Cache the route of the request's head, and remove the traces of that request."""
     assert statuses(await together(node, [asked])) == [201]
     await ask(node, "POST", "/v1/queues/jobs/purge", {}, **headers)
     node.client.asked.clear()

@@ -76,7 +76,7 @@ class Caller:
         return with_headers(raw, *(f"{name}: {value}" for name, value in headers.items() if value))
 
     async def learn(self, *examples: Asked) -> None:
-        """Give the shapes of these requests a shortcut."""
+        """Cache the routes of these requests."""
         for each in examples:
             await together(self.node, [self._raw(each)])
         await ask(self.node, "POST", f"/v1/queues/{self._queue}/purge", {})

@@ -20,7 +20,7 @@ from tests.waiting import eventually
 from trimaran import AsyncClient
 from trimaran.api.access import key_cache
 from trimaran.api.access.request_rates import Throttle
-from trimaran.api.hot_path import shapes
+from trimaran.api.hot_path import header_templates
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
 IDLE_MS = 300
@@ -34,7 +34,7 @@ async def node() -> AsyncIterator[Gateway]:
 
 
 def known(node: Gateway) -> int:
-    return len(node._server._shortcuts._known)
+    return len(node._server._route_cache._known)
 
 
 class RawClient:
@@ -320,13 +320,13 @@ async def test_hot_path_closes_the_connection_if_responding_fails(
     assert await wire.say([SEND()]) == ([b""], True)
 
 
-async def test_hot_path_shares_a_shortcut_between_body_lengths(node: Gateway) -> None:
+async def test_hot_path_shares_a_cached_route_between_body_lengths(node: Gateway) -> None:
     await statuses(node, *(request("/v1/queues/jobs/messages", b'{"body":"%b"}' % (b"x" * n)) for n in (1, 99, 999)))
     assert known(node) == 1
 
 
 async def test_hot_path_cache_is_bounded(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shapes, "SHORTCUTS_MAX", 4)
+    monkeypatch.setattr(header_templates, "CACHED_ROUTES_MAX", 4)
     await statuses(node, *(SEND(f"X-{number}: 1") for number in range(10)))
     assert known(node) == 4
 

@@ -164,4 +164,4 @@ async def test_hot_path_is_taken_by_boto3(locked: Gateway) -> None:
     with closing(client):
         for number in range(10):
             await asyncio.to_thread(round_trip, str(number))
-    assert parsed(locked) - before <= 6, "each action has one shape, and another if the date changes"
+    assert parsed(locked) - before <= 6, "each action has one template, and another if the date changes"

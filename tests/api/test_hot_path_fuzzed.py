@@ -112,7 +112,7 @@ ODD_VALUES = (
 
 
 class Client:
-    """Generates the requests of one connection. Most have the same shape."""
+    """Generates the requests of one connection. Most have the same header template."""
 
     def __init__(self, rng: Random, protocol: str, credentials: str) -> None:
         self._rng, self._protocol, self._credentials = rng, protocol, credentials
@@ -241,7 +241,7 @@ async def test_hot_path_never_disagrees_with_the_parser(
     monkeypatch.setattr(sqs_receive, "time", SimpleNamespace(time=NOW.timestamp))
     async with AsyncExitStack() as stack:
         hot = await prepared(stack, credentials)
-        monkeypatch.setattr(app, "shortcut_for", lambda *_: None)
+        monkeypatch.setattr(app, "cached_route_for", lambda *_: None)
         usual = await prepared(stack, credentials)
         bypassed = Counter[int]()
         for _ in range(CONNECTIONS):

@@ -34,7 +34,7 @@ from tests.api.wires import (
     with_headers,
 )
 from trimaran.api.gateway.receipts import receipt
-from trimaran.api.hot_path.shapes import FIXED_HEADERS, LAYOUT_LINES_MAX
+from trimaran.api.hot_path.header_templates import FIXED_HEADERS, LAYOUT_LINES_MAX
 from trimaran.api.hot_path.sqs import TARGETS
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
@@ -69,7 +69,7 @@ async def is_refused(node: Gateway, asked: bytes) -> bool:
 
 @pytest.mark.parametrize("credentials", ["none", "basic", "signature"])
 async def test_hot_path_knows_every_header_whose_value_the_usual_path_reads(credentials: str) -> None:
-    """If this fails, add the header to `FIXED_HEADERS`, or make the shortcuts read it from each request."""
+    """If this fails, add the header to `FIXED_HEADERS`, or make the cached routes read it from each request."""
     read = set[str]()
 
     def recording(method: str) -> Callable[..., Any]:
@@ -105,8 +105,8 @@ async def test_hot_path_knows_every_header_whose_value_the_usual_path_reads(cred
         assert set(statuses(wires)) == {200, 201}
     per_request = {"idempotency-key", "traceparent", "tracestate", "amz-sdk-invocation-id", "x-amzn-trace-id"}
     per_request |= {"aws-sdk-invocation-id", "content-length", "x-amz-date", "date"}
-    without_shortcut = {"content-encoding", "all in KeyScope.__init__"}  # which reads the headers of CloudEvents
-    assert read - per_request - without_shortcut <= set(FIXED_HEADERS.lower().split("|"))
+    never_cached = {"content-encoding", "all in KeyScope.__init__"}  # which reads the headers of CloudEvents
+    assert read - per_request - never_cached <= set(FIXED_HEADERS.lower().split("|"))
     assert {"accept", "content-type", "idempotency-key", "tracestate"} <= read, "the recorder is bypassed"
 
 
@@ -215,8 +215,8 @@ async def test_hot_path_compiles_no_layout_for_a_long_head(locked: Gateway, line
     missing = lines - signed(SEND()).count(b"\r\n")
     asked = signed(SEND(*(f"X-Note-{number}: a" for number in range(missing))))
     assert [await served(locked, asked) for _ in range(2)] == [(201, "usual"), (201, "hot")]
-    (shortcut,) = locked._server._shortcuts._known.values()
-    assert (shortcut.layout is not None) == has_layout
+    (route,) = locked._server._route_cache._known.values()
+    assert (route.layout is not None) == has_layout
 
 
 @both

@@ -97,7 +97,7 @@ class Signer:
         self._advance(self.now - before)
 
     def request(self) -> tuple[bytes, object]:
-        """Return a request, and a value that stands for its shape. That is None if the request must be refused."""
+        """Return a request, and a value that stands for its template. That is None if the request must be refused."""
         headers = self._head.format(self._note), f"X-Amz-Date: {self._at:%Y%m%dT%H%M%SZ}"
         asked = sqs("SendMessage", *headers, MessageBody="x") if self._service == "sqs" else SEND(*headers)
         asked = self._signed(asked.replace(b'"x"', b'"%d"' % self._rng.randrange(3)))
@@ -143,7 +143,7 @@ async def test_hot_path_accepts_exactly_the_valid_signatures(
     rng = Random(f"{service} {seed}")
     async with AsyncExitStack() as stack:
         hot = await prepared(stack, "signature")
-        monkeypatch.setattr(app, "shortcut_for", lambda *_: None)
+        monkeypatch.setattr(app, "cached_route_for", lambda *_: None)
         usual = await prepared(stack, "signature")
         signer = Signer(rng, service, [hot, usual], still_clock)
         monkeypatch.setattr(rights, "time", SimpleNamespace(time=lambda: signer.now.timestamp()))
@@ -151,19 +151,19 @@ async def test_hot_path_accepts_exactly_the_valid_signatures(
         served = Counter[object]()
         for _ in range(REQUESTS):
             signer.change()
-            original, shape = signer.request()
-            asked = altered(rng, original) if shape in served and rng.random() < 0.2 else original
-            pieces = head_and_body(asked) if shape and rng.random() < 0.3 else [asked]
-            before, must_be_hot = parsed(hot), shape in served and one.protocol._is_parser_idle
+            original, template = signer.request()
+            asked = altered(rng, original) if template in served and rng.random() < 0.2 else original
+            pieces = head_and_body(asked) if template and rng.random() < 0.3 else [asked]
+            before, must_be_hot = parsed(hot), template in served and one.protocol._is_parser_idle
             assert await exchange(one, pieces) == await exchange(other, pieces), asked
             assert hot.client.applied[-1:] == usual.client.applied[-1:]
             if asked == original:
                 # Both gateways share the cache of signing keys, so their agreement is not enough.
-                assert statuses([one])[0] in ((200, 201) if shape else (401, 403)), asked
-            if asked == original and shape:
+                assert statuses([one])[0] in ((200, 201) if template else (401, 403)), asked
+            if asked == original and template:
                 # An outdated cache that refuses a valid request is otherwise hidden by the usual path.
                 assert not must_be_hot or parsed(hot) == before, asked
-                served[shape] += 1
+                served[template] += 1
             if one.is_closing():
                 one, other = Wire(hot, "127.0.0.1"), Wire(usual, "127.0.0.1")
         one.close()

@@ -24,7 +24,7 @@ async def test_lease_remaining_shrinks_when_a_receive_is_retried(node: Gateway, 
         answer = await ask(node, "POST", f"{JOBS}/receive", {}, form=form, Accept=form, Idempotency_Key="k")
         found.append(answer[FIELD])
     assert found == [12_000, 3000, 1, 0, 0]
-    assert "_Receive" in {type(each).__name__ for each in node._server._shortcuts._known.values()}, "the hot path"
+    assert "_Receive" in {type(each).__name__ for each in node._server._route_cache._known.values()}, "the hot path"
 
 
 async def test_lease_remaining_is_absent_without_messages_or_the_leaders_time(node: Gateway) -> None:

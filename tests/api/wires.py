@@ -20,7 +20,7 @@ from tests.api.validated_requests import JSON, MSGPACK
 from trimaran.api.access import authentication, key_cache, sign_ins
 from trimaran.api.aws import authentication as aws_authentication
 from trimaran.api.aws.protocols import JSON_TYPE
-from trimaran.api.hot_path import connection, shortcut
+from trimaran.api.hot_path import cached_route, connection
 from trimaran.cluster.runtime import time_slices
 
 PASSES = 40
@@ -45,7 +45,7 @@ def still_clock(monkeypatch: pytest.MonkeyPatch) -> Callable[[timedelta], None]:
         def now(cls, tz: object = None) -> datetime:
             return cls.at
 
-    for module in (authentication, aws_authentication, shortcut):
+    for module in (authentication, aws_authentication, cached_route):
         monkeypatch.setattr(module, "datetime", Clock)
     monkeypatch.setattr(time_slices, "SLICE_S", inf)
     monkeypatch.setattr(connection, "BODY_WAIT_S", 3600)

@@ -5,7 +5,7 @@ import builtins
 import pytest
 
 from tests.releases.suites.exceptions import Exceptions
-from tests.releases.suites.private_names import tolerant_import
+from tests.releases.suites.private_names import restore_renamed_attributes, tolerant_import
 from tests.releases.suites.quick import affordable
 from tests.tiers import costs
 
@@ -14,6 +14,10 @@ builtins.__import__ = tolerant_import  # before pytest imports any conftest.py
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--within-budget", action="store_true", help="deselect the tests that CI cannot afford")
+
+
+def pytest_collection_finish() -> None:
+    restore_renamed_attributes()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

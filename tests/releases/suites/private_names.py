@@ -31,6 +31,13 @@ class Removed:
     __call__ = __setattr__ = __bool__ = __eq__ = __hash__ = __str__ = _fail
 
 
+def restore_renamed_attributes():
+    """Add the former names of private attributes that a release's assertions read."""
+    from trimaran.api.app import HttpServer
+
+    HttpServer._shortcuts = property(lambda server: server._route_cache)
+
+
 def tolerant_import(name, globals=None, locals=None, fromlist=(), level=0):  # noqa: A002
     """A replacement for `__import__`. The product, the examples and the manual's samples import as usual."""
     is_private = fromlist and name.startswith("trimaran.") and not PUBLIC.fullmatch(name)

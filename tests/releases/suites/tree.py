@@ -24,6 +24,7 @@ FROM_TODAY = (
     "tests/api/conftest.py",
     "tests/api/fake_client.py",
     "tests/api/keys.py",
+    "tests/api/wires.py",
     "tests/cluster/disk_cluster.py",
     "tests/cluster/memory_cluster.py",
     "tests/processes/nodes.py",

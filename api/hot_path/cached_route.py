@@ -1,4 +1,7 @@
-"""The cached meaning of a head's shape: the caller and the route. Bodies go to the functions that the routes call."""
+"""What the hot path caches for one header template: the authenticated caller, and the route that serves it.
+
+A cached route passes each request's body to the same functions as the route's ordinary handler.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +25,15 @@ from trimaran.api.http.memory_budget import Reservation
 Headers = CIMultiDict[str]
 Content = bytes | ChunkedJson
 Layout = Callable[[str], re.Match[str] | None]
-"""A function that splits a request head into its fixed text and its varying values. See `api.hot_path.route_cache`."""
+"""A function that splits a request head into its fixed text and its varying values. See `api.hot_path.header_templates`."""
 
 
-class Shortcut(ABC):
+class CachedRoute(ABC):
     """Serves the requests that have one header template."""
 
     status = 200
-    route: str
-    """The label of its requests in metrics."""
+    metric_label: str
+    """The value of the label `route` under which its requests are counted."""
     response_headers: Mapping[str, str]
     id_header = ""
     """The response header for a new request id, if there is one."""
@@ -40,7 +43,11 @@ class Shortcut(ABC):
     layout: Layout | None = None
 
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
-        """Raises `ValueError` if the request's length, or the signature that authenticates it, is not varying."""
+        """Cache the caller and the route of `request`. `prefixes` has the text before each varying header value.
+
+        Raises `ValueError` if the request cannot be cached: its Content-Length, or the signature that authenticates it,
+        is not among the varying values.
+        """
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=CIMultiDictProxy(Headers()), raw_headers=())
         self.grant = request[GRANT]
@@ -56,13 +63,13 @@ class Shortcut(ABC):
         self._verifier = None
         if self.grant.key is not None and not request.headers.get("Authorization", "").lower().startswith("basic "):
             if not self.is_signed or (claim := sigv4.read(signed)) is None:
-                raise ValueError("the signature is not varying")
+                raise ValueError("the request's signature is not at the end of an Authorization header")
             if native := claim.service == SERVICE:
                 signed = signed._replace(target=request.rel_url.raw_path)
             self._verifier = sigv4.Verifier(claim, signed, self.grant.key.secret, names, native=native)
 
     def is_current(self) -> bool:
-        """Whether the shortcut is still valid. A change of access keys or quotas ends it, as does its key's expiry."""
+        """Whether the route is still valid: no access key or quota has changed, and its own key has not expired."""
         return self.client.shard_0.access_index() == self.grant.access_index and not self.grant.has_expired()
 
     def is_authentic(self, values: list[str], body: bytes) -> bool:

@@ -1,7 +1,11 @@
-"""Recognizes requests by the *shape* of their head: the head without the values that vary between a client's requests.
+"""Recognizes a request by its *header template*.
 
-aiohttp parses and checks the first request of a shape, and its meaning is cached as a `Shortcut`. A later head differs
-from that one only in printable header values, so it needs no parser. All other data goes to aiohttp unchanged.
+The template is the request's head, that is its request line and its headers, without the header values that vary
+between a client's requests, such as the length, the idempotency key or the signature.
+
+aiohttp parses and authenticates the first request with a given template, and the result is cached as a `CachedRoute`. A
+later head with that template differs only in printable header values, so it needs no parser. All other data goes to
+aiohttp unchanged.
 """
 
 from __future__ import annotations
@@ -13,10 +17,16 @@ from functools import lru_cache
 
 from aiohttp import web
 
-from trimaran.api.hot_path.shortcut import Layout, Shortcut
+from trimaran.api.hot_path.cached_route import CachedRoute, Layout
 
-KnownHead = tuple[Shortcut, list[str], int]
-SHORTCUTS_MAX = 4096
+HeaderTemplate = tuple[str, ...]
+"""The pieces of a head that remain without its varying values, followed by the client's address. The pieces alternate
+between fixed text and the start of a varying header's line.
+"""
+KnownHead = tuple[CachedRoute, list[str], int]
+"""A head whose template is cached: its route, its varying values, and its length in bytes."""
+
+CACHED_ROUTES_MAX = 4096
 """The maximum number of cached routes. Each takes 3 to 12 KiB, plus a `sigv4.Verifier` if its requests are signed."""
 LAYOUT_LINES_MAX = 24
 """The maximum number of lines in a head for which a `Layout` is compiled. Each line adds 200 bytes to the layout's
@@ -36,13 +46,16 @@ _VALUE = r"([!-~][ -~]*+)(?<! )"
 _VARYING = re.compile(rf"\r\n((?!(?i:{FIXED_HEADERS}):)[\w-]++: |{_BEFORE_SIGNATURE}){_VALUE}(?=\r\n)", re.ASCII)
 
 
-class Shortcuts:
-    """A gateway's most recent shortcuts. Each belongs to one client address, because authorization depends on it."""
+class RouteCache:
+    """A gateway's most recently learned routes, by header template.
 
-    def __init__(self, make: Callable[[web.Request, list[str]], Shortcut | None]) -> None:
-        """`make` gets a request that was served, and the text before each of its varying values."""
+    Each route is valid for only one client address, because authorization depends on the address.
+    """
+
+    def __init__(self, make: Callable[[web.Request, list[str]], CachedRoute | None]) -> None:
+        """`make` builds a route from a request that was served, and the text before each of its varying values."""
         self._make = make
-        self._known: OrderedDict[tuple[str, ...], Shortcut] = OrderedDict()
+        self._known: OrderedDict[HeaderTemplate, CachedRoute] = OrderedDict()
 
     def find(self, remote: str, data: bytes, layout: Layout | None) -> KnownHead | None:
         """Look up the request head at the start of `data`. Return None if its header template is not cached.
@@ -51,37 +64,37 @@ class Shortcuts:
         """
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         found = layout and layout(data[:end].decode("latin-1"))
-        shape, values = _separate(remote, list(found.groups())) if found else _split(remote, data[:end])
-        if (shortcut := self._known.get(shape)) is None:
+        template, values = _separate(remote, list(found.groups())) if found else _split(remote, data[:end])
+        if (route := self._known.get(template)) is None:
             return self.find(remote, data, None) if found else None
         # Only signed heads get a layout. Unsigned ones are short or repeat exactly, so `_split` is fast enough.
-        if shortcut.is_signed and shortcut.layout is None and data.count(b"\n", 0, end) <= LAYOUT_LINES_MAX:
-            shortcut.layout = _layout_of(shape)
-        return shortcut, values, end
+        if route.is_signed and route.layout is None and data.count(b"\n", 0, end) <= LAYOUT_LINES_MAX:
+            route.layout = _layout_of(template)
+        return route, values, end
 
     def learn(self, remote: str, data: bytes, request: web.Request) -> None:
-        """Cache a shortcut for a request that was served. `data` must be exactly that request (`is_exactly`)."""
+        """Cache the route of a request that was served. `data` must be exactly that request (`is_exactly`)."""
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         if request.method == "POST" and end > 3:
-            shape, _ = _split(remote, data[:end])
-            if (shortcut := self._make(request, list(shape[1:-1:2]))) is not None:
-                self._known[shape] = shortcut
-                if len(self._known) > SHORTCUTS_MAX:
+            template, _ = _split(remote, data[:end])
+            if (route := self._make(request, list(template[1:-1:2]))) is not None:
+                self._known[template] = route
+                if len(self._known) > CACHED_ROUTES_MAX:
                     self._known.popitem(last=False)
 
 
 @lru_cache(maxsize=256)  # the heads of receives and acks often repeat exactly
-def _split(remote: str, head: bytes) -> tuple[tuple[str, ...], list[str]]:
+def _split(remote: str, head: bytes) -> tuple[HeaderTemplate, list[str]]:
     return _separate(remote, _VARYING.split(head.decode("latin-1")))
 
 
-def _separate(remote: str, parts: list[str]) -> tuple[tuple[str, ...], list[str]]:
+def _separate(remote: str, parts: list[str]) -> tuple[HeaderTemplate, list[str]]:
     values = parts[2::3]
     del parts[2::3]
     return (*parts, remote), values
 
 
-def _layout_of(shape: tuple[str, ...]) -> Layout:
+def _layout_of(template: HeaderTemplate) -> Layout:
     """Compile a regular expression that splits the heads of one header template faster than `_VARYING` does.
 
     It relies on the varying values being on the same lines as in `template`.
@@ -89,8 +102,8 @@ def _layout_of(shape: tuple[str, ...]) -> Layout:
     A connection tries the layout of its previous request, which may not fit. That is harmless: the result is then no
     cached template, and `RouteCache.find` splits the head again with `_VARYING`.
     """
-    first, *others = ["(" + r"\r".join([r"[^\r]*+"] * (fixed.count("\r") + 1)) + ")" for fixed in shape[::2]]
-    lines = [r"([^\r]*=)([0-9a-f]{64})" if prefix[-1] == "=" else f"([^ ]*+ ){_VALUE}" for prefix in shape[1:-1:2]]
+    first, *others = ["(" + r"\r".join([r"[^\r]*+"] * (fixed.count("\r") + 1)) + ")" for fixed in template[::2]]
+    lines = [r"([^\r]*=)([0-9a-f]{64})" if prefix[-1] == "=" else f"([^ ]*+ ){_VALUE}" for prefix in template[1:-1:2]]
     return re.compile(first + "".join(map(r"\r\n{}{}".format, lines, others))).fullmatch
 
 
