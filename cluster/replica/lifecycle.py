@@ -34,7 +34,7 @@ from trimaran.cluster.replica.side_files import (
 )
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.storage.base.cipher import StorageKey
-from trimaran.storage.base.disk import DAMAGED_FOLDER, remove_damaged_store, set_aside
+from trimaran.storage.base.disk import DAMAGED_FOLDER, quarantine_store, remove_damaged_store
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import BadChecksumError
 from trimaran.storage.database.disk_store import DiskStore
@@ -297,7 +297,7 @@ class Lifecycle:
                 return False
             _log.warning("deleting the outdated store to make space for a snapshot: the other nodes have all its data")
             self.close()
-            set_aside(self._directory)
+            quarantine_store(self._directory)
             remove_damaged_store(self._directory)
             # With a damage record, the empty store is marked as lost when it is opened.
             self._damage.record = DamageRecord(replica.space_reset_poll.cause)
@@ -395,7 +395,7 @@ class Lifecycle:
         )
         self._members.keep_if_newer(self.replica)
         self.close()
-        set_aside(self._directory, keeps_log)
+        quarantine_store(self._directory, keeps_log)
         self.replica = self._open()
 
     def change_shard(self, membership: Membership, found: Callable[[DiskStore], bool]) -> None:

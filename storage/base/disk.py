@@ -100,10 +100,10 @@ def _sync_file(path: Path) -> None:
         os.fsync(file.fileno())
 
 
-def set_aside(directory: Path, keeps_log: bool = False) -> None:
-    """Move the store in `directory` to `damaged/`, so that it is empty when next opened. The store must be closed.
+def quarantine_store(directory: Path, keeps_log: bool = False) -> None:
+    """Move a damaged store to `damaged/`, so that `directory` is empty when next opened. The store must be closed.
 
-    With `keeps_log`, move only the state. Any store that was set aside earlier is deleted. Raises `DirectoryInUseError`
+    With `keeps_log`, move only the state. A store that was quarantined earlier is deleted. Raises `DirectoryInUseError`
     or `OSError`.
     """
     lock = lock_directory(directory)
@@ -127,7 +127,7 @@ def set_aside(directory: Path, keeps_log: bool = False) -> None:
 
 
 def remove_damaged_store(directory: Path, pause: Pause = no_pause) -> None:
-    """Delete the store that was set aside, if any. It may have thousands of files, and each takes milliseconds."""
+    """Delete the quarantined store, if any. It may have thousands of files, and each takes milliseconds."""
     for path in (directory / DAMAGED_FOLDER).rglob("*"):
         if path.is_file():
             path.unlink()

@@ -65,7 +65,7 @@ class DiskSpace:
         The reserves count as available, because they exist to be used when nothing else is. The log and the state need
         space at the same time, so the smaller reserve decides. Files that await removal also count as available.
 
-        If the disk has less free space than the store uses, this starts deleting a damaged store that was set aside.
+        If the disk has less free space than the store uses, this starts deleting a quarantined store.
         """
         spares = self._log.spares
         used = self._log.used_bytes + self._state.used_bytes

@@ -4,7 +4,7 @@
     directory/store/state/     the state (`storage.database.lmdb_state`)
     directory/store/last-frame evidence of where the log ends (`storage.log.end_marker`)
     directory/store/key-ID     present if the store is encrypted (`storage.base.store_key`)
-    directory/damaged/         a damaged store that was set aside, kept until its space is needed
+    directory/damaged/         a quarantined damaged store, kept until its space is needed
     directory/owner.lock       locked by the one process that uses the directory
 
 A commit writes one log frame and syncs it. A checkpoint is written periodically, always after that sync, so everything

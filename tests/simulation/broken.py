@@ -124,8 +124,8 @@ class UnsyncedDisk(Disk):
         super().wipe()
         self._synced = None
 
-    def set_aside(self, keeps_log: bool) -> None:
-        super().set_aside(keeps_log)
+    def quarantine_store(self, keeps_log: bool) -> None:
+        super().quarantine_store(keeps_log)
         self._synced = None
 
 

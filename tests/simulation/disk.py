@@ -184,7 +184,7 @@ class Disk:
         self._step()
         self._members = members
 
-    def set_aside(self, keeps_log: bool) -> None:
+    def quarantine_store(self, keeps_log: bool) -> None:
         assert not keeps_log, "a state in memory always opens"
         self._step()
         self.stop()

@@ -96,7 +96,7 @@ DRAIN_S = 20.0
 SIDE_FILE_FUNCTIONS = {
     damage_recorder: ("read_damage_record", "write_damage_record", "remove_damage_record"),
     remembered_members: ("read_members", "write_members"),
-    trimaran.cluster.replica.lifecycle: ("set_aside",),
+    trimaran.cluster.replica.lifecycle: ("quarantine_store",),
 }
 """The functions for the files beside a store, by user. Each is replaced by the disk's method of the same name."""
 RETRYABLE = ("change_under_way", "no_majority_left", "no_heir", "too_many_members")

@@ -22,7 +22,7 @@ class Node:
         vars(self.store).update(checkpoint_index=5, committed_index=7, last_index=9, compaction_failure="")
         self.store.repair = Fake(StoreRepair, is_salvageable_alone=True)
         monkeypatch.setattr(
-            lifecycle, "set_aside", lambda _, keeps_log=False: self._move("state" if keeps_log else "all")
+            lifecycle, "quarantine_store", lambda _, keeps_log=False: self._move("state" if keeps_log else "all")
         )
         monkeypatch.setattr(lifecycle, "remove_damaged_store", lambda _: self._move("deleted"))
         for kind in EntryRepairer, StateResync:

@@ -16,7 +16,7 @@ from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import entry_repair, health
 from trimaran.cluster.replica.side_files import read_damage_record
 from trimaran.cluster.replica.stub import RepairStub
-from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
+from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, quarantine_store
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
 from trimaran.storage.database import disk_store
@@ -238,7 +238,7 @@ def test_missing_state_marks_the_replica_lost_but_keeps_its_bodies(
     wrong = follower(cluster)
     if was_wiped:  # its bodies are then in snapshot files, which are valid only with that snapshot's state
         cluster.stop(wrong)
-        set_aside(cluster.path(wrong))
+        quarantine_store(cluster.path(wrong))
         cluster.start(wrong)
         cluster.run_until(lambda: is_healthy(cluster))
         assert cluster.given_bytes > BODY_BYTES

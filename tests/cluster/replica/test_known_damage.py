@@ -16,7 +16,7 @@ from trimaran.cluster.replica import entry_repair
 from trimaran.cluster.replica.known_damage.record import FILE
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.storage.base.background import BackgroundTask
-from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, set_aside
+from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, quarantine_store
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
 from trimaran.storage.database import scrubbing
@@ -275,7 +275,7 @@ def test_wiped_replica_gets_its_snapshot_in_spite_of_a_message_damaged_on_all_ot
     wiped = follower(cluster)
     flip_everywhere(cluster)
     cluster.stop(wiped)
-    set_aside(cluster.path(wiped))
+    quarantine_store(cluster.path(wiped))
     cluster.start(wiped)
     cluster.run_until(lambda: is_healthy(cluster), 60.0)
     cluster.replicas[cluster.leader].engine.transfer(wiped)
@@ -434,7 +434,7 @@ def test_snapshot_is_sent_although_reads_fail_their_check_everywhere(
     monkeypatch.setattr(CompactedFile, "checked", checked)
     wiped = follower(cluster)
     cluster.stop(wiped)
-    set_aside(cluster.path(wiped))
+    quarantine_store(cluster.path(wiped))
     cluster.start(wiped)
     cluster.run_until(lambda: is_healthy(cluster), 120.0)
     scrub(cluster)

@@ -1,4 +1,4 @@
-"""The disk store's use of disk space and memory: reserves, reclaiming space, and stores that were set aside."""
+"""The disk store's use of disk space and memory: reserves, reclaiming space, and quarantined stores."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.storage.harness import (
 )
 from tests.waiting import eventually_blocking
 from trimaran.storage.base.background import Pause, no_pause
-from trimaran.storage.base.disk import DirectoryInUseError, UnusableError, set_aside
+from trimaran.storage.base.disk import DirectoryInUseError, UnusableError, quarantine_store
 from trimaran.storage.block import ROW_BYTES
 from trimaran.storage.database import (
     disk_space,
@@ -321,10 +321,10 @@ def test_closing_during_compaction_writes_a_checkpoint(tmp_path: Path, monkeypat
     store.close()
 
 
-# --- set aside --------------------------------------------------------------------------------------------------------
+# --- quarantine -------------------------------------------------------------------------------------------------------
 
 
-def test_set_aside_keeps_only_the_latest_damaged_store(tmp_path: Path) -> None:
+def test_quarantine_keeps_only_the_latest_damaged_store(tmp_path: Path) -> None:
     for index in (1, 2):
         store = opened(tmp_path)
         assert store.last_index == 0
@@ -332,9 +332,9 @@ def test_set_aside_keeps_only_the_latest_damaged_store(tmp_path: Path) -> None:
             for filled in range(1, index + 1):
                 store.append(filled, 1, b"entry")
         with pytest.raises(DirectoryInUseError):
-            set_aside(tmp_path)
+            quarantine_store(tmp_path)
         store.close()
-        set_aside(tmp_path)
+        quarantine_store(tmp_path)
     store = opened(tmp_path)
     assert store.last_index == 0
     store.close()
@@ -348,25 +348,25 @@ def test_set_aside_keeps_only_the_latest_damaged_store(tmp_path: Path) -> None:
 def test_damaged_store_is_deleted_when_its_space_is_needed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The deletion runs in the background, because there may be thousands of files."""
     opened(tmp_path).close()
-    set_aside(tmp_path)
-    store, aside = opened(tmp_path), tmp_path / "damaged"
+    quarantine_store(tmp_path)
+    store, quarantined = opened(tmp_path), tmp_path / "damaged"
     removers = set[threading.Thread]()
     unlink = Path.unlink
 
     def noted(path: Path, missing_ok: bool = False) -> None:
-        if aside in path.parents:
+        if quarantined in path.parents:
             removers.add(threading.current_thread())
         unlink(path, missing_ok)
 
     monkeypatch.setattr(Path, "unlink", noted)
     monkeypatch.setattr(disk_space, "free_bytes", lambda path: 1 << 30)
     store.available_bytes()
-    assert (aside.exists(), store._space._removal) == (True, None)
+    assert (quarantined.exists(), store._space._removal) == (True, None)
     monkeypatch.setattr(disk_space, "free_bytes", lambda path: 1)
     store.available_bytes()
     while store._space._removal is not None:
         store.available_bytes()
-    assert not aside.exists()
+    assert not quarantined.exists()
     assert len(removers - {threading.current_thread()}) == len(removers) == 1
     store.close()
 

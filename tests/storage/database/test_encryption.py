@@ -22,7 +22,7 @@ from tests.storage.harness import (
 )
 from trimaran.storage.base.background import UNTHROTTLED
 from trimaran.storage.base.cipher import StorageKey
-from trimaran.storage.base.disk import set_aside
+from trimaran.storage.base.disk import quarantine_store
 from trimaran.storage.base.key_file import StorageKeyError
 from trimaran.storage.base.protocols import DamageError, SnapshotError
 from trimaran.storage.base.store_key import read_key_id
@@ -81,7 +81,7 @@ def test_only_a_store_without_a_key_has_readable_files(tmp_path):
 def test_missing_or_wrong_key_changes_no_file(tmp_path, keys, said, is_stateless):
     filled(tmp_path, [OLD]).close()
     if is_stateless:
-        set_aside(tmp_path, keeps_log=True)
+        quarantine_store(tmp_path, keeps_log=True)
         assert read_key_id(tmp_path / "damaged") == OLD.id
     (tmp_path / "owner.lock").unlink()
     before = files_of(tmp_path)

@@ -20,7 +20,7 @@ import pytest
 from tests.storage.harness import dump, quick_directory, tick
 from tests.storage.model.comparison import SMALL
 from trimaran.storage import machine, records
-from trimaran.storage.base.disk import UnusableError, WrongIdentityError, set_aside
+from trimaran.storage.base.disk import UnusableError, WrongIdentityError, quarantine_store
 from trimaran.storage.base.protocols import DamageError, LogEntry
 from trimaran.storage.database import disk_space, disk_store, migration
 from trimaran.storage.database.checksums import add_checksum
@@ -212,7 +212,7 @@ def test_migration_rejects_a_store_that_an_older_release_created_afterwards(tmp_
         opened(tmp_path)
 
 
-def test_migration_rejects_a_damaged_store_which_can_be_set_aside(tmp_path: Path) -> None:
+def test_migration_rejects_a_damaged_store_which_can_be_quarantined(tmp_path: Path) -> None:
     written = Format2Store()
     written.write(tmp_path)
     path = tmp_path / "data.mdb"
@@ -221,7 +221,7 @@ def test_migration_rejects_a_damaged_store_which_can_be_set_aside(tmp_path: Path
     assert path.read_bytes() != data
     with pytest.raises(DamageError, match="does not match its checksum"):
         opened(tmp_path)
-    set_aside(tmp_path)
+    quarantine_store(tmp_path)
     store = opened(tmp_path)
     assert store.last_index == 0
     store.close()
