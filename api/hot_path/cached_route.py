@@ -25,7 +25,7 @@ from trimaran.api.http.memory_budget import Reservation
 Headers = CIMultiDict[str]
 Content = bytes | ChunkedJson
 Layout = Callable[[str], re.Match[str] | None]
-"""A function that splits a request head into its fixed text and its varying values. See `api.hot_path.header_templates`."""
+"""A function that splits a request head into its fixed text and its varying values (`header_templates._layout_of`)."""
 
 
 class CachedRoute(ABC):

@@ -15,8 +15,8 @@ The checkpoint records whether the state came from a snapshot. If the log did no
 restarts after that entry. Later entries in older segments are then ignored, and for earlier entries the imported files
 take precedence.
 
-Any later frame, the header of a later segment, the checkpoint, or the log-end marker (`storage.log.end_marker`) proves that
-a frame was once durable. Only after a power cut can the last frames lack such a proof.
+Any later frame, the header of a later segment, the checkpoint, or the log-end marker (`storage.log.end_marker`) proves
+that a frame was once durable. Only after a power cut can the last frames lack such a proof.
 """
 
 from __future__ import annotations
