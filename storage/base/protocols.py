@@ -3,7 +3,7 @@
 `State` is everything that the rules may access: an ordered map of small records, and the log entries that hold message
 bodies. `Store` adds everything else that a replica needs: the Raft log, local metadata, and snapshots. There are two
 implementations, `storage.database.disk_store.DiskStore` and `storage.database.memory_store.MemoryStore`, and one test
-suite runs against both.
+suite runs against both. Implementations inherit from these protocols, and document only what is special about them.
 
 The log is made durable at every commit. The state is made durable only at periodic *checkpoints*. After a crash it
 reverts to the last checkpoint, and the replica replays the log from there.
@@ -293,6 +293,13 @@ class Store(State, Protocol):
     - The bodies of every chunk are present.
     """
 
+    applied: tuple[int, int]
+    """The (index, term) of the last entry applied to the state, or (0, 0). Change it only with `set_applied`."""
+    committed_index: int
+    """The highest index that was known to be committed when the store was opened."""
+    is_encrypted: bool
+    """Whether the store has a storage key."""
+
     @property
     def first_index(self) -> int:
         """Index of the first entry of the contiguous log."""
@@ -300,10 +307,6 @@ class Store(State, Protocol):
     @property
     def last_index(self) -> int:
         """Index of the last entry of the log."""
-
-    @property
-    def applied(self) -> tuple[int, int]:
-        """The (index, term) of the last entry applied to the state, or (0, 0)."""
 
     def set_applied(self, index: int, term: int) -> None:
         """Record that all entries up to this one have been applied to the state."""
@@ -318,10 +321,6 @@ class Store(State, Protocol):
     @property
     def checkpoint_index(self) -> int:
         """Index of the last entry applied in the checkpoint, to which a crash would revert the state."""
-
-    @property
-    def committed_index(self) -> int:
-        """The highest index that was known to be committed when the store was opened."""
 
     @property
     def has_lost_data(self) -> bool:
@@ -399,12 +398,8 @@ class Store(State, Protocol):
         """
 
     @property
-    def is_encrypted(self) -> bool:
-        """Whether the store has a storage key."""
-
-    @property
     def size_limit(self) -> int | None:
-        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
+        """The store's size limit in bytes, or None if the disk had less space left at the last `available_bytes`."""
 
     def close(self) -> None:
         """Close the files, discarding uncommitted changes."""

@@ -37,7 +37,7 @@ from trimaran.storage.base.disk import (
 )
 from trimaran.storage.base.key_index import KeyIndex
 from trimaran.storage.base.private_files import ensure_private_folder
-from trimaran.storage.base.protocols import BodyBatch, DamageError, LogEntry, StorageFailure
+from trimaran.storage.base.protocols import BodyBatch, DamageError, LogEntry, StorageFailure, Store
 from trimaran.storage.base.store_key import find_key
 from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
 from trimaran.storage.database.disk_space import DiskSpace
@@ -83,8 +83,8 @@ def segment_size(bytes_max: int, existing_bytes: int | None = None) -> int:
     return min(SEGMENT_BYTES, max(existing_bytes or bytes_max // 128, SEGMENT_BYTES_MIN))
 
 
-class DiskStore:
-    """Implements `Store` (`storage.base.protocols`) in a directory on a local file system.
+class DiskStore(Store):
+    """A `Store` in a directory on a local file system.
 
     `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The size
     of a log segment is derived from `bytes_max`, or from the existing segments if `keeps_segment_size` is set.
@@ -214,7 +214,6 @@ class DiskStore:
 
     @fail_stop
     def index_keys(self) -> bool:
-        """Add some milliseconds' worth of records to `key_index`. Return whether it is complete."""
         if not self._state.is_indexed:
             self._state.index_keys()
         return self._state.is_indexed
@@ -223,7 +222,6 @@ class DiskStore:
     # times.
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
@@ -232,7 +230,6 @@ class DiskStore:
             self._guard.stop_and_raise(error)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of `key`."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         assert self._writing, "written outside a transaction"
@@ -242,7 +239,6 @@ class DiskStore:
             self._guard.stop_and_raise(error)
 
     def delete(self, key: bytes) -> None:
-        """Delete `key`. A missing key is not an error."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         assert self._writing, "written outside a transaction"
@@ -252,7 +248,6 @@ class DiskStore:
             self._guard.stop_and_raise(error)
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
@@ -262,13 +257,9 @@ class DiskStore:
 
     @fail_stop
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
         return self._state.floor(prefix, end)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
-        iterating.
-        """
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
@@ -281,14 +272,10 @@ class DiskStore:
 
     @fail_stop
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Read part of the log entry at `index`. The bytes must belong to live messages."""
         return self._log.read(index, offset, size)
 
     @fail_stop
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
-        """Like `read`, but slower: verify the bytes against the log's checksums, and return None if they are
-        damaged.
-        """
         is_salvaged = index in self._log.tolerance.salvaged_entries
         with suppress(DamageError):
             return self._log.checked(index, [(offset, size)], is_tolerant=is_salvaged)[0][1]
@@ -296,7 +283,6 @@ class DiskStore:
 
     @fail_stop
     def fingerprint(self, index: int) -> bytes:
-        """Return the fingerprint of the log entry at `index`."""
         found = self._log.fingerprint(index)
         if found is None:
             raise DamageError(f"log entry {index} is missing", [index])
@@ -306,17 +292,14 @@ class DiskStore:
 
     @property
     def first_index(self) -> int:
-        """Index of the first entry of the contiguous log."""
         return self._log.first_index
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry of the log."""
         return self._log.last_index
 
     @property
     def has_lost_data(self) -> bool:
-        """Whether entries or metadata that this replica may have acknowledged are gone."""
         return self._log.has_lost_data
 
     @property
@@ -326,36 +309,30 @@ class DiskStore:
 
     @property
     def was_torn(self) -> bool:
-        """Whether the log's last write was found incomplete and dropped. It may have been damaged after its sync."""
         return self._log.was_torn
 
     @fail_stop
     def append(self, index: int, term: int, payload: bytes) -> None:
-        """Append an entry."""
         assert self._writing, "written outside a transaction"
         self._log.append(index, term, payload)
         self._appended_bytes += len(payload)
 
     @fail_stop
     def truncate(self, index: int) -> None:
-        """Delete the entry at `index` and all later ones."""
         assert self._writing, "written outside a transaction"
         assert index > self.applied[0], "applied entries are committed and cannot be truncated"
         self._log.truncate(index)
 
     @fail_stop
     def get_entry(self, index: int) -> LogEntry | None:
-        """Return the verified entry at `index`, or None if it is not in the contiguous log."""
         return self._log.get_entry(index)
 
     @fail_stop
     def term(self, index: int) -> int:
-        """Return the term of an entry. `index` must be at least `first_index - 1`."""
         return self._log.term(index)
 
     @fail_stop
     def keep_from(self, index: int) -> None:
-        """Advance `first_index` towards `index`, because replication needs no older entry."""
         assert self._writing, "written outside a transaction"
         self._log.keep_from(min(index, self.checkpoint_index + 1))
 
@@ -363,7 +340,6 @@ class DiskStore:
 
     @fail_stop
     def meta(self, name: str) -> bytes | None:
-        """Return a local metadata value, or None."""
         return self._log.metadata(name)
 
     @fail_stop
@@ -377,36 +353,29 @@ class DiskStore:
 
     @property
     def checkpoint_index(self) -> int:
-        """Index of the last entry applied in the checkpoint."""
         return self._state.checkpoint.index
 
     @property
     def due_s(self) -> float:
-        """Monotonic time at which `commit` should be called even if nothing has changed."""
         return min(self._empty_frame_due_s, self._checkpoint_policy.due_s, self._housekeeping_due_s)
 
     @fail_stop
     def begin(self) -> None:
-        """Begin the transaction of a tick."""
         assert not self._writing, "one transaction at a time"
         self._writing = True
 
     def request_compaction(self) -> None:
-        """Release the space of deleted messages soon, even from files that are still mostly live."""
         self._space.housekeeping.compact_thoroughly()
 
     def request_checkpoint(self) -> None:
-        """Make the next commit write a checkpoint."""
         self._checkpoint_policy.due_s = 0.0
 
     def set_applied(self, index: int, term: int) -> None:
-        """Record that all entries up to this one have been applied to the state."""
         assert self._writing, "written outside a transaction"
         self.applied = (index, term)
 
     @fail_stop
     def commit(self, committed_index: int = 0) -> None:
-        """Make the log durable, and write a checkpoint if one is due."""
         assert self._writing, "committed outside a transaction"
         self._writing = False
         log = self._log
@@ -523,24 +492,20 @@ class DiskStore:
 
     @fail_stop
     def available_bytes(self) -> int:
-        """Estimate how many more bytes fit (`DiskSpace.available_bytes`)."""
         return self._space.available_bytes()
 
     @property
     def size_limit(self) -> int | None:
-        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
         return self._space.size_limit
 
     # --- scrubbing ----------------------------------------------------------------------------------------------------
 
     @fail_stop
     def start_digest(self, span: Span = WHOLE, pace: Pace = FAST_PACE) -> BackgroundTask[SpanDigest]:
-        """Start digesting `span` of the last checkpoint."""
         return self._track(start_digest(self._state.tables, span, pace))
 
     @fail_stop
     def start_check(self, pace: Pace) -> BackgroundTask[SpanDigest]:
-        """Start verifying the log on disk."""
         return self._track(start_check(self._log, self._live, pace))
 
     def _track(self, reader: _Reader) -> _Reader:
@@ -554,19 +519,16 @@ class DiskStore:
 
     @fail_stop
     def start_body_read(self, after: int, size: int) -> BackgroundTask[BodyBatch]:
-        """Start reading the bodies after entry `after` for another replica."""
         return self._track(
             BackgroundTask("log-export", self._log.start_export(self._live, after, size).read, EXPORT_PACE)
         )
 
     @fail_stop
     def start_snapshot(self, reserve_bytes: int = 0) -> SnapshotFile:
-        """Start creating a snapshot of the last checkpoint."""
         return self._track(start_snapshot(self._state.tables, self._directory, reserve_bytes))
 
     @fail_stop
     def start_install(self) -> DiskSnapshotInstaller:
-        """Start or resume receiving a snapshot."""
         if self._installer is None:
             self._installer = DiskSnapshotInstaller(self._log, self._state, self.available_bytes, self._guard.stop)
         return self._installer

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cache
 
-from trimaran.storage.base.protocols import DamagedEntry, DamageError, Patch
+from trimaran.storage.base.protocols import DamagedEntry, DamageError, EntryRepair, Patch
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.database.lmdb_state import LmdbState
 from trimaran.storage.database.salvage import Salvage
@@ -30,7 +30,7 @@ from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.segment import UNKNOWN, LogSegment
 
 
-class LogEntryRepair:
+class LogEntryRepair(EntryRepair):
     """Repairs the entries of a log. `storage.database.store_repair` adds the store's fail-stop rule."""
 
     def __init__(self, log: DiskLog, state: LmdbState, write_checkpoint: Callable[[], None]) -> None:
@@ -84,7 +84,6 @@ class LogEntryRepair:
     # --- repair -------------------------------------------------------------------------------------------------------
 
     def damaged_entry(self, index: int) -> DamagedEntry:
-        """Describe what is needed to repair the entry at `index`."""
         if self._state.checkpoint.index < index <= self._log.last_index:
             fingerprint = self._fingerprint(index)
             return DamagedEntry(index, fingerprint, [(0, decode_fingerprint(fingerprint).size)])
@@ -93,7 +92,6 @@ class LogEntryRepair:
         return DamagedEntry(index, b"", [])
 
     def read_patch(self, damaged_entry: DamagedEntry) -> Patch | None:
-        """Read and verify the bytes that repair an entry. Returns None if they are missing or damaged here too."""
         if self._fingerprint(damaged_entry.entry) == damaged_entry.fingerprint:
             with suppress(DamageError):
                 return Patch(
@@ -134,7 +132,6 @@ class LogEntryRepair:
         return file is not None and is_in_file and self._has_unreadable_page(file.name)
 
     def salvaged_patch(self, damaged_entry: DamagedEntry, copies: list[Patch]) -> Patch | None:
-        """Combine the damaged copies of all replicas. Returns None if the entry must not be salvaged now."""
         index = damaged_entry.entry
         if index > self._state.checkpoint.index or damaged_entry != self.damaged_entry(index):
             return None
@@ -143,7 +140,6 @@ class LogEntryRepair:
         return self.salvage.combine(damaged_entry, copies)
 
     def apply_patches(self, patches: list[Patch]) -> list[int]:
-        """Repair entries durably, and return the indexes of those now intact."""
         log = self._log
         checkpoint_index = self._state.checkpoint.index
         repaired: list[int] = []

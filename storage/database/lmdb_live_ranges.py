@@ -10,6 +10,7 @@ from trimaran.storage.bodies import Range, live_ranges_of
 from trimaran.storage.database.lmdb_state import seek
 from trimaran.storage.database.lmdb_tables import Cursor, Tables, Transaction, get_checkpoint
 from trimaran.storage.keys import ENTRIES, u64
+from trimaran.storage.log.live_ranges import LiveRanges
 
 _BATCH = 100
 """Chunks read per transaction, plus the remaining chunks of the last entry. It is small because LMDB reuses no pages
@@ -17,20 +18,18 @@ while the transaction is open, and because ticks wait for the GIL.
 """
 
 
-class CheckpointLiveRanges:
-    """Implements `storage.log.live_ranges.LiveRanges`. Each call reads the latest checkpoint, from any thread."""
+class CheckpointLiveRanges(LiveRanges):
+    """The `LiveRanges` of an LMDB state. Each call reads the latest checkpoint, from any thread."""
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
 
     @property
     def index(self) -> int:
-        """Index of the last entry applied in the checkpoint."""
         with self._tables.env.begin(buffers=True) as txn:
             return get_checkpoint(txn, self._tables).index
 
     def first(self, index: int) -> int | None:
-        """Return the first entry at or after `index` that has live bytes."""
         with self._tables.env.begin(buffers=True) as txn:
             cursor = txn.cursor(db=self._tables.state)
             return self._entry_at(cursor) if seek(cursor, ENTRIES + u64(index)) else None
@@ -56,7 +55,6 @@ class CheckpointLiveRanges:
             return self._tables.values.decode(bytes(cursor.key()), cursor.value())
 
     def ranges(self, first: int, end: int) -> Iterator[tuple[int, list[Range]]]:
-        """Yield each entry in `first` … `end - 1` that has live bytes, with its ranges, in order."""
         while first < end:
             with self._tables.env.begin(buffers=True) as txn:
                 # Read all chunks of an entry in one transaction, so that a message moving between queues is never

@@ -18,7 +18,16 @@ from isal.isal_zlib import crc32
 from trimaran.storage.base.background import Pace
 from trimaran.storage.base.digests import FAST_PACE, WHOLE, Span, SpanDigest, digest_span
 from trimaran.storage.base.key_index import APPENDED, KeyIndex
-from trimaran.storage.base.protocols import KEY_BYTES_MAX, BodyBatch, DamageError, LogEntry, StorageFailure
+from trimaran.storage.base.protocols import (
+    KEY_BYTES_MAX,
+    BodyBatch,
+    DamageError,
+    LogEntry,
+    Snapshot,
+    SnapshotInstaller,
+    StorageFailure,
+    Store,
+)
 from trimaran.storage.keys import ENTRIES, read_entry_key, u64
 from trimaran.storage.log.format import encode_fingerprint, fingerprint_of
 
@@ -94,10 +103,12 @@ class _Table(Generic[_K, _V]):
         return values
 
 
-class MemoryStore:
-    """Implements `storage.base.protocols.Store`. `available_bytes` counts down from `bytes_max`."""
+class MemoryStore(Store):
+    """A `Store` in memory. `available_bytes` counts down from `bytes_max`."""
 
+    has_lost_data = False
     was_torn = False
+    is_encrypted = False
     due_s = inf
 
     def __init__(self, *, bytes_max: int = 1 << 40) -> None:
@@ -108,8 +119,8 @@ class MemoryStore:
         """Load `contents` and take ownership of it."""
         self._state = _Table(contents.checkpoint.records)
         self._keys = sorted(contents.checkpoint.records)
-        self.key_index = KeyIndex()
-        self.key_index.add(self._keys[bisect_left(self._keys, APPENDED) :])
+        self._key_index = KeyIndex()
+        self._key_index.add(self._keys[bisect_left(self._keys, APPENDED) :])
         self.applied = self._checkpoint_applied = contents.checkpoint.applied
         self._log = _Table(contents.log)
         self._metadata = _Table(contents.metadata)
@@ -174,12 +185,14 @@ class MemoryStore:
 
     # --- state --------------------------------------------------------------------------------------------------------
 
+    @property
+    def key_index(self) -> KeyIndex:
+        return self._key_index
+
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
         return self._state.values.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of `key`."""
         assert self._writing, "written outside a transaction"
         assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
         old = self._state.values.get(key)
@@ -187,12 +200,11 @@ class MemoryStore:
             insort(self._keys, key)
             self._used_bytes += len(key)
             if key >= APPENDED:
-                self.key_index.add((key,))
+                self._key_index.add((key,))
         self._used_bytes += len(value) - len(old or b"")
         self._state.put(key, value)
 
     def delete(self, key: bytes) -> None:
-        """Delete `key`. A missing key is not an error."""
         assert self._writing, "written outside a transaction"
         old = self._state.values.get(key)
         if old is not None:
@@ -200,17 +212,15 @@ class MemoryStore:
             self._used_bytes -= len(key) + len(old)
             self._state.delete(key)
             if key >= APPENDED:
-                self.key_index.remove(key)
+                self._key_index.remove(key)
             if key[:1] == ENTRIES:
                 self._unneeded.add(read_entry_key(key)[0])
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
         position = bisect_left(self._keys, prefix + start)
         return self._record(position, prefix) if position < len(self._keys) else None
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
         position = bisect_right(self._keys, prefix + end)
         return self._record(position - 1, prefix) if position else None
 
@@ -219,9 +229,6 @@ class MemoryStore:
         return (key, self._state.values[key]) if key.startswith(prefix) else None
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
-        iterating.
-        """
         for position in range(bisect_left(self._keys, prefix + start), len(self._keys)):
             record = self._record(position, prefix)
             if record is None:
@@ -229,7 +236,6 @@ class MemoryStore:
             yield record
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Read part of the log entry at `index`. Raises `DamageError` if it is missing."""
         return self._entry(index)[1][offset : offset + size]
 
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
@@ -237,7 +243,6 @@ class MemoryStore:
         return self.read(index, offset, size)
 
     def fingerprint(self, index: int) -> bytes:
-        """Return the fingerprint of the log entry at `index`. Raises `DamageError` if it is missing."""
         return encode_fingerprint(fingerprint_of(index, *self._entry(index)))
 
     def _entry(self, index: int) -> tuple[int, bytes]:
@@ -250,16 +255,13 @@ class MemoryStore:
 
     @property
     def first_index(self) -> int:
-        """Index of the first entry of the contiguous log."""
         return self._first_index
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry of the log."""
         return self._last_index
 
     def append(self, index: int, term: int, payload: bytes) -> None:
-        """Append an entry."""
         assert self._writing, "written outside a transaction"
         assert index == self._last_index + 1, "the log must have no gaps"
         self._log.put(index, (term, bytes(payload)))
@@ -267,7 +269,6 @@ class MemoryStore:
         self._last_index = index
 
     def truncate(self, index: int) -> None:
-        """Delete the entry at `index` and all later ones."""
         assert self._writing, "written outside a transaction"
         assert index > self.applied[0], "applied entries are committed and cannot be truncated"
         for dropped in range(index, self._last_index + 1):
@@ -281,17 +282,14 @@ class MemoryStore:
             self._log.delete(index)
 
     def get_entry(self, index: int) -> LogEntry | None:
-        """Return the entry at `index`, or None if it is not in the contiguous log."""
         if not self._first_index <= index <= self._last_index:
             return None
         return LogEntry(index, *self._entry(index))
 
     def term(self, index: int) -> int:
-        """Return the term of an entry. `index` must be at least `first_index - 1`."""
         return self._before_term if index == self._first_index - 1 else self._entry(index)[0]
 
     def keep_from(self, index: int) -> None:
-        """Advance `first_index` towards `index`, because replication needs no older entry."""
         assert self._writing, "written outside a transaction"
         first = min(index, self.checkpoint_index + 1)
         if first > self._first_index:
@@ -302,7 +300,6 @@ class MemoryStore:
     # --- local metadata -----------------------------------------------------------------------------------------------
 
     def meta(self, name: str) -> bytes | None:
-        """Return a local metadata value, or None."""
         return self._metadata.values.get(name)
 
     def set_meta(self, name: str, value: bytes) -> None:
@@ -318,17 +315,14 @@ class MemoryStore:
         return True
 
     def set_applied(self, index: int, term: int) -> None:
-        """Record that all entries up to this one have been applied to the state."""
         assert self._writing, "written outside a transaction"
         self.applied = (index, term)
 
     @property
     def checkpoint_index(self) -> int:
-        """Index of the last entry applied in the checkpoint."""
         return self._checkpoint_applied[0]
 
     def begin(self) -> None:
-        """Begin the transaction of a tick."""
         if self._gone:
             raise StorageFailure(self._gone)
         assert not self._writing, "one transaction at a time"
@@ -338,11 +332,9 @@ class MemoryStore:
         """Do nothing: this store has no files."""
 
     def request_checkpoint(self) -> None:
-        """Make the next commit write a checkpoint."""
         self._checkpoint_requested = True
 
     def commit(self, committed_index: int = 0) -> None:
-        """Make the changes since `begin` durable, and write a checkpoint if one is due."""
         assert self._writing, "committed outside a transaction"
         self.committed_index = max(self.committed_index, committed_index)
         if self._log.has_changes or self._metadata.has_changes:
@@ -370,17 +362,10 @@ class MemoryStore:
             self._discard_imported()  # normal replication has overtaken the import
 
     def available_bytes(self) -> int:
-        """Estimate how many more bytes fit."""
         return self._bytes_max - self._used_bytes
 
     @property
-    def is_encrypted(self) -> bool:
-        """Whether the store has a storage key."""
-        return False
-
-    @property
     def size_limit(self) -> int | None:
-        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
         return self._bytes_max
 
     def close(self) -> None:
@@ -392,7 +377,6 @@ class MemoryStore:
     # --- scrubbing ----------------------------------------------------------------------------------------------------
 
     def start_digest(self, span: Span = WHOLE, pace: Pace = FAST_PACE) -> MemoryRead:
-        """Digest `span` of the last checkpoint."""
         checkpoint = self._last_checkpoint()
         records = ((key, checkpoint.records[key]) for key in sorted(checkpoint.records) if key >= span.start)
         return MemoryRead(digest_span(records, span, checkpoint.applied, lambda _: None))
@@ -405,7 +389,6 @@ class MemoryStore:
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def start_body_read(self, after: int, size: int) -> MemoryBodyReader:
-        """Read about `size` bytes of the entries after `after`: all of the contiguous log, and the live older ones."""
         found: Entries = {}
         first = self._first_index
         last = max(after, self.checkpoint_index)
@@ -422,11 +405,9 @@ class MemoryStore:
         )
 
     def start_snapshot(self, reserve_bytes: int = 0) -> MemorySnapshot:
-        """Create a snapshot of the last checkpoint."""
         return MemorySnapshot(self._last_checkpoint())
 
     def start_install(self) -> MemoryInstaller:
-        """Start or resume receiving a snapshot."""
         return MemoryInstaller(self)
 
     def _import(self, bodies: BodyBatch) -> None:
@@ -485,32 +466,33 @@ class MemoryBodyReader:
         """Do nothing: there is no background task."""
 
 
-class MemorySnapshot:
-    """Implements `storage.base.protocols.Snapshot`. It is ready immediately."""
+class MemorySnapshot(Snapshot):
+    """A `Snapshot` of a `MemoryStore`. It is ready immediately."""
 
     ready = True
 
     def __init__(self, checkpoint: _Checkpoint) -> None:
         encoded = _encode(checkpoint)
         self._data = encoded + crc32(encoded).to_bytes(_CHECKSUM_BYTES, "little")
-        self.applied = checkpoint.applied
+        self._applied = checkpoint.applied
+
+    @property
+    def applied(self) -> tuple[int, int]:
+        return self._applied
 
     @property
     def size(self) -> int:
-        """Size of the snapshot in bytes."""
         return len(self._data)
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes, starting at `offset`."""
         return self._data[offset : offset + size]
 
     def close(self) -> None:
-        """Discard the snapshot."""
         self._data = b""
 
 
-class MemoryInstaller:
-    """Implements `storage.base.protocols.SnapshotInstaller`."""
+class MemoryInstaller(SnapshotInstaller):
+    """Installs a snapshot in a `MemoryStore`."""
 
     def __init__(self, store: MemoryStore) -> None:
         self._store = store
@@ -521,30 +503,25 @@ class MemoryInstaller:
 
     @property
     def bodies_upto(self) -> int:
-        """Index up to which every body that may still be needed is present."""
         return max(self._store.checkpoint_index, self._store._imported_upto)
 
     @property
     def min_snapshot_index(self) -> int:
-        """The oldest acceptable snapshot: bodies that were dead at this index were omitted."""
         return self._store._min_snapshot_index
 
     is_busy = False
 
     def add(self, bodies: BodyBatch) -> None:
-        """Add the next batch of bodies."""
         if bodies.after != self.bodies_upto:
             raise ValueError(f"expected the bodies after entry {self.bodies_upto}, not after {bodies.after}")
         self._store._import(bodies)
 
     def begin_state(self, size: int) -> None:
-        """Start receiving a snapshot of `size` bytes."""
         self._size = size
         self._data = bytearray()
         self._received = None
 
     def write(self, offset: int, data: bytes) -> None:
-        """Append the next chunk of the snapshot."""
         if offset != len(self._data) or offset + len(data) > self._size:
             raise ValueError("the snapshot chunk is out of order or too long")
         self._data += data
@@ -566,7 +543,6 @@ class MemoryInstaller:
 
     @property
     def checked(self) -> bool:
-        """Whether verification has finished. Raises `ValueError` if the snapshot is not acceptable."""
         assert self._received is not None, "check was not called"
         if self._received.applied != self._applied:
             raise ValueError("the snapshot does not end at the announced entry")
@@ -576,18 +552,15 @@ class MemoryInstaller:
         return True
 
     def finish(self) -> None:
-        """Replace the store's state with the snapshot."""
         assert self.checked, "the snapshot has not been verified"
         assert self._received is not None
         self._store._replace(self._received)
 
     def abandon(self) -> None:
-        """Discard the snapshot, but keep the bodies for the next attempt."""
         self._data = bytearray()
         self._received = None
 
     def forget(self) -> None:
-        """Discard both the snapshot and the bodies."""
         self.abandon()
         self._store._discard_imported()
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from trimaran.storage.base.background import LONG_STEP_BYTES, UNTHROTTLED, BackgroundTask, Pause, in_steps
 from trimaran.storage.base.disk import UnusableError, free_bytes, sync_directory
-from trimaran.storage.base.protocols import BodyBatch, DamageError, SnapshotError, StorageFailure
+from trimaran.storage.base.protocols import BodyBatch, DamageError, SnapshotError, SnapshotInstaller, StorageFailure
 from trimaran.storage.database import formats
 from trimaran.storage.database.checksums import codec_for
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
@@ -51,8 +51,8 @@ def remove_incoming(folder: Path) -> None:
         left.unlink()
 
 
-class DiskSnapshotInstaller:
-    """Implements `storage.base.protocols.SnapshotInstaller`.
+class DiskSnapshotInstaller(SnapshotInstaller):
+    """Installs a snapshot in a `DiskStore`.
 
     Bodies are written to the log's folder, and the snapshot to a file next to the current state. One instance serves
     for the life of a store, and starts over whenever a snapshot is rejected.
@@ -90,12 +90,10 @@ class DiskSnapshotInstaller:
 
     @property
     def bodies_upto(self) -> int:
-        """Index up to which every body that may still be needed is present."""
         return max(self._local_index, self._log.body_import.upto)
 
     @property
     def min_snapshot_index(self) -> int:
-        """The oldest acceptable snapshot: bodies that were dead at this index were omitted."""
         return self._log.body_import.min_snapshot_index
 
     @property
@@ -109,11 +107,9 @@ class DiskSnapshotInstaller:
 
     @property
     def is_busy(self) -> bool:
-        """Whether writing is behind, so the caller should not add more bodies yet. Raises `SnapshotError`."""
         return self._run_import(lambda: self._log.body_import.is_busy)
 
     def add(self, bodies: BodyBatch) -> None:
-        """Add the next batch of bodies."""
         if bodies.after != self.bodies_upto:
             raise ValueError(f"expected the bodies after entry {self.bodies_upto}, not after {bodies.after}")
 
@@ -149,7 +145,6 @@ class DiskSnapshotInstaller:
     # --- the snapshot -------------------------------------------------------------------------------------------------
 
     def begin_state(self, size: int) -> None:
-        """Start receiving a snapshot of `size` bytes."""
         self.abandon()
         self._check_space("a snapshot", size)
 
@@ -164,7 +159,6 @@ class DiskSnapshotInstaller:
         self._trailer = Trailer(size)
 
     def write(self, offset: int, data: bytes) -> None:
-        """Append the next chunk of the snapshot."""
         if offset != self._offset or offset + len(data) > self._size or self._descriptor < 0:
             raise ValueError("the snapshot chunk is out of order or too long")
         stored = self._trailer.take_from(offset, data)
@@ -174,7 +168,6 @@ class DiskSnapshotInstaller:
         self._offset = offset + len(data)
 
     def check(self, applied: tuple[int, int]) -> None:
-        """Start verifying the snapshot, and that all the bodies it needs are present."""
         if self._descriptor < 0 or self._offset != self._size or not self._trailer.is_valid:
             raise ValueError("the snapshot is incomplete or corrupt")
         if applied[0] < self.min_snapshot_index:
@@ -193,7 +186,6 @@ class DiskSnapshotInstaller:
 
     @property
     def checked(self) -> bool:
-        """Whether verification has finished."""
         self._check_age(self._applied[0])
         if not self._run_import(lambda: self._log.body_import.is_done):
             return False
@@ -261,7 +253,6 @@ class DiskSnapshotInstaller:
             copy.unlink(missing_ok=True)
 
     def finish(self) -> None:
-        """Replace the store's state with the verified snapshot."""
         assert self.checked, "the snapshot has not been verified"
         log = self._log
         local = self._state
@@ -289,7 +280,6 @@ class DiskSnapshotInstaller:
         self._fail(StorageFailure("a snapshot was installed: the store must be reopened"))
 
     def abandon(self) -> None:
-        """Discard the snapshot, but keep the bodies for the next attempt."""
         for work in self._checks:
             work.close()
         if self._descriptor >= 0:
@@ -299,7 +289,6 @@ class DiskSnapshotInstaller:
                 self._path.unlink(missing_ok=True)
 
     def forget(self) -> None:
-        """Discard both the snapshot and the bodies."""
         self.abandon()
         self._run(self._log.body_import.discard)
 

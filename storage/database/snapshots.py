@@ -21,7 +21,7 @@ from isal.isal_zlib import crc32
 from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause
 from trimaran.storage.base.cipher import KEY_BYTES
 from trimaran.storage.base.disk import free_bytes
-from trimaran.storage.base.protocols import SnapshotError, StorageFailure
+from trimaran.storage.base.protocols import Snapshot, SnapshotError, StorageFailure
 from trimaran.storage.database.lmdb_tables import (
     Tables,
     get_checkpoint,
@@ -96,8 +96,8 @@ def start_snapshot(tables: Tables, directory: Path, reserve_bytes: int) -> Snaps
     return SnapshotFile(directory, (checkpoint.index, checkpoint.term), fill, tables.values.state_key)
 
 
-class SnapshotFile:
-    """Implements `storage.base.protocols.Snapshot` as an unnamed file, which disappears when the process exits."""
+class SnapshotFile(Snapshot):
+    """A `Snapshot` in an unnamed file, which disappears when the process exits."""
 
     def __init__(
         self, directory: Path, applied: tuple[int, int], fill: Callable[[int], None], state_key: bytes
@@ -146,7 +146,6 @@ class SnapshotFile:
 
     @property
     def ready(self) -> bool:
-        """Whether the snapshot is complete. Raises `SnapshotError` or `StorageFailure`."""
         try:
             return self._work.ready
         except Exception as error:
@@ -154,16 +153,13 @@ class SnapshotFile:
 
     @property
     def size(self) -> int:
-        """Size of the snapshot in bytes."""
         return self._work.result
 
     @property
     def applied(self) -> tuple[int, int]:
-        """The (index, term) of the last entry applied in the snapshot."""
         return self._applied
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read up to `size` bytes, starting at `offset`."""
         start = offset - self._file_bytes
         try:
             return os.pread(self._descriptor, size, offset) + self._trailer[max(0, start) : max(0, start + size)]

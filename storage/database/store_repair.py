@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from trimaran.storage.base.protocols import DamagedEntry, DamageError, Patch
+from trimaran.storage.base.protocols import DamagedEntry, DamageError, EntryRepair, Patch
 from trimaran.storage.database.entry_repair import LogEntryRepair
 from trimaran.storage.database.fail_stop import FailStop, fail_stop
 
 
-class StoreRepair:
-    """Implements `storage.base.protocols.EntryRepair` for a `DiskStore`."""
+class StoreRepair(EntryRepair):
+    """The `EntryRepair` of a `DiskStore`."""
 
     def __init__(self, repair: LogEntryRepair, guard: FailStop, is_in_tick: Callable[[], bool]) -> None:
         self._repair = repair
@@ -19,22 +19,18 @@ class StoreRepair:
 
     @fail_stop
     def damaged_entry(self, index: int) -> DamagedEntry:
-        """Describe what is needed to repair the entry at `index`."""
         return self._repair.damaged_entry(index)
 
     @fail_stop
     def read_patch(self, hole: DamagedEntry) -> Patch | None:
-        """Read and verify the bytes that repair an entry. Returns None if they are missing or damaged here too."""
         return self._repair.read_patch(hole)
 
     @fail_stop
     def read_damaged_copy(self, hole: DamagedEntry) -> Patch | None:
-        """Return the unverified bytes of an entry for which `read_patch` has failed, if it is damaged here too."""
         return self._repair.read_damaged_copy(hole)
 
     @fail_stop
     def salvaged_patch(self, hole: DamagedEntry, copies: list[Patch]) -> Patch | None:
-        """Combine the damaged copies of all replicas. Returns None if the entry must not be salvaged now."""
         return self._repair.salvaged_patch(hole, copies)
 
     @fail_stop
@@ -44,6 +40,5 @@ class StoreRepair:
 
     @fail_stop
     def apply_patches(self, patches: list[Patch]) -> list[int]:
-        """Repair entries durably, and return the indexes of those now intact."""
         assert not self._is_in_tick(), "entries must be repaired between ticks"
         return self._repair.apply_patches(patches)

@@ -41,8 +41,8 @@ def _decrypt(cipher: Cipher, number: int, page: bytes) -> bytes:
     return cipher.decrypt(number.to_bytes(8), page) or _UNREADABLE_DATA
 
 
-class EncryptedFile:
-    """Implements `File` on top of another one."""
+class EncryptedFile(File):
+    """A `File` that encrypts its contents, and stores them in another `File`."""
 
     __slots__ = ("_cipher", "_file")
     page_bytes = DATA_BYTES
@@ -52,7 +52,6 @@ class EncryptedFile:
         self._cipher = cipher
 
     def pread(self, size: int, position: int) -> bytes:
-        """Read up to `size` bytes at `position`."""
         first, skipped = divmod(position, DATA_BYTES)
         stored = self._file.pread(_on_disk(skipped + size), first * PAGE_BYTES)
         cipher = self._cipher
@@ -76,16 +75,14 @@ class EncryptedFile:
         self._file.truncate(_on_disk(size))
 
     def evict(self) -> None:
-        """Evict the file's clean pages from the page cache."""
         self._file.evict()
 
     def sync(self) -> None:
-        """Make all writes durable."""
         self._file.sync()
 
 
-class EncryptedFiles:
-    """Implements `Files` on top of another folder. Sizes and positions refer to the decrypted contents."""
+class EncryptedFiles(Files):
+    """A folder of encrypted files, on top of another folder. Sizes and positions refer to the decrypted contents."""
 
     page_bytes = DATA_BYTES
 
@@ -94,19 +91,15 @@ class EncryptedFiles:
         self._cipher = cipher
 
     def sizes(self) -> dict[str, int]:
-        """Return the size of each file, by name."""
         return {name: size // PAGE_BYTES * DATA_BYTES for name, size in self._files.sizes().items()}
 
     def create(self, name: str, size: int) -> EncryptedFile:
-        """Create a file for `size` bytes with its blocks allocated."""
         return EncryptedFile(self._files.create(name, _on_disk(size)), self._cipher)
 
     def open(self, name: str) -> EncryptedFile:
-        """Open an existing file."""
         return EncryptedFile(self._files.open(name), self._cipher)
 
     def read_disk(self, name: str, size: int | None = None) -> memoryview:
-        """Read a file, or its first `size` bytes, bypassing the page cache."""
         stored = self._files.read_disk(name, None if size is None else _on_disk(size))
         # Unlike heap memory, an anonymous mapping is returned to the system when it is freed.
         data = mmap.mmap(-1, max(len(stored), 1))
@@ -115,13 +108,10 @@ class EncryptedFiles:
         return memoryview(data)[: data.tell()][:size]
 
     def rename(self, old: str, new: str) -> None:
-        """Rename a file."""
         self._files.rename(old, new)
 
     def remove(self, name: str) -> None:
-        """Remove a file."""
         self._files.remove(name)
 
     def sync_names(self) -> None:
-        """Make the folder's entries durable."""
         self._files.sync_names()

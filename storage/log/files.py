@@ -34,6 +34,8 @@ _BUFFERS_MAX = 1_000
 class File(Protocol):
     """An open file. It closes when its last reference is dropped, so removing it does not disturb a reader."""
 
+    __slots__ = ()
+
     page_bytes: int
     """The bytes of data that one disk page holds. In an encrypted file, this is less than the size of the page."""
 
@@ -63,7 +65,7 @@ class Files(Protocol):
     """A folder that only the log uses."""
 
     page_bytes: int
-    """The size of the contents of one page on disk."""
+    """The bytes of data that one disk page holds. With encryption, this is less than the size of the page."""
 
     def sizes(self) -> dict[str, int]:
         """Return the size of each file, by name."""
@@ -111,8 +113,8 @@ def read_whole(files: Files, name: str, size: int | None = None) -> memoryview:
         raise DamageError(f"{name} cannot be read: {error}") from error
 
 
-class FolderFile:
-    """Implements `File`."""
+class FolderFile(File):
+    """A `File` of a `Folder`."""
 
     __slots__ = ("_descriptor",)
     page_bytes = PAGE_BYTES
@@ -129,11 +131,9 @@ class FolderFile:
         os.posix_fallocate(self._descriptor, 0, size)
 
     def pread(self, size: int, position: int) -> bytes:
-        """Read up to `size` bytes at `position`, possibly from the page cache."""
         return os.pread(self._descriptor, size, position)
 
     def pwritev(self, buffers: Sequence[bytes | bytearray | memoryview], position: int) -> None:
-        """Write the buffers consecutively at `position`."""
         if len(buffers) > _BUFFERS_MAX:
             buffers = [b"".join(buffers)]
         written = os.pwritev(self._descriptor, buffers, position)
@@ -143,24 +143,20 @@ class FolderFile:
                 written += os.pwrite(self._descriptor, rest[written:], position + written)
 
     def write_zeros(self, size: int, position: int) -> None:
-        """Overwrite whole pages with zeros."""
         self.pwritev([bytes(size)], position)
 
     def truncate(self, size: int) -> None:
-        """Truncate the file to `size` bytes."""
         os.ftruncate(self._descriptor, size)
 
     def evict(self) -> None:
-        """Evict the file's clean pages from the page cache."""
         os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self) -> None:
-        """Make all writes durable."""
         os.fdatasync(self._descriptor)
 
 
-class Folder:
-    """Implements `Files` in a folder of a local file system."""
+class Folder(Files):
+    """The log's files in a folder of a local file system."""
 
     page_bytes = PAGE_BYTES
 
@@ -169,12 +165,10 @@ class Folder:
         self._opened = lru_cache(OPEN_MAX)(lambda name: FolderFile(path / name, os.O_RDWR))
 
     def sizes(self) -> dict[str, int]:
-        """Return the size of each file, by name."""
         with os.scandir(self._path) as found:
             return {each.name: each.stat().st_size for each in found}
 
     def create(self, name: str, size: int) -> FolderFile:
-        """Create a file of `size` bytes with its blocks allocated."""
         file = FolderFile(self._path / name, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         try:
             file.allocate(size)
@@ -184,11 +178,9 @@ class Folder:
         return file
 
     def open(self, name: str) -> FolderFile:
-        """Open an existing file."""
         return self._opened(name)
 
     def read_disk(self, name: str, size: int | None = None) -> memoryview:
-        """Read a file, or its first `size` bytes, bypassing the page cache. Unreadable pages are returned as zeros."""
         path = self._path / name
         try:
             return _read_file(path, getattr(os, "O_DIRECT", 0), size)
@@ -199,12 +191,10 @@ class Folder:
             return _read_file(path, 0, size)
 
     def rename(self, old: str, new: str) -> None:
-        """Rename a file."""
         (self._path / old).rename(self._path / new)
         self._opened.cache_clear()
 
     def remove(self, name: str) -> None:
-        """Remove a file."""
         (self._path / name).unlink()
         self._opened.cache_clear()  # an open descriptor would keep the blocks allocated
 
@@ -213,7 +203,6 @@ class Folder:
         self._opened.cache_clear()
 
     def sync_names(self) -> None:
-        """Make the folder's entries durable."""
         sync_directory(self._path)
 
 

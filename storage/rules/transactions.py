@@ -7,6 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
+from trimaran.storage.base.key_index import KeyIndex
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.entry import Outcome
 from trimaran.storage.operations.refusals import MALFORMED, STALE_RECEIPT, Refused
@@ -20,50 +21,44 @@ T = TypeVar("T")
 Step = Send | Ack | Nack | Extend
 
 
-class UndoLog:
+class UndoLog(State):
     """A wrapper of a `State` that records overwritten values, so that its writes can be rolled back."""
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self.key_index = state.key_index
         self._old: list[tuple[bytes, bytes | None]] = []
 
+    @property
+    def key_index(self) -> KeyIndex:
+        return self._state.key_index
+
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
         return self._state.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set `key`."""
         self._old.append((key, self._state.get(key)))
         self._state.put(key, value)
 
     def delete(self, key: bytes) -> None:
-        """Delete `key`."""
         self._old.append((key, self._state.get(key)))
         self._state.delete(key)
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """Return the first record with `prefix` at or after `prefix + start`."""
         return self._state.first(prefix, start)
 
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Return the last record with `prefix` at or before `prefix + end`."""
         return self._state.floor(prefix, end)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records with `prefix`, starting at `prefix + start`."""
         return self._state.scan(prefix, start)
 
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Read part of the log entry at `index`."""
         return self._state.read(index, offset, size)
 
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
-        """Like `read`, but return None if the bytes are damaged."""
         return self._state.read_checked(index, offset, size)
 
     def fingerprint(self, index: int) -> bytes:
-        """Return the fingerprint of the log entry at `index`."""
         return self._state.fingerprint(index)
 
     def roll_back(self) -> None:
