@@ -12,7 +12,7 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import ListedOut, QueueOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import TASK_VIEWS_LEVEL, WORKFLOWS_LEVEL
+from trimaran.storage.levels import TASK_VIEWS_LEVEL
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.records.workflows import STATUSES, STEP_KEY_PREFIX
 from trimaran.storage.rights import Right
@@ -24,8 +24,6 @@ _STEP_KEY = re.compile(rf"{STEP_KEY_PREFIX}([^/]+)/[0-9]+")
 
 async def show_list(visit: Visit) -> web.Response:
     """List the workflows that belong to the queue, newest first."""
-    if visit.level < WORKFLOWS_LEVEL:
-        return await _explain_level(visit)
     name = visit.path_params["queue"]
     params = visit.request.query
     filters = {each: params[each] for each in ("status", "start") if params.get(each)}
@@ -40,8 +38,6 @@ async def show_list(visit: Visit) -> web.Response:
 
 async def show(visit: Visit) -> web.Response:
     """Show a workflow."""
-    if visit.level < WORKFLOWS_LEVEL:
-        return await _explain_level(visit)
     workflow = await visit.get(_api_path(visit), returns=WorkflowOut)
     page = None
     if visit.level >= TASK_VIEWS_LEVEL:
@@ -82,10 +78,7 @@ async def post(visit: Visit) -> web.Response:
 
 async def find_workflow(visit: Visit, queue: str, workflow_id: str) -> WorkflowOut | None:
     """Return a workflow if the visitor can open it now. The arguments may be any text."""
-    if (
-        not (queue and WORKFLOW_ID.fullmatch(workflow_id) and visit.may(Right.LOOK, queue))
-        or visit.level < WORKFLOWS_LEVEL
-    ):
+    if not (queue and WORKFLOW_ID.fullmatch(workflow_id) and visit.may(Right.LOOK, queue)):
         return None
     try:
         return await visit.get(path_of(queue, "workflows", workflow_id), returns=WorkflowOut)
@@ -102,15 +95,6 @@ async def workflow_of_step(visit: Visit, queue: str, message: ListedOut) -> Work
 
 def _api_path(visit: Visit) -> str:
     return path_of(visit.path_params["queue"], "workflows", visit.path_params["workflow"])
-
-
-async def _explain_level(visit: Visit) -> web.Response:
-    problem = {
-        "title": "Workflows cannot be shown yet",
-        "detail": f"These pages need level {WORKFLOWS_LEVEL}, and the cluster is at level {visit.level}.",
-        "remedy": "Finish the upgrade. The command trimaran cluster upgrade shows the next step.",
-    }
-    return await visit.render("error.html", 409, problem=problem)
 
 
 PAGES = (

@@ -15,7 +15,10 @@ from tests.console.test_pages import HOSTILE
 from tests.console.visitor import Page, Visitor, links, visited
 from tests.storage.harness import at_level
 from trimaran.cli.main import run
+from trimaran.cluster.client.reply import Reply
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.operations.command import level_of
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 
 LIST, HERE = "/queues/images/workflows", "/queues/images/workflows/w"
 STEP = {"message": {"body": "x"}}
@@ -136,8 +139,17 @@ async def test_workflow_pages_follow_the_rights_of_the_key() -> None:
         assert [each for each in changes if each["key"] == "TRISHOPSHOPSHOPSHOP1"] == []
 
 
+class LevelCheckingClient(FakeClient):
+    """Refuses an operation above the cluster's level, as a leader does."""
+
+    async def submit(self, operation, block=b"", *, timeout_ms):
+        if level_of(operation) > self.status().level:
+            return Reply(Refused(UPGRADE_NOT_FINISHED, level_of(operation)), memoryview(b""))
+        return await super().submit(operation, block, timeout_ms=timeout_ms)
+
+
 async def test_workflow_pages_explain_that_they_need_level_9() -> None:
-    client = FakeClient()
+    client = LevelCheckingClient()
     client.store = at_level(MemoryStore(), 8)
     async with gateway(client) as node:
         visitor = Visitor(node)
@@ -145,7 +157,10 @@ async def test_workflow_pages_explain_that_they_need_level_9() -> None:
         assert LIST not in links(await visitor.get("/queues/images"))
         assert "No results" in (await visitor.get("/search?text=w:images")).text
         for path in (LIST, HERE):
-            assert "need level 9" in (await visitor.get(path)).text
+            page = await visitor.get(path)
+            assert page.status == 409
+            assert "needs level 9" in page.text
+            assert "trimaran cluster upgrade finish" in page.text
 
 
 async def test_workflow_steps_are_paged_alike_in_the_console_and_the_command(monkeypatch, capsys) -> None:
