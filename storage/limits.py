@@ -342,7 +342,8 @@ TRANSACTION_STEPS_MAX = 100
 QUEUE_PAUSE_MS = 60 * 1000
 """How long SQS refuses to purge a queue again, or to reuse the name of a deleted queue."""
 
-UNUSED_GRACE_MS_MIN, UNUSED_GRACE_MS_MAX = 1000, 60_000
+UNUSED_GRACE_MS_MIN = 1000
+UNUSED_GRACE_MS_MAX = 60_000
 """Bounds of the time between the end of a queue's `delete_unused_after_ms` and its deletion."""
 
 LATE_ACK_MS = 24 * 60 * 60 * 1000

@@ -76,7 +76,9 @@ def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
     topic.
     """
     if MARK in name and is_subscription_queue(name):
-        name, kind = matched_name(name), TOPICS if kind == QUEUES else kind
+        name = matched_name(name)
+        if kind == QUEUES:
+            kind = TOPICS
     for pattern in patterns:
         own, _, rest = pattern.rpartition("/")
         if (not own or own == kind) and (rest == name or ("*" in rest and matches_whole(rest, name))):

@@ -49,7 +49,8 @@ class SigningKeys:
         self._timeout_ms = timeout_ms
         self._stored = SigningKeyList(None, [])
         self._signer: Signer | None = None
-        self._checked_s = self._retry_s = -math.inf
+        self._checked_s = -math.inf
+        self._retry_s = -math.inf
         self._refreshing = asyncio.Lock()
 
     async def signer(self) -> Signer:

@@ -16,8 +16,9 @@ from trimaran.api.native.overview.flow_history import Rates
 from trimaran.api.responses import FlowOut
 from trimaran.cluster.client.errors import ClusterError
 
-WIDTH, HEIGHT = 600, 100
-"""The coordinate system of the SVG lines. The browser scales it to fit."""
+WIDTH = 600
+HEIGHT = 100
+"""The size of the SVG lines' coordinate system. The browser scales it to fit."""
 GAP_STEPS = 2
 """Samples more than this many steps apart are not connected, because a line would suggest data for an outage."""
 _ROUND_COUNTS = [first * 10**power for power in range(18) for first in (2, 4, 6, 10)]

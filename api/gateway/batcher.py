@@ -83,7 +83,8 @@ class _Batch:
     def __init__(self) -> None:
         self.members: list[Member] = []
         self.parts: list[Any] = []
-        self.count = self.size = 0
+        self.count = 0
+        self.size = 0
         self.task: asyncio.Task[Any] | None = None
 
     def is_full_for(self, part: Part, size: int) -> bool:

@@ -145,7 +145,8 @@ class HotConnection(Connection):
 
     def _enter_hot_path(self, route: CachedRoute, values: list[str], body: bytes) -> None:
         self._end_head()
-        self._is_hot = self._request_in_progress = True
+        self._is_hot = True
+        self._request_in_progress = True
         self._route = route
         self._layout = route.layout
         self._values = values
@@ -236,7 +237,8 @@ class HotConnection(Connection):
         """Do aiohttp's bookkeeping for a finished request, and process the data that has arrived meanwhile."""
         self._hot_task = None
         self._content = b""
-        self._is_hot = self._request_in_progress = False
+        self._is_hot = False
+        self._request_in_progress = False
         if self._handler_waiter is not None and not self._handler_waiter.done():
             self._handler_waiter.set_result(None)
         if self.transport is None or self.transport.is_closing():

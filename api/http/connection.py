@@ -76,8 +76,12 @@ class Connection(RequestHandler):
         super().__init__(server, max_line_size=HEAD_BYTES_MAX, max_field_size=HEAD_BYTES_MAX, **options)
         self._server = server
         self._address: str | None = None
-        self._unchecked_bytes = self._unread_bytes = 0
-        self._encrypted = self._has_large_buffers = self._is_half_closed = self._is_responding = False
+        self._unchecked_bytes = 0
+        self._unread_bytes = 0
+        self._encrypted = False
+        self._has_large_buffers = False
+        self._is_half_closed = False
+        self._is_responding = False
         self._received_s = 0.0
         self._response_count = 0
         self._body: StreamReader = EMPTY_PAYLOAD
@@ -356,7 +360,8 @@ class Connection(RequestHandler):
             self.reservation.end()
             self._reserve_unread(0)
             self._server.release(self._address)
-        self._server.large_tls_buffers -= self._has_large_buffers
+        if self._has_large_buffers:
+            self._server.large_tls_buffers -= 1
         self._server.clients.discard(self)
         if self._server.drain.begun.is_set() and not self._server.clients:
             self._server.drain.all_closed.set()

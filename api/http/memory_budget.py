@@ -37,7 +37,8 @@ MEMORY_DIVISOR = 16
 """The default budget is a sixteenth of the memory. In-flight data takes up to four times its size (received, decoded,
 encoded again, and buffered for sending), so a node's gateways together stay below a quarter of the memory.
 """
-BUDGET_BYTES_MIN, BUDGET_BYTES_MAX = 128 * 1024 * 1024, 1024 * 1024 * 1024
+BUDGET_BYTES_MIN = 128 * 1024 * 1024
+BUDGET_BYTES_MAX = 1024 * 1024 * 1024
 """Bounds of the default budget: enough for the largest requests of four accounts, and more than any network needs."""
 
 

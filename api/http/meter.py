@@ -27,7 +27,10 @@ class Meter:
     def __init__(self, name: str = "gateway-0") -> None:
         self.name = name
         self.process = ProcessMeter()
-        self.connections = self.streams = self.subscriptions = self.stream_deliveries = 0
+        self.connections = 0
+        self.streams = 0
+        self.subscriptions = 0
+        self.stream_deliveries = 0
         self.stream_closes: Counter[int] = Counter()
         self._requests: dict[str, dict[int, int]] = {}
         self._durations: dict[str, Histogram] = {}

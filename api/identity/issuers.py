@@ -110,7 +110,9 @@ class Issuer:
         self.error: str | None = None
         self._metadata: Metadata | None = None
         self._keys: list[Key] = []
-        self._fetched_s = self._requested_s = self._discovered_s = -inf
+        self._fetched_s = -inf
+        self._requested_s = -inf
+        self._discovered_s = -inf
         self._fetching: asyncio.Task[None] | None = None
         self._discovering = asyncio.Lock()
 

@@ -28,8 +28,9 @@ def syntax_error(data: bytes, error: Exception) -> str:
     found = _MALFORMED.fullmatch(str(error))
     if found is None:
         return f"{_position(data, len(data))}: a string, surrogate pair, array or object is incomplete"
-    # For trailing characters, msgspec reports the position after the first of them.
-    offset = int(found[2]) - (found[1] == "trailing characters")
+    offset = int(found[2])
+    if found[1] == "trailing characters":
+        offset -= 1  # msgspec reports the position after the first of them
     cause = next((cause for starts, cause in _CAUSES.items() if data.startswith(starts, offset)), found[1])
     return f"{_position(data, offset)}: {cause}"
 

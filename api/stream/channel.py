@@ -62,8 +62,12 @@ class Channel(asyncio.Protocol, ABC):
     def __init__(self, encoding: Encoding, reservation: Reservation, settings: HttpSettings) -> None:
         self.encoding = encoding
         self._settings = settings
-        self.is_open = self.is_congested = self.is_stalled = self.is_unresponsive = False
-        self.in_flight = self._in_flight_bytes = 0
+        self.is_open = False
+        self.is_congested = False
+        self.is_stalled = False
+        self.is_unresponsive = False
+        self.in_flight = 0
+        self._in_flight_bytes = 0
         self.may_hold_acks = True
         """Cleared once the stream has subscribed to a queue in which an ack can make another message available."""
         self.heard_s = time.monotonic()
@@ -86,15 +90,19 @@ class Channel(asyncio.Protocol, ABC):
         self._unsent: list[tuple[str, int, Any]] = []
         self._backlog: deque[memoryview] = deque()
         """Encoded output that the transport has not been given yet."""
-        self._backlog_bytes = self._written_bytes = 0
-        self._is_paused = self._holds_back = False
-        """Whether the transport is full, and whether output then stays in the backlog. As soon as the client reads a
-        little, a TLS transport passes on all that it holds and stops reporting it, so it must never hold much.
+        self._backlog_bytes = 0
+        self._written_bytes = 0
+        self._is_paused = False
+        """Whether the transport's buffer is full."""
+        self._holds_back = False
+        """Whether output stays in the backlog while the transport is full. As soon as the client reads a little, a TLS
+        transport passes on all that it holds and stops reporting it, so it must never hold much.
         """
         self._is_reading = True
         self._is_flush_due = False
         self._is_over_budget = False
-        self._is_lost = self._is_suspended = False
+        self._is_lost = False
+        self._is_suspended = False
         self._deferred: asyncio.Task[None] | None = None
         """Continues with the buffered input in the next time slice."""
         self._timer: asyncio.TimerHandle | None = None

@@ -128,7 +128,9 @@ class Pool:
         self._members: set[StreamSubscription] = set()
         self._turns: OrderedDict[StreamSubscription, None] = OrderedDict()
         """The members that offer credit, in the order in which they get messages."""
-        self._offered = self._requested = self._running = 0
+        self._offered = 0
+        self._requested = 0
+        self._running = 0
         self._waiting: dict[asyncio.Task[Any], int] = {}
         """The receives that have no reply yet, and so can be cancelled, with the number of messages requested."""
         self._is_starting = False
@@ -138,7 +140,8 @@ class Pool:
         )
         self._count_max = RECEIVE_MESSAGES_MAX
         """The most messages in one receive. While it is lowered, the receives run one at a time."""
-        self._slowdowns = self._paused_checks = 0
+        self._slowdowns = 0
+        self._paused_checks = 0
         self._dealer: asyncio.Future[None] | None = None
         """Set while messages wait for a member to catch up."""
         lease_s = source.lease_s or inf  # messages without a lease return whether or not the client responds
@@ -151,8 +154,10 @@ class Pool:
 
     def check_paused(self) -> bool:
         """Return whether no receive is running, so that the pool would not notice the deletion of its queue."""
-        self._paused_checks += not self._running
-        return not self._running
+        if self._running:
+            return False
+        self._paused_checks += 1
+        return True
 
     def verify(self, found: QueueInfo | Refused) -> None:
         """End the subscriptions if a query shows that their queue has been deleted."""

@@ -67,8 +67,10 @@ class Streams:
         self._meter = app[METER]
         self._settings = app[SETTINGS]
         self.open: set[OpenStream] = set()
-        self.is_draining = self.is_closing = False
-        """Whether subscriptions are refused, and whether all requests are."""
+        self.is_draining = False
+        """Whether new subscriptions are refused."""
+        self.is_closing = False
+        """Whether all requests are refused."""
         self._callers: dict[object, Shared] = {}
         self._subscription_counts = Counter[str]()
         self._tasks: set[asyncio.Task[None]] = set()

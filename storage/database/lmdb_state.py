@@ -194,7 +194,8 @@ class LmdbState:
         """Set the value of `key`."""
         assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
         if key[0] in HOT:
-            self.changes += key not in self._hot
+            if key not in self._hot:
+                self.changes += 1
             self._hot[key] = value
             return
         if key < APPENDED:

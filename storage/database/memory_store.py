@@ -121,7 +121,8 @@ class MemoryStore(Store):
         self._keys = sorted(contents.checkpoint.records)
         self._key_index = KeyIndex()
         self._key_index.add(self._keys[bisect_left(self._keys, APPENDED) :])
-        self.applied = self._checkpoint_applied = contents.checkpoint.applied
+        self.applied = contents.checkpoint.applied
+        self._checkpoint_applied = contents.checkpoint.applied
         self._log = _Table(contents.log)
         self._metadata = _Table(contents.metadata)
         self._first_index = contents.first_index
@@ -131,7 +132,8 @@ class MemoryStore(Store):
         self._imported = contents.imported
         self._imported_upto = contents.imported_upto
         self._min_snapshot_index = contents.min_snapshot_index
-        self.loss = self._stored_loss = contents.loss
+        self.loss = contents.loss
+        self._stored_loss = contents.loss
         self.has_lost_data = bool(contents.loss)
         self._committed_bounds = self._bounds
         self._unneeded = {index for index in contents.log if index < contents.first_index}

@@ -196,7 +196,8 @@ class _Migration:
         self._building = building
         self._segment_bytes = segment_bytes
         self._on_progress = on_progress
-        self._done_bytes = self._all_bytes = 0
+        self._done_bytes = 0
+        self._all_bytes = 0
 
     def run(self, identity: str, on_migration: Callable[[int, int], None]) -> None:
         """Check the old store and build the new one."""

@@ -71,7 +71,8 @@ class DiskSnapshotInstaller(SnapshotInstaller):
         self._available_bytes = available_bytes
         self._fail = fail
         self._folder = state.path.parent
-        self._size = self._offset = 0
+        self._size = 0
+        self._offset = 0
         self._trailer = Trailer(0)
         self._applied = (0, 0)
         self._file_index = FileIndex()

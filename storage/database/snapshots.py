@@ -39,7 +39,9 @@ class Trailer:
 
     def __init__(self, size: int) -> None:
         self.has_key = size % _PAGE_BYTES_MIN == KEY_BYTES + CHECKSUM_BYTES  # data.mdb consists of whole pages
-        self.offset = size - CHECKSUM_BYTES - self.has_key * KEY_BYTES
+        self.offset = size - CHECKSUM_BYTES
+        if self.has_key:
+            self.offset -= KEY_BYTES
         self.data = b""
         self._checksum = 0
 

@@ -120,7 +120,9 @@ class _Builder:
     def __init__(self) -> None:
         self.absent = False
         self.cost = 1
-        self.stars = self.reads = self.folds = 0
+        self.stars = 0
+        self.reads = 0
+        self.folds = 0
         self._any = False
         self._texts: set[str] = set()
         self._numbers: set[Number] = set()

@@ -47,7 +47,8 @@ class _PassBudget:
         self._budget = budget
         self._messages = INDEXING_MESSAGES_MAX
         self._bytes = INDEXING_BYTES_MAX
-        self._begun = self._is_first = False
+        self._begun = False
+        self._is_first = False
 
     def read(self, size: int) -> None:
         """Charge for reading one message, or a run of messages, of `size` bytes. Raises `_OutOfBudgetError`."""
@@ -77,7 +78,9 @@ class _Progress:
         self.chunk_id = chunk_id
         self.index = index
         self.filter_indexes = filter_indexes
-        self.position = self.filters = self.pass_count = 0
+        self.position = 0
+        self.filters = 0
+        self.pass_count = 0
         self.matches: dict[int, int] = {}
         self.timed_out: dict[int, int] = {}
 

@@ -193,7 +193,8 @@ class Housekeeping:
             if task is not None:
                 task.close()
                 task.join()
-        self._filling = self._compacting = None
+        self._filling = None
+        self._compacting = None
 
 
 def _has_finished(task: BackgroundTask[None]) -> bool:

@@ -252,7 +252,9 @@ def _set_log_bounds(checkpoint: Checkpoint, found: RecoveredLog, has_damaged_fil
         and found.newest.header.number < checkpoint.snapshot.number
     )
     if found.newest is None or is_older or checkpoint.index >= found.next_index:
-        found.since = found.first_index = found.next_index = checkpoint.index + 1
+        found.next_index = checkpoint.index + 1
+        found.first_index = found.next_index
+        found.since = found.next_index
         found.before_term = checkpoint.term
     else:
         found.since = found.newest.header.since

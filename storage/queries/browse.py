@@ -160,7 +160,8 @@ def _timers(state: State, prefix: bytes, marker: bytes, start: _Place) -> Iterat
         if subject.startswith(marker):
             chunk_id = keys.read_u64(subject[len(marker) :])
         else:
-            due_ms = due_ms + (subject > marker)
+            if subject > marker:  # this millisecond has no further timers with the marker
+                due_ms += 1
             chunk_id = 0
         yield due_ms, chunk_id
         chunk_id += 1

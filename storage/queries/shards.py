@@ -41,7 +41,10 @@ def is_misrouted(state: State, query: Query) -> bool:
     if type(query) is ListPart and query.shard not in (None, ownership.placement.shard):
         return True
     known_steps = query.steps if type(query) is ListPart else 0
-    return known_steps < len(ownership.placement.steps) + ownership.is_fenced
+    steps = len(ownership.placement.steps)
+    if ownership.is_fenced:
+        steps += 1
+    return known_steps < steps
 
 
 def answer(state: State, query: GetShardMap | GetPlacement | ListNames) -> ShardOutcome:

@@ -234,7 +234,8 @@ def _may_have_been_delivered(segment: Segment) -> bool:
 
 def _failures(segment: Segment) -> int:
     """Count the deliveries that ended without an ack. A delivery that is still in flight has not failed yet."""
-    return segment.attempts - (segment.token > 0)
+    is_leased = segment.token > 0
+    return segment.attempts - 1 if is_leased else segment.attempts
 
 
 def _describe(chunk_id: int, chunk: Chunk, segment: Segment, since_ms: int) -> StuckMessage:

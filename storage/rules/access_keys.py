@@ -65,7 +65,8 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     if not (access.admins or is_admin):
         return Refused(FIRST_ADMIN)
     work.state.put(keys.access_key(key.id), records.encode(key))
-    _put(work, AccessSummary(access.keys + 1, access.admins + is_admin, work.index))
+    admins = access.admins + 1 if is_admin else access.admins
+    _put(work, AccessSummary(access.keys + 1, admins, work.index))
     return ExtendedAccessKeyCreated(key) if isinstance(key, ExtendedAccessKey) else AccessKeyCreated(key)
 
 
@@ -91,7 +92,11 @@ def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
     note = old.note if operation.note is None else operation.note
     key = msgspec.structs.replace(key, note=note, revision=old.revision + 1)
     access = _access(work)
-    admins = access.admins + key.is_permanent_admin - old.is_permanent_admin
+    admins = access.admins
+    if old.is_permanent_admin:
+        admins -= 1
+    if key.is_permanent_admin:
+        admins += 1
     if not admins:
         return Refused(ADMIN_NEEDED)
     work.state.put(keys.access_key(key.id), records.encode(key))
@@ -121,7 +126,8 @@ def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     if access.keys == 1 and work.level >= KEY_EDITS_LEVEL:
         _put(work, EmptiedAccessSummary(0, 0, work.index, all_revoked=True))
     else:
-        _put(work, AccessSummary(access.keys - 1, access.admins - is_admin, work.index))
+        admins = access.admins - 1 if is_admin else access.admins
+        _put(work, AccessSummary(access.keys - 1, admins, work.index))
     return Done()
 
 

@@ -220,7 +220,8 @@ def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     work.remove_queue(queue)
     emptied = queue.without_messages(queue_number(work))
     emptied.counts.purged += count
-    emptied.history_from_id = emptied.purged_id = queue.next_id
+    emptied.history_from_id = queue.next_id
+    emptied.purged_id = queue.next_id
     emptied.purged_ms = work.now_ms
     work.add_queue(emptied)
     queue_emptied(work, queue.number, emptied.number)

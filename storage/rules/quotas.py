@@ -107,7 +107,9 @@ def count(state: State, quota: Quota) -> Usage:
         for _, record in state.scan(b"n"):
             queue = records.decode_queue(record)
             is_counted = queue.owner == holder if is_for_key(holder) else matches(holder, queue.name)
-            usage.stored_bytes += (queue.bytes + queue.messages * overhead) * is_counted
-            if is_counted and (catalog := find_catalog(state, queue.name)) is not None:
+            if not is_counted:
+                continue
+            usage.stored_bytes += queue.bytes + queue.messages * overhead
+            if (catalog := find_catalog(state, queue.name)) is not None:
                 usage.stored_bytes += catalog.bytes + catalog.nodes * overhead
     return usage

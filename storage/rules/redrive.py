@@ -335,7 +335,11 @@ class _Step:
             lifetimes.restart(chunk, [segment], work.now_ms)
             if work.level >= LIFETIMES_LEVEL and (ttl_ms := lifetimes.own_ttl_ms(chunk, segment)):
                 self._revived[segment.first, count] = ttl_ms
-            segment.token = segment.due_ms = segment.attempts = segment.first_ms = segment.last_ms = 0
+            segment.token = 0
+            segment.due_ms = 0
+            segment.attempts = 0
+            segment.first_ms = 0
+            segment.last_ms = 0
             segment.consumer = ""
             segment.redriven = redrive.task
             segment.ready_ms = work.now_ms

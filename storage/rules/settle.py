@@ -164,5 +164,6 @@ def _forget_attempt(segment: Segment) -> None:
     segment.attempts -= 1
     segment.token = 0
     if not segment.attempts:
-        segment.first_ms = segment.last_ms = 0
+        segment.first_ms = 0
+        segment.last_ms = 0
         segment.consumer = ""

@@ -154,7 +154,8 @@ def put_subscription(work: UnitOfWork, operation: PutSubscription) -> Outcome:
     if new == old:
         return TopicPut(created=False, changed=False)
     topic.version = work.next_count()
-    topic.subscriptions += old is None
+    if old is None:
+        topic.subscriptions += 1
     new = msgspec.structs.replace(new, version=topic.version)
     work.state.put(keys.subscription_key(topic.number, new.name), records.encode(new))
     work.put_topic(topic)

@@ -55,7 +55,8 @@ class UnitOfWork:
         self.index = index
         found = state.get(keys.SHARD_KEY)
         self.shard = records.decode_shard(found) if found is not None else Shard()
-        self.now_ms = self.shard.clock_ms = max(self.shard.clock_ms, at_ms)
+        self.now_ms = max(self.shard.clock_ms, at_ms)
+        self.shard.clock_ms = self.now_ms
         self.is_paused = is_cluster_paused(state)
         """Whether the cluster is paused after a restore (`storage.rules.backup`)."""
         self.ownership = find_ownership(state)

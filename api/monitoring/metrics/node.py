@@ -89,7 +89,7 @@ def _change(change: ShardChangeOut) -> Iterator[Metric]:
     yield gauge(
         "trimaran_shard_tasks",
         "Splits, assignments and moves that are in progress or planned.",
-        value=len(change.planned) + (change.current is not None),
+        value=len(change.planned) + (0 if change.current is None else 1),
     )
     progress = gauges(
         "trimaran_shard_task_ratio",

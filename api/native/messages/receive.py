@@ -88,7 +88,14 @@ class ReceiveIn(ConsumerIn):
 
     def members(self) -> int:
         """Count the most common fields."""
-        return (self.max != 1) + (self.wait_ms is not UNSET) + bool(self.ack)
+        count = 0
+        if self.max != 1:
+            count += 1
+        if self.wait_ms is not UNSET:
+            count += 1
+        if self.ack:
+            count += 1
+        return count
 
 
 class DeliveredOut(MessageOut):

@@ -106,7 +106,11 @@ class TransactionIn(_SettleSteps):
     def members(self) -> int:
         """Count the lists, the fields of their steps, and the fields of the messages."""
         members = sum([2 * len(self.acks), 3 * len(self.extends), 2 * len(self.nacks), 2 * len(self.sends)])
-        members += sum([(nack.delay_ms is not UNSET) + bool(nack.reason) for nack in self.nacks])
+        for nack in self.nacks:
+            if nack.delay_ms is not UNSET:
+                members += 1
+            if nack.reason:
+                members += 1
         notes = [each.notes for each in self.acks] + [each.notes for each in self.extends]
         members += sum([1 + len(each) for each in notes if each])
         lists = sum([bool(steps) for steps in (self.acks, self.nacks, self.extends, self.sends)])

@@ -55,7 +55,8 @@ class CompleteStepIn(RequestBody):
 
     def members(self) -> int:
         """Count the given fields."""
-        return 1 + (self.result is not UNSET) + (self.note is not UNSET)
+        are_given = [self.result is not UNSET, self.note is not UNSET]
+        return 1 + are_given.count(True)
 
 
 class StepInputIn(RequestBody):

@@ -65,7 +65,8 @@ class WorkflowNodeIn(_Node):
 
     def members(self) -> int:
         """Count the given fields, and those of the message."""
-        own = 1 + self.allow_failures + (self.queue is not UNSET) + bool(self.name)
+        are_given = [self.allow_failures, self.queue is not UNSET, bool(self.name)]
+        own = 1 + are_given.count(True)
         return own if self.message is UNSET else own + self.message.members()
 
 
@@ -94,7 +95,8 @@ class WorkflowPartIn(_Part):
 
     def members(self) -> int:
         """Count the given fields, and those of the nodes."""
-        own = 1 + bool(self.first) + bool(self.total_bytes) + bool(self.name) + (self.timeout_ms != TIMEOUT_MS)
+        are_given = [bool(self.first), bool(self.total_bytes), bool(self.name), self.timeout_ms != TIMEOUT_MS]
+        own = 1 + are_given.count(True)
         return own + sum([node.members() for node in self.nodes])
 
 
