@@ -188,8 +188,8 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
     """Return the values that a successful operation has set, changed or removed."""
     new = _new_values(operation, outcome)
     if isinstance(outcome, AccessKeyEdited):
-        old = _edited(outcome.old, outcome.key, "removed")
-        new = _edited(outcome.key, outcome.old, "added")
+        old = _values_of_edit(outcome.old, outcome.key, "removed")
+        new = _values_of_edit(outcome.key, outcome.old, "added")
     if isinstance(operation, PutTopic):
         old = {name: value for name, value in old.items() if name in new}
     if isinstance(operation, PutQueue) and operation.instead_of is None and old.get("paused"):
@@ -241,7 +241,7 @@ def _key(key: AccessKey) -> Values:
     )
 
 
-def _edited(key: AccessKey, other: AccessKey, label: str) -> Values:
+def _values_of_edit(key: AccessKey, other: AccessKey, label: str) -> Values:
     """Return the audit values of `key`, which is an access key before or after an edit. `other` is the other version.
 
     Each grant and trust that `other` lacks also gets a value of its own, named `label.N`. The complete lists may be cut

@@ -37,7 +37,7 @@ from trimaran.storage.records.workflows import Phase
 from trimaran.storage.rules.redrive import RUNNING
 from trimaran.storage.subscription_queues import subscription_queue
 
-_SUBSCRIPTION = ("filter", "filter_on", "enveloped", "dead_letter_queue")
+_SUBSCRIPTION_FIELDS = ("filter", "filter_on", "enveloped", "dead_letter_queue")
 
 
 class _UnreadableError(Exception):
@@ -71,21 +71,21 @@ async def is_redundant(client: ShardRouter, seal_file: SealFile, operation: Oper
     Return False for the commands that need no such read, because their outcome says whether they changed anything.
     """
     try:
-        return await _compare(client, seal_file, operation)
+        return await _is_already_applied(client, seal_file, operation)
     except (ClusterError, SealError, _UnreadableError):
         return False
 
 
-async def _compare(client: ShardRouter, seal_file: SealFile, operation: Operation) -> bool:
+async def _is_already_applied(client: ShardRouter, seal_file: SealFile, operation: Operation) -> bool:
     match operation:
         case PutQuota():
             return operation.quota in (await _read(client, ListQuotas())).quotas
         case SetOwner():
-            return await _has_owner(client, operation)
+            return await _has_same_owner(client, operation)
         case PutPushTarget():
-            return await _has_target(client, seal_file, operation.queue, operation)
+            return await _has_same_target(client, seal_file, operation.queue, operation)
         case PutHttpSubscription():
-            return await _has_http_subscription(client, seal_file, operation)
+            return await _has_same_http_subscription(client, seal_file, operation)
         case ResumePushTarget():
             return (await _read(client, GetPushTarget(operation.queue))).target.health == Health()
         case CancelRedrive():
@@ -103,14 +103,14 @@ async def _compare(client: ShardRouter, seal_file: SealFile, operation: Operatio
     return False
 
 
-async def _has_owner(client: ShardRouter, put: SetOwner) -> bool:
+async def _has_same_owner(client: ShardRouter, put: SetOwner) -> bool:
     query = ListOwners(after=put.resource[:-1], patterns=[name_of(put.resource)])
     owners = (await _read(client, query)).owners
     wanted = (put.resource, put.scope, put.file_settings)
     return any((owner.resource, owner.scope, owner.file_settings) == wanted for owner in owners)
 
 
-async def _has_target(
+async def _has_same_target(
     client: ShardRouter, seal_file: SealFile, queue: str, put: PutPushTarget | PutHttpSubscription
 ) -> bool:
     """Whether the queue's push target is already as `put` would leave it.
@@ -128,15 +128,15 @@ async def _has_target(
     return sealer.open(subject, old.settings.endpoint) == sealer.open(subject, put.settings.endpoint)
 
 
-async def _has_http_subscription(client: ShardRouter, seal_file: SealFile, put: PutHttpSubscription) -> bool:
+async def _has_same_http_subscription(client: ShardRouter, seal_file: SealFile, put: PutHttpSubscription) -> bool:
     queue = subscription_queue(put.topic, put.name)
-    if not await _has_target(client, seal_file, queue, put):
+    if not await _has_same_target(client, seal_file, queue, put):
         return False
     settings = (await _read(client, GetQueue(queue))).settings
     if put.applied_to(settings) != settings:
         return False
     found = (await _read(client, ListSubscriptions(put.topic, only=put.name))).subscriptions
-    return any(all(getattr(old, name) == getattr(put, name) for name in _SUBSCRIPTION) for old in found)
+    return any(all(getattr(old, name) == getattr(put, name) for name in _SUBSCRIPTION_FIELDS) for old in found)
 
 
 async def _read(client: ShardRouter, query: Returns[OutcomeT]) -> OutcomeT:

@@ -37,7 +37,7 @@ class Declaration(NamedTuple):
     """Takes the command and the query's outcome. Returns the command's outcome, or None if it would make a change."""
 
 
-def _queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:
+def _declare_queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:
     if put.only_new:
         is_same = all(getattr(put.settings, name) == getattr(found.settings, name) for name in put.declared)
         return Refused(QUEUE_EXISTS) if is_same else None
@@ -49,13 +49,13 @@ def _queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:
     return queues.QueuePutWhilePaused(created=False, changed=False) if stays_paused else None
 
 
-def _topic(put: topics.PutTopic, found: topics.TopicInfo) -> Outcome | None:
+def _declare_topic(put: topics.PutTopic, found: topics.TopicInfo) -> Outcome | None:
     labels = [] if put.when == "new" else [*put.labels.items(), *put.expected_labels.items()]
     is_same = put.fifo == found.fifo and all(found.labels.get(name, "") == text for name, text in labels)
     return topics.TopicPut(created=False, changed=False) if is_same else None
 
 
-def _subscription(put: topics.PutSubscription, found: topics.SubscriptionList) -> Outcome | None:
+def _declare_subscription(put: topics.PutSubscription, found: topics.SubscriptionList) -> Outcome | None:
     fields = ("queue", "pattern", "filter", "filter_on", "enveloped", "dead_letter_queue")
     for old in found.subscriptions:
         if put.instead_of == 0:
@@ -66,22 +66,24 @@ def _subscription(put: topics.PutSubscription, found: topics.SubscriptionList) -
     return None
 
 
-def _schedule(put: schedules.PutSchedule, found: schedules.ScheduleInfo) -> Outcome | None:
+def _declare_schedule(put: schedules.PutSchedule, found: schedules.ScheduleInfo) -> Outcome | None:
     old = found.schedule
     return schedules.SchedulePut(False, False, old.next_ms, old.after_ms) if old.plan == put.plan else None
 
 
-def _registration(put: registrations.PutRegistration, found: registrations.RegistrationList) -> Outcome | None:
+def _declare_registration(put: registrations.PutRegistration, found: registrations.RegistrationList) -> Outcome | None:
     is_same = any((old.name, old.type) == (put.name, put.type_) for old in found.registrations)
     return registrations.RegistrationPut(created=False, changed=False) if is_same else None
 
 
 DECLARATIONS: dict[type, Declaration] = {
-    queues.PutQueue: Declaration(lambda put: queues.GetQueue(put.queue), _queue),
-    topics.PutTopic: Declaration(lambda put: topics.GetTopic(put.topic), _topic),
-    topics.PutSubscription: Declaration(lambda put: topics.ListSubscriptions(put.topic, only=put.name), _subscription),
-    schedules.PutSchedule: Declaration(lambda put: schedules.GetSchedule(put.schedule), _schedule),
+    queues.PutQueue: Declaration(lambda put: queues.GetQueue(put.queue), _declare_queue),
+    topics.PutTopic: Declaration(lambda put: topics.GetTopic(put.topic), _declare_topic),
+    topics.PutSubscription: Declaration(
+        lambda put: topics.ListSubscriptions(put.topic, only=put.name), _declare_subscription
+    ),
+    schedules.PutSchedule: Declaration(lambda put: schedules.GetSchedule(put.schedule), _declare_schedule),
     registrations.PutRegistration: Declaration(
-        lambda put: registrations.GetRegistration(put.kind, put.id), _registration
+        lambda put: registrations.GetRegistration(put.kind, put.id), _declare_registration
     ),
 }

@@ -59,8 +59,8 @@ def check_seal_key(
     is_outvoted = 2 * max([len(rejected), *differing.values()]) > len(status.nodes)
     reason = check_against_keys(seal, keys) or (OUTVOTED if is_outvoted and not keys else None)
     if reason is not None:
-        return SelfChecks(own, reason, [_wrong(status.node, reason, str(seal.path or "its seal key file"))])
-    notices = [_wrong(name, OUTVOTED, "its seal key file") for name in rejected]
+        return SelfChecks(own, reason, [_wrong_key_notice(status.node, reason, str(seal.path or "its seal key file"))])
+    notices = [_wrong_key_notice(name, OUTVOTED, "its seal key file") for name in rejected]
     same = 1 + sum(each == own for each in others.values())
     if differing and not keys and 2 * same <= len(status.nodes):
         remedy = "Give all nodes the same file before you create the first access key."
@@ -111,7 +111,7 @@ def _unopened(node: str, keys: Sequence[AccessKey]) -> Notice:
     return Notice(WRONG_SEAL_KEY, "critical", what, remedy, node)
 
 
-def _wrong(node: str, reason: str, file: str) -> Notice:
+def _wrong_key_notice(node: str, reason: str, file: str) -> Notice:
     remedy = (
         f"On {node}, replace {file} with the cluster's seal key; no restart is needed. "
         "If every copy is lost, see trimaran keys reset --help."

@@ -179,7 +179,7 @@ def verify(
         if name not in claim.signed_headers and name in headers:
             raise _mismatch(f"'{name}' must be a 'SignedHeader' in the AWS Authorization.")
     heads = _canonical_heads(request, claim.signed_headers, native)
-    if not _matcher(heads, secret, claim.scope, claim.at)(claim.signature, request.body):
+    if not _signature_checker(heads, secret, claim.scope, claim.at)(claim.signature, request.body):
         raise _mismatch(
             "The request signature we calculated does not match the signature you provided. Check your AWS Secret "
             "Access Key and signing method. Consult the service documentation for details."
@@ -213,24 +213,26 @@ class Verifier:
         heads = _canonical_heads(request._replace(headers=headers), claim.signed_headers, native)
         self._templates = [head.replace("%", "%%").replace("\0", "%s") for head in dict.fromkeys(heads)]
         time_header = "x-amz-date" if "x-amz-date" in headers else "date"
-        self._pick = itemgetter(*map(varying.index, ("authorization", time_header, *blanks)))
+        self._pick_signed_values = itemgetter(*map(varying.index, ("authorization", time_header, *blanks)))
         self._claim = claim
         self._secret = secret
-        self._covered: list[str] = []
+        self._last_signed_values: list[str] = []
 
     def accepts(self, values: list[str], body: bytes, now: datetime) -> bool:
         """Whether a request has a valid signature and a current time. Raises `SignatureError`.
 
         `values` are those of the `varying` headers. For Authorization, the value is only the signature's digits.
         """
-        signature, *covered = self._pick(values)
-        if covered != self._covered:
+        signature, *covered = self._pick_signed_values(values)
+        if covered != self._last_signed_values:
             at = _at(covered[0])
             _check_date(self._claim.date, at)
             trimmed = tuple([" ".join(value.split()) for value in covered[1:]])
-            self._matches = _matcher([each % trimmed for each in self._templates], self._secret, self._claim.scope, at)
+            self._matches = _signature_checker(
+                [each % trimmed for each in self._templates], self._secret, self._claim.scope, at
+            )
             self._at = at
-            self._covered = covered
+            self._last_signed_values = covered
         return abs(now - self._at) <= SKEW and self._matches(signature, body)
 
 
@@ -258,7 +260,7 @@ def _check_time(claim: SignatureClaim, now: datetime) -> None:
         raise _mismatch(f"Signature expired: {stamp} is now earlier than {limit} ({now:{_STAMP}} - 15 min.)")
 
 
-def _matcher(heads: Iterable[str], secret: str, scope: str, at: datetime) -> Callable[[str, bytes], bool]:
+def _signature_checker(heads: Iterable[str], secret: str, scope: str, at: datetime) -> Callable[[str, bytes], bool]:
     """Return a function that checks a signature against a body. `heads` are the candidates from `_canonical_heads`."""
     hashed_heads = [hashlib.sha256(head.encode("utf-8", "surrogateescape")) for head in heads]
     keyed = _keyed_mac(secret, scope)

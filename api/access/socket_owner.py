@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-_TABLES = "/proc/self/net"
+_TABLES_FOLDER = "/proc/self/net"
 _UID_COLUMN = 7
 _INODE_COLUMN = 9
 
@@ -30,8 +30,8 @@ def _find_owner(source: tuple[str, int], destination: tuple[str, int], _inode: i
     from an earlier one with the same ports.
     """
     for table in ("tcp", "tcp6"):
-        ends = f" {_format(*source, table)} {_format(*destination, table)} "
-        with suppress(OSError), open(f"{_TABLES}/{table}") as rows:
+        ends = f" {_format_address(*source, table)} {_format_address(*destination, table)} "
+        with suppress(OSError), open(f"{_TABLES_FOLDER}/{table}") as rows:
             for columns in (row.split() for row in rows if ends in row):
                 # Skip a socket that its process has already closed. Its inode is 0, and it may be listed as root's.
                 if columns[_INODE_COLUMN] != "0":
@@ -39,7 +39,7 @@ def _find_owner(source: tuple[str, int], destination: tuple[str, int], _inode: i
     return None
 
 
-def _format(host: str, port: int, table: str) -> str:
+def _format_address(host: str, port: int, table: str) -> str:
     """Format an address as it appears in the table `tcp` or `tcp6`. An IPv4 connection may be in either table."""
     address = ip_address(host)
     if table == "tcp6" and isinstance(address, IPv4Address):

@@ -78,7 +78,7 @@ _AUDITED_ACTIONS = frozenset(
     )
 )
 """The SQS and SNS actions that may change a resource, and are therefore written to the audit log."""
-_MISSING_RIGHT = ("AccessDeniedException", "AuthorizationErrorException", "InvalidClientTokenIdException")
+_MISSING_RIGHT_ERRORS = ("AccessDeniedException", "AuthorizationErrorException", "InvalidClientTokenIdException")
 """The errors that mean that a key lacks a right. Status 403 is not enough to tell, as AWS also uses it for limits."""
 _log = structlog.get_logger()
 
@@ -144,7 +144,7 @@ async def _handle(request: web.Request) -> web.Response:
             params = dialect.read(action, content)
         request[GRANT] = sender.grant
         if action in _AUDITED_ACTIONS:
-            request[CHANGE] = _change(request, sender.grant)
+            request[CHANGE] = _begin_audit_record(request, sender.grant)
         invocation = read_invocation(request.headers, body, "".join(request.raw_path.partition("?")[1:]))
         reservation = reservation_of(request)
         call = call_factory(request, sender.grant, dialect.service.name, action)(reservation, invocation, request)
@@ -155,13 +155,13 @@ async def _handle(request: web.Request) -> web.Response:
         raise
     except Exception as error:
         response = error_response(error, dialect, request_id)
-        if response[PROBLEM] in _MISSING_RIGHT:
+        if response[PROBLEM] in _MISSING_RIGHT_ERRORS:
             keep_record(request)
     request.app[AUDIT].record(request, response.status, response.get(PROBLEM, ""))
     return response
 
 
-def _change(request: web.Request, grant: Grant) -> Change:
+def _begin_audit_record(request: web.Request, grant: Grant) -> Change:
     """Begin the audit record of an AWS action. It is written only if a later step calls `keep_record`."""
     note = request.app[KEYS].note_of(grant.owner)
     return Change(grant.owner, note, grant.holder_name, request[ACTION], "", needs_record=False)

@@ -71,9 +71,9 @@ async def post(visit: Visit) -> web.Response:
             raise invalid("queues", "this field is empty", "Enter names or patterns, or * for all queues.")
         grants.insert(0, GrantOut(roles=[*roles], queues=queues))
     params = {"grants": grants, "note": form.get("note", ""), "trusts": _read_lines(form, "trusts", read_trust)}
-    with _locating_patterns(grants, "queues" if has_main_grant else "grants"):
+    with _rewording_pattern_errors(grants, "queues" if has_main_grant else "grants"):
         created = await visit.call("POST", "/v1/keys", params, returns=CreatedKeyOut)
-    response = await visit.render("key_created.html", created=created, words=_in_words(created))
+    response = await visit.render("key_created.html", created=created, words=_description_of(created))
     if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
         set_session_cookie(
             response,
@@ -88,7 +88,9 @@ async def show_key(visit: Visit) -> web.Response:
     shown = await visit.get_from_leader(_path(visit), returns=KeyOut)
     if shown is None:
         return await visit.render("keys.html", keys=None)
-    return await visit.render("key.html", shown=shown, trust_text=trust_text, words=_in_words(shown), is_saved=False)
+    return await visit.render(
+        "key.html", shown=shown, trust_text=trust_text, words=_description_of(shown), is_saved=False
+    )
 
 
 async def edit(visit: Visit) -> web.Response:
@@ -106,10 +108,10 @@ async def edit(visit: Visit) -> web.Response:
         "note": form.get("note", ""),
         "revision": int(revision) if revision.isdecimal() else revision,
     }
-    with _locating_patterns(grants, "grants"):
+    with _rewording_pattern_errors(grants, "grants"):
         edited = await visit.call("PATCH", _path(visit), params, returns=EditedKeyOut)
     if edited["warnings"]:
-        words = _in_words(edited)
+        words = _description_of(edited)
         words["warnings"] += edited["warnings"]
         return await visit.render("key.html", shown=edited, trust_text=trust_text, words=words, is_saved=True)
     return visit.redirect(f"/console/access/{old['id']}", "key-saved")
@@ -119,7 +121,7 @@ def _path(visit: Visit) -> str:
     return f"/v1/keys/{quote(visit.path_params['key'], safe='')}"
 
 
-def _in_words(key: KeyOut) -> dict[str, list[str]]:
+def _description_of(key: KeyOut) -> dict[str, list[str]]:
     return {"sentences": [*describe_key(key["grants"], key["trusts"])], "warnings": [*trust_warnings(key["trusts"])]}
 
 
@@ -133,7 +135,7 @@ def _read_grant(line: str) -> GrantOut:
 
 
 @contextmanager
-def _locating_patterns(grants: list[GrantOut], first_field: str) -> Iterator[None]:
+def _rewording_pattern_errors(grants: list[GrantOut], first_field: str) -> Iterator[None]:
     """Reword an API error about a grant's patterns, so that it names the form field and quotes the invalid pattern.
 
     `first_field` is the form field from which the first grant came. All other grants came from the field `grants`.

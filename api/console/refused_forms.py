@@ -24,7 +24,7 @@ _CONTROL = re.compile(
 )
 _OPTION = re.compile(r"<option\b([^>]*)>([^<]*)</option>")
 _ATTRIBUTE = re.compile(r'([\w-]+)(?:="([^"]*)")?')
-_DETAILS = re.compile(r"<details\b|</details>")
+_DETAILS_TAG = re.compile(r"<details\b|</details>")
 _PAGE_START = '<div id="page">'
 _ERROR_ID = "form-error"
 
@@ -70,16 +70,16 @@ class _Form(NamedTuple):
 def show_refusal(page: str, refusal: Refusal) -> str:
     """Return the page with the error and the submitted values inserted into the form. Raises `FormNotFoundError`."""
     form = _find_form(page, refusal)
-    invalid = _find_invalid(form, refusal)
+    invalid = _find_invalid_control(form, refusal)
     values = _values_to_restore(form, refusal)
-    edits = [(each.source.span(), _rewrite(each, values, is_invalid=each is invalid)) for each in form.controls]
+    edits = [(each.source.span(), _rewrite_control(each, values, is_invalid=each is invalid)) for each in form.controls]
     # Show the error at the top of the form. A form without labels is a compact one in a toolbar, so its error goes to
     # the top of the page.
     at = form.source.start(1) if "<label" in form.source[1] else page.index(_PAGE_START) + len(_PAGE_START)
     edits.append(((at, at), _banner(refusal.problem, "" if invalid is None else _label(form, invalid))))
     filled = [each for each in form.visible.values() if each is invalid or values.get(each.name)]
     positions = [form.source.start(), *(each.source.start() for each in filled)]
-    edits += [((at, at), " open") for at in _enclosing_folds(page, positions)]
+    edits += [((at, at), " open") for at in _enclosing_details(page, positions)]
     pieces = []
     position = 0
     for (start, end), text in sorted(edits):
@@ -110,7 +110,7 @@ def _find_form(page: str, refusal: Refusal) -> _Form:
     return form
 
 
-def _find_invalid(form: _Form, refusal: Refusal) -> _Control | None:
+def _find_invalid_control(form: _Form, refusal: Refusal) -> _Control | None:
     """Return the form control that the problem is about, or None if it is about no single control."""
     controls = form.visible
     field = field_of(refusal.problem)
@@ -145,7 +145,7 @@ def _values_to_restore(form: _Form, refusal: Refusal) -> dict[str, str]:
     return {name: value for name, value in typed.items() if name not in omitted}
 
 
-def _rewrite(control: _Control, values: dict[str, str], *, is_invalid: bool) -> str:
+def _rewrite_control(control: _Control, values: dict[str, str], *, is_invalid: bool) -> str:
     """Return the HTML of a control, with its submitted value restored. An invalid control is marked and focused."""
     tag, _, content = control.source.groups()
     attributes = dict(control.attributes)
@@ -204,11 +204,11 @@ def _banner(problem: Problem, label: str) -> str:
     return f'<p class="banner critical" id="{_ERROR_ID}" role="alert">{escape(text)}</p>'
 
 
-def _enclosing_folds(page: str, positions: list[int]) -> set[int]:
+def _enclosing_details(page: str, positions: list[int]) -> set[int]:
     """Find the `details` elements that enclose any of `positions`. Return the offsets at which to insert `open`."""
     found = set()
     starts = []
-    for tag in _DETAILS.finditer(page):
+    for tag in _DETAILS_TAG.finditer(page):
         if tag[0] == "<details":
             starts.append(tag.end())
             continue

@@ -42,7 +42,7 @@ async def confirm(visit: Visit, action: str) -> web.Response:
     """Show the confirmation page, which counts by state the messages that match the filters in the query string."""
     filters = _filters(visit.request.query)
     progress = Progress()
-    await _run(visit, action, filters | {"dry_run": True}, progress, COUNT_S)
+    await _call_repeatedly(visit, action, filters | {"dry_run": True}, progress, COUNT_S)
     return await _render(visit, action, filters, progress, is_preview=True)
 
 
@@ -75,7 +75,7 @@ async def _change(visit: Visit, action: str, filters: dict[str, Any], progress: 
     empty string after success.
     """
     try:
-        await _run(visit, action, filters, progress, WORK_S)
+        await _call_repeatedly(visit, action, filters, progress, WORK_S)
     except ClusterError as error:
         if progress.last_id is None:
             raise
@@ -88,7 +88,9 @@ def _filters(given: Mapping[str, str]) -> dict[str, Any]:
     return {name: given[name] for name in _FILTERS if name in given and (given[name] or name != "state")}
 
 
-async def _run(visit: Visit, action: str, params: dict[str, Any], progress: Progress, duration_s: float) -> None:
+async def _call_repeatedly(
+    visit: Visit, action: str, params: dict[str, Any], progress: Progress, duration_s: float
+) -> None:
     path = path_of(visit.path_params["queue"], f"{action}-matching")
     deadline_s = time.monotonic() + duration_s
     while True:

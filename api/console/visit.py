@@ -338,9 +338,9 @@ def _handler(
                 f"/console/sign-in?{urlencode({'to': to, 'why': 'ended'} if error.why else {'to': to})}"
             )
         except Problem as problem:
-            return await _refuse(page, visit, problem)
+            return await _show_error(page, visit, problem)
         except ClusterError as error:
-            return await _refuse(page, visit, _unavailable(request, error))
+            return await _show_error(page, visit, _unavailable(request, error))
 
     return handle
 
@@ -357,7 +357,7 @@ def _unavailable(request: web.Request, error: ClusterError) -> Problem:
     return Problem(503, "cluster-trouble", title, f"{error.detail}.", remedy=remedy)
 
 
-async def _refuse(page: Page, visit: Visit, problem: Problem) -> web.Response:
+async def _show_error(page: Page, visit: Visit, problem: Problem) -> web.Response:
     """Show a refused form again, with the error and the typed values. Without such a form, show an error page."""
     request = visit.request
     typed = visit.form

@@ -24,7 +24,7 @@ CONSUMERS_MAX = 10_000
 """The maximum number of consumers in one report. It also limits the polling consumers that a gateway remembers."""
 DELIVERIES_MAX = 64
 EXTENSIONS_MAX = 20_000
-_PROCESS = re.compile(r"([0-9]{1,10})@([ -~]{1,64})")
+_PROCESS_HEADER = re.compile(r"([0-9]{1,10})@([ -~]{1,64})")
 
 
 def process_of(request: web.Request, grant: Grant) -> ClientProcess:
@@ -32,7 +32,7 @@ def process_of(request: web.Request, grant: Grant) -> ClientProcess:
 
     A malformed header is ignored and not refused, because earlier releases accepted such requests.
     """
-    found = _PROCESS.fullmatch(request.headers.get("Trimaran-Process", ""))
+    found = _PROCESS_HEADER.fullmatch(request.headers.get("Trimaran-Process", ""))
     host, pid = (found[2], int(found[1])) if found else ("", 0)
     return ClientProcess(host, pid, request.remote or "", grant.owner)
 
@@ -56,7 +56,7 @@ class Consumers(dict[LiveConsumer, Activity]):
 
     def __init__(self) -> None:
         self._prune_at = CONSUMERS_MAX
-        self._extended = deque[tuple[tuple[int, int], ClientProcess]](maxlen=EXTENSIONS_MAX)
+        self._extended_leases = deque[tuple[tuple[int, int], ClientProcess]](maxlen=EXTENSIONS_MAX)
 
     def __missing__(self, consumer: LiveConsumer) -> Activity:
         if len(self) >= self._prune_at:
@@ -69,12 +69,12 @@ class Consumers(dict[LiveConsumer, Activity]):
     def note_extension(self, extend: Extend, process: ClientProcess) -> None:
         """Record `process` as the holder of the leases that it extends."""
         for claim in extend.claims:
-            self._extended.extend(((claim.token, claim.message_id + at), process) for at in range(claim.count))
+            self._extended_leases.extend(((claim.token, claim.message_id + at), process) for at in range(claim.count))
 
     def report(self, request: ConsumersRequest) -> ConsumersReport:
         """Return the active consumers of the requested queues, and the holder of each requested lease, if known."""
         leases = request.leases
-        holders = {lease: process for lease, process in self._extended if lease[1] in leases.get(lease[0], ())}
+        holders = {lease: process for lease, process in self._extended_leases if lease[1] in leases.get(lease[0], ())}
         present = []
         now_s = time.time()
         for consumer, activity in self.items():

@@ -54,7 +54,7 @@ class RouteCache:
 
     def __init__(self, make: Callable[[web.Request, list[str]], CachedRoute | None]) -> None:
         """`make` builds a route from a request that was served, and the text before each of its varying values."""
-        self._make = make
+        self._make_route = make
         self._known: OrderedDict[HeaderTemplate, CachedRoute] = OrderedDict()
 
     def find(self, remote: str, data: bytes, layout: Layout | None) -> KnownHead | None:
@@ -64,7 +64,7 @@ class RouteCache:
         """
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         found = layout and layout(data[:end].decode("latin-1"))
-        template, values = _separate(remote, list(found.groups())) if found else _split(remote, data[:end])
+        template, values = _template_and_values(remote, list(found.groups())) if found else _split(remote, data[:end])
         if (route := self._known.get(template)) is None:
             return self.find(remote, data, None) if found else None
         # Only signed heads get a layout. Unsigned ones are short or repeat exactly, so `_split` is fast enough.
@@ -77,7 +77,7 @@ class RouteCache:
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         if request.method == "POST" and end > 3:
             template, _ = _split(remote, data[:end])
-            if (route := self._make(request, list(template[1:-1:2]))) is not None:
+            if (route := self._make_route(request, list(template[1:-1:2]))) is not None:
                 self._known[template] = route
                 if len(self._known) > CACHED_ROUTES_MAX:
                     self._known.popitem(last=False)
@@ -85,10 +85,10 @@ class RouteCache:
 
 @lru_cache(maxsize=256)  # the heads of receives and acks often repeat exactly
 def _split(remote: str, head: bytes) -> tuple[HeaderTemplate, list[str]]:
-    return _separate(remote, _VARYING.split(head.decode("latin-1")))
+    return _template_and_values(remote, _VARYING.split(head.decode("latin-1")))
 
 
-def _separate(remote: str, parts: list[str]) -> tuple[HeaderTemplate, list[str]]:
+def _template_and_values(remote: str, parts: list[str]) -> tuple[HeaderTemplate, list[str]]:
     values = parts[2::3]
     del parts[2::3]
     return (*parts, remote), values

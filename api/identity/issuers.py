@@ -79,9 +79,9 @@ class Identity(NamedTuple):
 
     def matches(self, trust: Trust) -> bool:
         """Whether the token meets all conditions of a trust. A claim that is a list must contain the trusted value."""
-        return trust.issuer == self.issuer.name and all(self._has(*each) for each in trust.conditions)
+        return trust.issuer == self.issuer.name and all(self._has_claim(*each) for each in trust.conditions)
 
-    def _has(self, claim: str, wanted: str) -> bool:
+    def _has_claim(self, claim: str, wanted: str) -> bool:
         value = self.claim(claim)
         return any(wanted == _as_text(each) for each in (value if isinstance(value, list) else [value]))
 

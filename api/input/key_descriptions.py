@@ -19,7 +19,7 @@ ROLES = {
     "manager": "sends and receives; creates, changes and deletes",
     "admin": "has full access; manages keys, quotas and nodes",
 }
-_KINDS_OF = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
+_KINDS_BY_ROLE = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
 """The kinds of resource on which each of these roles has rights. Roles that are not listed have rights on all kinds."""
 REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."
 WITHOUT_KEYS = (
@@ -37,18 +37,19 @@ def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iter
         yield f"Anyone with a token from {trust['issuer']} in which {tests} can {'also ' if at else ''}get this key."
     for grant in grants:
         for role in grant["roles"]:
-            kinds = _KINDS_OF.get(role, ())
+            kinds = _KINDS_BY_ROLE.get(role, ())
             names = []
             for kind, rest in map(split_kind, grant["queues"]):
                 if kind and kinds and kind not in kinds:
-                    yield f"On {_named(kind, rest)}, it only monitors, because a {role} has no rights on {kind}."
+                    resources = _describe_resources(kind, rest)
+                    yield f"On {resources}, it only monitors, because a {role} has no rights on {kind}."
                 else:
-                    names.append(_named(kind or " and ".join(kinds) or "resources", rest))
+                    names.append(_describe_resources(kind or " and ".join(kinds) or "resources", rest))
             if names:
                 yield f"On {' and '.join(names)}, it {ROLES.get(role, f'is a {role}')}."
 
 
-def _named(kinds: str, pattern: str) -> str:
+def _describe_resources(kinds: str, pattern: str) -> str:
     return f"all {kinds}" if pattern == ALL_QUEUES else f"{kinds} named {pattern}"
 
 

@@ -88,14 +88,14 @@ def _messages(labels: str) -> str:
     return counted if QUEUE in labels else f"{of_all} or {counted}"
 
 
-_WAITS = f"{_series('queue_oldest_seconds')} unless {_series('queue_is_dead_letter_queue')}"
-_WAITS += f" or {_series('top_wait_seconds')}"
-_LENGTHS = f"{_series('top_ready_messages')} or {_series('queue_messages', READY)}"
+_WAIT_BY_QUEUE = f"{_series('queue_oldest_seconds')} unless {_series('queue_is_dead_letter_queue')}"
+_WAIT_BY_QUEUE += f" or {_series('top_wait_seconds')}"
+_READY_BY_QUEUE = f"{_series('top_ready_messages')} or {_series('queue_messages', READY)}"
 
 
 def _stats(labels: str) -> list[Panel]:
     """Build the stat panels at the top of the overview and queue dashboards."""
-    oldest = f"max({_series('queue_oldest_seconds', labels) if labels == QUEUE else _WAITS})"
+    oldest = f"max({_series('queue_oldest_seconds', labels) if labels == QUEUE else _WAIT_BY_QUEUE})"
     dead = _events("given_up", labels) if labels == QUEUE else f"max by (shard) ({_series('given_up_total')})"
     return [
         _stat("Ready", "Messages that wait for a consumer.", _messages(f'{labels},state="ready"')),
@@ -195,14 +195,14 @@ OVERVIEW = Dashboard(
                 "Longest queues",
                 "The ten queues with the most ready messages.",
                 "short",
-                {"{{queue}}": f"topk(10, max by (queue) ({_LENGTHS}) > 0)"},
+                {"{{queue}}": f"topk(10, max by (queue) ({_READY_BY_QUEUE}) > 0)"},
                 empty="no backlog",
             ),
             Panel(
                 "Longest waits",
                 "The ten queues whose oldest ready message has waited longest.",
                 "s",
-                {"{{queue}}": f"topk(10, max by (queue) ({_WAITS}) > 0)"},
+                {"{{queue}}": f"topk(10, max by (queue) ({_WAIT_BY_QUEUE}) > 0)"},
                 empty="no backlog",
             ),
             Panel(

@@ -143,7 +143,7 @@ class PurgedOut(msgspec.Struct):
 
 CHANGE_TRIES_MAX = 10
 """Maximum attempts at changing settings while other requests change the same queue."""
-_FIT = {"current": None, "unlimited": True, "limited": False}
+_DEAD_LETTERS_FIT = {"current": None, "unlimited": True, "limited": False}
 
 
 async def put_queue(request: web.Request) -> web.Response:
@@ -188,7 +188,7 @@ async def check_loss(request: web.Request) -> web.Response:
     """Count the messages that a PATCH with these settings would drop, and change nothing."""
     name = queue_name(request)
     given = _given(await read(request, SomeSettings))
-    fit = _FIT[choice(request, "dead_letter_queue", *_FIT)]
+    fit = _DEAD_LETTERS_FIT[choice(request, "dead_letter_queue", *_DEAD_LETTERS_FIT)]
     info = (await submit(request, GetQueue(name))).outcome
     settings = msgspec.structs.replace(info.settings, **given)
     check_settings(name, settings)
@@ -349,9 +349,9 @@ _LAST_ID = in_query(
     {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX},
     "Fail unless this is still the queue's last_id. This protects messages that arrived after you read the queue.",
 )
-_PLANNED = in_query(
+_DEAD_LETTER_LIMIT = in_query(
     "dead_letter_queue",
-    {"enum": [*_FIT], "default": "current"},
+    {"enum": [*_DEAD_LETTERS_FIT], "default": "current"},
     "Whether the dead-letter queue will have a size limit, if you are about to create or change it too.",
 )
 _DECLARES = (KEY, OWNER)
@@ -359,7 +359,15 @@ ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
     Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), _DECLARES),
     Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, _DECLARES),
-    Route("POST", "/v1/queues/{queue}/loss/check", check_loss, Right.LOOK, SomeSettings, {200: LossOut}, [_PLANNED]),
+    Route(
+        "POST",
+        "/v1/queues/{queue}/loss/check",
+        check_loss,
+        Right.LOOK,
+        SomeSettings,
+        {200: LossOut},
+        [_DEAD_LETTER_LIMIT],
+    ),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
     Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),

@@ -22,7 +22,7 @@ APPENDED = b"~"
 """The first byte of every appended record's stored key. It sorts after all other key prefixes."""
 
 _BUCKETS = 1 << 14
-_TAG = struct.Struct("<i")
+_SLOT_HASH = struct.Struct("<i")
 _SLOT = struct.Struct("<i8s")
 
 
@@ -61,11 +61,11 @@ class KeyIndex:
         """Return the stored keys that the record of `key` may have. A hash collision can add some that do not exist."""
         code = hash(key)
         bucket = self._buckets.get(code % _BUCKETS, b"")
-        tag = _TAG.pack(code >> 32)
+        slot_hash = _SLOT_HASH.pack(code >> 32)
         found = []
-        at = bucket.find(tag)
+        at = bucket.find(slot_hash)
         while at >= 0:
             if not at % _SLOT.size:
-                found.append(APPENDED + bucket[at + _TAG.size : at + _SLOT.size] + key)
-            at = bucket.find(tag, at + 1)
+                found.append(APPENDED + bucket[at + _SLOT_HASH.size : at + _SLOT.size] + key)
+            at = bucket.find(slot_hash, at + 1)
         return found

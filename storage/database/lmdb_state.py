@@ -129,9 +129,9 @@ class LmdbState:
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         self.key_index = KeyIndex()
         """The index of the appended records. While it is being built, it covers only the keys before
-        `_unindexed_key`.
+        `_first_unindexed_key`.
         """
-        self._unindexed_key = APPENDED
+        self._first_unindexed_key = APPENDED
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
             """The description of the log stored with the last checkpoint."""
@@ -142,7 +142,7 @@ class LmdbState:
         """Number of records written since the last checkpoint."""
         self._hot: dict[bytes, bytes] = {}
         """Write-back cache of hot records. It is flushed before any ordered lookup that could see them."""
-        self._expired: list[bytes] = []
+        self._expired_keys: list[bytes] = []
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
         """Bytes allocated after the last page, as of the last `reserve`."""
@@ -150,18 +150,18 @@ class LmdbState:
     @property
     def is_indexed(self) -> bool:
         """Whether `key_index` has all appended records."""
-        return self._unindexed_key is _AFTER_ALL_KEYS
+        return self._first_unindexed_key is _AFTER_ALL_KEYS
 
     def index_keys(self) -> None:
         """Add the next appended records to `key_index`. Only keys are read, so a damaged value causes no error."""
         cursor = self._txn.cursor(db=self._state)
-        remaining = cursor.iternext(values=False) if seek(cursor, self._unindexed_key) else ()
+        remaining = cursor.iternext(values=False) if seek(cursor, self._first_unindexed_key) else ()
         stored_keys = list(map(bytes, islice(remaining, INDEX_STEP_KEYS + 1)))
         if len(stored_keys) > INDEX_STEP_KEYS:
-            self._unindexed_key = stored_keys.pop()
-            read_ahead(self.path, self.page_bytes, self._unindexed_key, INDEX_STEP_KEYS // RECORDS_PER_PAGE)
+            self._first_unindexed_key = stored_keys.pop()
+            read_ahead(self.path, self.page_bytes, self._first_unindexed_key, INDEX_STEP_KEYS // RECORDS_PER_PAGE)
         else:
-            self._unindexed_key = _AFTER_ALL_KEYS
+            self._first_unindexed_key = _AFTER_ALL_KEYS
         self.key_index.add(stored_keys)
         self._resident.trim()
 
@@ -200,7 +200,7 @@ class LmdbState:
             return
         if key < APPENDED:
             self._txn.put(key, self._encode(key, value), db=self._state)
-        elif self._txn.replace(key, self._encode(key, value), self._state) is None and key < self._unindexed_key:
+        elif self._txn.replace(key, self._encode(key, value), self._state) is None and key < self._first_unindexed_key:
             self.key_index.add((key,))
         self.changes += 1
 
@@ -210,10 +210,10 @@ class LmdbState:
             self._hot.pop(key, None)
             if not self._txn.delete(key, db=self._state):
                 self._check_absence(self._txn.cursor(db=self._state), key)
-            elif APPENDED <= key < self._unindexed_key:
+            elif APPENDED <= key < self._first_unindexed_key:
                 self.key_index.remove(key)
             if key.startswith(EXPIRING):
-                self._expired.append(key)
+                self._expired_keys.append(key)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
@@ -284,9 +284,9 @@ class LmdbState:
         For each key prefix, the read-ahead starts at the last deleted key. It covers at least as many records as were
         deleted since the previous call.
         """
-        for key in {each[0]: each for each in self._expired}.values():
-            read_ahead(self.path, self.page_bytes, key, 8 + len(self._expired) // RECORDS_PER_PAGE)
-        self._expired.clear()
+        for key in {each[0]: each for each in self._expired_keys}.values():
+            read_ahead(self.path, self.page_bytes, key, 8 + len(self._expired_keys) // RECORDS_PER_PAGE)
+        self._expired_keys.clear()
 
     def reserve(self, size: int) -> None:
         """Allocate `size` bytes after the last page, so that the database can still grow when the disk is full.

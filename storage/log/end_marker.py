@@ -37,7 +37,7 @@ class LogEndMarker:
 
     def __init__(self, folder: Path) -> None:
         self._descriptor = -1
-        self._is_current = False
+        self._is_up_to_date = False
         """Whether the last call of `record` succeeded."""
         self._syncing: BackgroundTask[bool] | None = None
         with suppress(OSError):
@@ -48,12 +48,12 @@ class LogEndMarker:
 
     def record(self, frame: int, *, sync: bool) -> None:
         """Record that frame number `frame` is durable."""
-        self._is_current = False
+        self._is_up_to_date = False
         with suppress(OSError):
             os.pwrite(self._descriptor, _RECORD.pack(frame, ~frame), 0)
             if sync:
                 os.fdatasync(self._descriptor)
-            self._is_current = True
+            self._is_up_to_date = True
 
     def start_sync(self) -> bool:
         """Start syncing the marker in the background. Return whether the caller can rely on the marker.
@@ -64,7 +64,7 @@ class LogEndMarker:
         if previous is not None and previous.is_running:
             return False
         self._syncing = BackgroundTask("log-end-marker", self._sync, UNTHROTTLED)
-        return self._is_current and (previous is None or previous.result)
+        return self._is_up_to_date and (previous is None or previous.result)
 
     def _sync(self, _: Pause) -> bool:
         try:

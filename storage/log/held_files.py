@@ -20,7 +20,7 @@ from trimaran.storage.base.protocols import StorageFailure
 from trimaran.storage.log.files import Folder, FolderFile
 from trimaran.storage.log.segment import SEGMENT_SUFFIX
 
-_PATTERNS = (f"{STATE}/data.mdb", f"{STATE}/lock.mdb", f"{KEY_MARKER}*", f"{LOG}/[0-9]*")
+_STORE_FILE_PATTERNS = (f"{STATE}/data.mdb", f"{STATE}/lock.mdb", f"{KEY_MARKER}*", f"{LOG}/[0-9]*")
 
 
 class HeldFiles:
@@ -47,7 +47,7 @@ class HeldFiles:
     def open_log(self, path: Path) -> Folder:
         """Start holding all files of the store whose log folder is `path`. Return the `Folder` for the log to use."""
         self._store = str(path.parent)
-        found = [each for pattern in _PATTERNS for each in sorted(path.parent.glob(pattern), reverse=True)]
+        found = [each for pattern in _STORE_FILE_PATTERNS for each in sorted(path.parent.glob(pattern), reverse=True)]
         for each in (path.parent, *self._others, *found):
             self.hold(str(each))
         self._folder = _HeldFolder(path, self)
@@ -87,12 +87,12 @@ class HeldFiles:
 
     def lost(self, paths: Iterable[str] | None = None) -> dict[str, str]:
         """Return the paths that another program has changed, each with "missing", "replaced" or "truncated"."""
-        changes = ((path, self._change(path)) for path in (list(self.known) if paths is None else paths))
+        changes = ((path, self._foreign_change(path)) for path in (list(self.known) if paths is None else paths))
         # Another thread may be in `moving`, which forgets the path before it removes it from `_moving`. Testing
         # `_moving` before `known` therefore never mistakes the store's own change for a loss.
         return {path: change for path, change in changes if change and path not in self._moving and path in self.known}
 
-    def _change(self, path: str) -> str:
+    def _foreign_change(self, path: str) -> str:
         if (known := self.known.get(path)) is None:
             return ""
         try:

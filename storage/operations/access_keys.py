@@ -56,7 +56,7 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
         return (
             KEY_ID.fullmatch(self.id) is not None
             and 0 < len(self.sealed) <= ACCESS_SEALED_BYTES_MAX
-            and _are_valid(grants, self.trusts, self.note)
+            and _are_valid_parts(grants, self.trusts, self.note)
         )
 
     @property
@@ -86,10 +86,12 @@ class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
     @property
     def is_valid(self) -> bool:
         is_named = KEY_ID.fullmatch(self.id) is not None
-        return is_named and self.grants != [] and _are_valid(self.grants or [], self.trusts or [], self.note or "")
+        return (
+            is_named and self.grants != [] and _are_valid_parts(self.grants or [], self.trusts or [], self.note or "")
+        )
 
 
-def _are_valid(grants: list[KeyGrant], trusts: list[Trust], note: str) -> bool:
+def _are_valid_parts(grants: list[KeyGrant], trusts: list[Trust], note: str) -> bool:
     return (
         len(grants) <= ACCESS_GRANTS_MAX
         and sum(len(grant.queues) for grant in grants) <= ACCESS_TOTAL_PATTERNS_MAX
@@ -185,5 +187,5 @@ class EmptiedAccessKeyList(AccessKeyList, frozen=True, tag=204):
 
 AccessKeyOperation = CreateAccessKey | EditAccessKey | RevokeAccessKey
 AccessKeyQuery = ListAccessKeys
-_List = AccessKeyList | ExtendedAccessKeyList | EditedAccessKeyList | EmptiedAccessKeyList
-AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyEdited | _List
+_AnyKeyList = AccessKeyList | ExtendedAccessKeyList | EditedAccessKeyList | EmptiedAccessKeyList
+AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyEdited | _AnyKeyList

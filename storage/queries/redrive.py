@@ -49,7 +49,7 @@ from trimaran.storage.work.segments import message_sizes
 
 BYTES_PER_SEGMENT = 2048
 """Grouping by task reads message bodies. This many bytes count towards the scan's limit like one segment."""
-_Run = tuple[int, Chunk, DeadLetterInfo | None, range]
+_IdRange = tuple[int, Chunk, DeadLetterInfo | None, range]
 
 
 def answer(state: State, query: RedriveQuery, budget: Budget | None = None) -> Outcome:
@@ -308,7 +308,7 @@ def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) ->
     left = REDRIVE_LOOK_SEGMENTS_MAX
     after = query.after
     complete = True
-    for chunk_id, chunk, dead, ids in _runs(state, queue, query):
+    for chunk_id, chunk, dead, ids in _id_ranges(state, queue, query):
         if left <= 0:
             complete = False
             break
@@ -329,7 +329,7 @@ def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) ->
     return DeadLetterGroups(list(groups.values()), after, complete)
 
 
-def _runs(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> Iterator[_Run]:
+def _id_ranges(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> Iterator[_IdRange]:
     """Yield ranges of message ids that fall into one group: a whole segment, or one dead letter for `GroupByTask`."""
     for chunk_id, chunk, segment in segments_after(state, queue, query.after):
         ids = range(max(chunk_id + segment.first, query.after + 1), chunk_id + segment.first + segment.count)

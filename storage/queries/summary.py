@@ -10,7 +10,7 @@ from trimaran.storage.base.protocols import State
 from trimaran.storage.work import identifiers
 
 CLEANUP_INTERVAL_MS = 250
-_CLEANUPS = (keys.TIMER_KEYS, keys.TIMER_DEDUP, keys.TIMER_TOPIC_DEDUP)
+_CLEANUP_TIMERS = (keys.TIMER_KEYS, keys.TIMER_DEDUP, keys.TIMER_TOPIC_DEDUP)
 _POSTPONED_TURNS_MAX = 16
 
 
@@ -25,7 +25,7 @@ def next_timer_ms(state: State, last_run_ms: float = inf) -> int | None:
     dues_ms = [keys.read_timer(timer[0])[0]] if timer else []
     for postponed, (key, _) in enumerate(state.scan(keys.TURNS)):
         turn_ms, lane = keys.read_turn(key)
-        may_wait = lane[:1] in _CLEANUPS and 0 < turn_ms - last_run_ms < CLEANUP_INTERVAL_MS
+        may_wait = lane[:1] in _CLEANUP_TIMERS and 0 < turn_ms - last_run_ms < CLEANUP_INTERVAL_MS
         if not may_wait or postponed == _POSTPONED_TURNS_MAX:
             return min([*dues_ms, turn_ms])
         dues_ms.append(int(last_run_ms) + CLEANUP_INTERVAL_MS)

@@ -31,7 +31,7 @@ _LINE_BREAK = re.compile(r"\n\s*")
 
 def format_arguments(call: Call) -> str:
     """Return the arguments as one line of printable text. An ellipsis marks each omission."""
-    positional, keywords = _sources(call)
+    positional, keywords = _argument_texts(call)
     text = ""
     for argument in _arguments(positional, keywords):
         text += f", {argument}" if text else argument
@@ -40,16 +40,16 @@ def format_arguments(call: Call) -> str:
     return _shortened(text, ARGUMENTS_CHARACTERS_MAX)
 
 
-def _sources(call: Call) -> tuple[str, str]:
+def _argument_texts(call: Call) -> tuple[str, str]:
     """Return the start of two texts: the call's list of positional arguments, and its mapping of keyword arguments."""
     envelope = call.envelope
     if is_object(envelope.arguments):
         if envelope.task not in DJANGO_TASKS:
-            return "", _start(envelope.arguments)
+            return "", _start_of_text(envelope.arguments)
         inner = nested(envelope.arguments)
-        return _start(inner.args), _start(inner.kwargs)
+        return _start_of_text(inner.args), _start_of_text(inner.kwargs)
     if is_object(envelope.kwargs):
-        return _start(envelope.args), _start(envelope.kwargs)
+        return _start_of_text(envelope.args), _start_of_text(envelope.kwargs)
     # For Celery, prefer the headers to the body. They describe the arguments with any serializer, and a sender may have
     # overridden them to hide secrets.
     positional = string(envelope.headers.argsrepr)[:READ_CHARACTERS]
@@ -57,26 +57,26 @@ def _sources(call: Call) -> tuple[str, str]:
     if positional or keywords:
         return positional, keywords
     body = string(envelope.body)[:READ_CHARACTERS]
-    parts = _items(body) if body.startswith("[") else iter(["…"])
+    parts = _split_elements(body) if body.startswith("[") else iter(["…"])
     return next(parts, ""), next(parts, "")
 
 
-def _start(value: msgspec.Raw) -> str:
+def _start_of_text(value: msgspec.Raw) -> str:
     text = bytes(memoryview(value)[:READ_CHARACTERS]).decode(errors="replace")
     return text if text.startswith(("[", "{")) else ""
 
 
 def _arguments(positional: str, keywords: str) -> Iterator[str]:
-    yield from map(_value, _items(positional))
-    for item in _items(keywords):
+    yield from map(_format_value, _split_elements(positional))
+    for item in _split_elements(keywords):
         if keyword := _KEYWORD.match(item):
             if not item.startswith(_WORKFLOW_ARGUMENTS):
-                yield f"{_value(keyword[2])}={_value(item[keyword.end() :])}"
+                yield f"{_format_value(keyword[2])}={_format_value(item[keyword.end() :])}"
         else:
-            yield _value(item)
+            yield _format_value(item)
 
 
-def _items(text: str) -> Iterator[str]:
+def _split_elements(text: str) -> Iterator[str]:
     """Yield the text of each top-level element of a list, a tuple or a mapping, whose end may be cut off.
 
     Text that does not begin with a bracket is yielded as one element.
@@ -100,7 +100,7 @@ def _items(text: str) -> Iterator[str]:
     yield f"{text[start:].strip()}…"
 
 
-def _value(text: str) -> str:
+def _format_value(text: str) -> str:
     text = _ESCAPES.sub(_unescaped, _LINE_BREAK.sub(" ", text))[: VALUE_CHARACTERS_MAX + 1]
     if not text.isprintable():
         text = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)

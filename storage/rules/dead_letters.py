@@ -80,7 +80,7 @@ def _dead_letter(chunk: OpenChunk, segment: Segment, why: str, traceback: str, *
 
 
 def _keep_dead(chunk: OpenChunk, segment: Segment, why: str, traceback: str = "") -> None:
-    _record(chunk, segment, traceback)
+    _record_dead_lettering(chunk, segment, traceback)
     history.note(chunk, segment.first, segment.count, history.DEAD, segment.consumer, why)
     segment.dead = _dead(chunk, segment, chunk.id, why)
     segment.due_ms = DEAD
@@ -119,7 +119,7 @@ def move_to_dead_letters(
     if target is None or (target.settings.fifo and (extras is None or not extras.group)):
         return False
     dead = _dead(chunk, segment, chunk.id + segment.first, why)
-    _record(chunk, segment, traceback)
+    _record_dead_lettering(chunk, segment, traceback)
     message_id = move(chunk, segment, target, dead, why=why)
     if not is_final:
         forwards.remember(chunk, segment, target, message_id)
@@ -137,7 +137,7 @@ def _replace_tracebacks(chunk: OpenChunk, segment: Segment, traceback: str) -> N
         tracebacks.put(chunk.work.state, chunk.queue.number, message_id, traceback.encode())
 
 
-def _record(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
+def _record_dead_lettering(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
     _replace_tracebacks(chunk, segment, traceback)
     chunk.queue.counts.given_up += segment.count
     chunk.work.shard.dead_lettered += segment.count

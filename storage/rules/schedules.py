@@ -109,7 +109,7 @@ def _replan(work: UnitOfWork, schedule: TrackedSchedule, plan: Plan) -> None:
         schedule.caught_up = 0
 
 
-def _add_done(schedule: TrackedSchedule, period: tuple[int, int]) -> None:
+def _add_done_period(schedule: TrackedSchedule, period: tuple[int, int]) -> None:
     merged: list[tuple[int, int]] = []
     for first_ms, end_ms in sorted([*schedule.known_done, period]):
         if merged and first_ms <= merged[-1][1]:
@@ -165,7 +165,7 @@ def fire_schedule(work: UnitOfWork, operation: FireSchedule, bodies: EntryBlock)
     if operation.due_ms and operation.occurrence_ms != operation.due_ms:
         schedule.missed_ms = operation.due_ms
     if run_ms := operation.occurrence_ms:
-        _add_done(schedule, (run_ms, max(run_ms + 1, operation.next_ms)))
+        _add_done_period(schedule, (run_ms, max(run_ms + 1, operation.next_ms)))
     what = _send(work, schedule, operation, bodies)
     _write(work, schedule)
     return ScheduleFired(what)

@@ -7,7 +7,7 @@ import re
 from trimaran.api.console.display.formatting import sentence
 from trimaran.api.http.problem import Problem
 
-_FIELDS = {
+_FIELD_BY_PROBLEM = {
     "queue-exists": "queue",
     "name-in-use": "member",
     "name-removed": "member",
@@ -15,7 +15,7 @@ _FIELDS = {
     "address-in-use": "address",
 }
 """The form field to mark as invalid, for the types of problem that do not name a field themselves."""
-_REMEDIES = {
+_FORM_REMEDIES = {
     "queue-exists": "Choose another name.",
     "name-in-use": "Choose another name.",
     "not-a-member": "This page lists the nodes.",
@@ -23,7 +23,7 @@ _REMEDIES = {
 """The remedies to show in a form, by type of problem, in place of the API's remedies for programs."""
 _API_TERMS = re.compile(r"/openapi\.json|\b(?:GET|PUT|POST|PATCH|DELETE) /|body_json|smaller batches")
 """Matches the remedies that refer to the HTTP API. They are not shown, because a console user cannot follow them."""
-_DETAILS = {
+_REWORDED_DETAILS = {
     r"Expected `\w+` of length >= 1": "this field is empty",
     r"Expected `(?:array|object)` of length <= (\d+)": r"at most \1 entries are allowed",
     r"Expected `str` of length <= (\d+)": r"at most \1 characters are allowed",
@@ -45,7 +45,7 @@ DETAIL_CHARACTERS_MAX = 400
 
 def field_of(problem: Problem) -> str:
     """Return the field that a problem is about, such as `backoff.max_ms`; empty if it is not about one field."""
-    path: str = problem.document.get("field") or _FIELDS.get(problem.slug, "")
+    path: str = problem.document.get("field") or _FIELD_BY_PROBLEM.get(problem.slug, "")
     return re.sub(r"\[[^\]]*\]", "", path).lstrip("$.")
 
 
@@ -55,13 +55,13 @@ def explain(problem: Problem, label: str = "") -> tuple[str, str]:
     `label` is the form's label of the invalid field, if there is one. The cause then begins with it.
     """
     detail = str(problem).removeprefix(f"{problem.document.get('field')}: ")
-    for pattern, replacement in _DETAILS.items():
+    for pattern, replacement in _REWORDED_DETAILS.items():
         if found := re.fullmatch(pattern, detail):
             detail = found.expand(replacement)
             break
     if label and len(detail) > DETAIL_CHARACTERS_MAX:
         detail = f"{detail[: DETAIL_CHARACTERS_MAX // 4]}…{detail[-DETAIL_CHARACTERS_MAX // 2 :]}"
-    remedy = _REMEDIES.get(problem.slug, problem.document.get("remedy", ""))
+    remedy = _FORM_REMEDIES.get(problem.slug, problem.document.get("remedy", ""))
     if _API_TERMS.search(remedy):
         remedy = "Correct the value." if label else ""
     if label:

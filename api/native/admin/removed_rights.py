@@ -30,7 +30,7 @@ async def warnings_after_edit(request: web.Request, old: records.AccessKey, new:
     """Return a warning for each resource that still uses a right which the edit removed, with a command to stop it."""
     if all(grant in new.grants for grant in old.grants):
         return []
-    search = _Search(request, old, new)
+    search = _RemovedRightsSearch(request, old, new)
     warnings: list[str] = []
     try:
         for found in (search.subscriptions(), search.schedules(), search.push_targets(), search.dead_letter_queues()):
@@ -43,7 +43,7 @@ async def warnings_after_edit(request: web.Request, old: records.AccessKey, new:
     return warnings
 
 
-class _Search:
+class _RemovedRightsSearch:
     """Searches each type of resource for uses of the rights that an edit has removed from a key.
 
     Only schedules record which key created them. Any other resource is reported if the key could have set it up.

@@ -117,7 +117,7 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
             if scans_all:
                 matches = [each for each in matches if _state_of(each) == "dead"]
             if not params.dry_run:
-                matches = [each for each in matches if not _is_newer(each[1], action, began_ms)]
+                matches = [each for each in matches if not _is_after_start(each[1], action, began_ms)]
             if action == "retry":
                 matches = [each for each in matches if _can_retry(each, params.state)]
             if params.dry_run:
@@ -161,7 +161,7 @@ def _state_of(summary: Summary) -> str:
     return message.info.state
 
 
-def _is_newer(task: TaskSummary, action: _Action, began_ms: int) -> bool:
+def _is_after_start(task: TaskSummary, action: _Action, began_ms: int) -> bool:
     """Whether to skip a message because it arrived, or for a retry was delivered, after the bulk change began.
 
     A retried message may fail again while the scan continues. Retrying it repeatedly would use up its attempts.

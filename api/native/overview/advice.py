@@ -73,17 +73,17 @@ def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
     if queue.leased:
         limits += [name for name in ("group_concurrency_max", "single_active", "fifo") if getattr(settings, name)]
     if limits:
-        cause = f"{_count_leased(queue)}, and its settings limit deliveries ({', '.join(limits)})"
+        cause = f"{_describe_leased(queue)}, and its settings limit deliveries ({', '.join(limits)})"
         remedy = "Run trimaran message why on the first ready message. If it names no limit, start more consumers."
         return cause, remedy, explain
     if queue.leased:
-        cause = f"{_count_leased(queue)}, and its consumers do not keep up"
+        cause = f"{_describe_leased(queue)}, and its consumers do not keep up"
         return cause, "Start more consumers, or have them receive and ack in batches.", ""
     remedy = "Start its consumers. If they are running, check their filters, and run trimaran message why on a message."
     return "no consumer is receiving", remedy, explain
 
 
-def _count_leased(queue: QueueInfo) -> str:
+def _describe_leased(queue: QueueInfo) -> str:
     return f"{queue.leased:,} {'is' if queue.leased == 1 else 'are'} leased"
 
 
@@ -95,17 +95,17 @@ def overdue_message(queue: str, message: StuckMessage) -> Finding:
     """Report a message whose total age is too high, although no single wait or lease has lasted too long."""
     command = f"trimaran message history {queue} {message.message_id}"
     if message.failures:
-        cause = f"it has failed {_times(message.failures)}, and {_present_state(message)}"
+        cause = f"it has failed {_times(message.failures)}, and {_describe_state(message)}"
         remedy = "Its history shows the errors; if its leases expire, the consumer crashes or needs a longer lease. "
         if message.state == "delayed":
             remedy += f"After the fix, trimaran queues retry-now {queue} ends the retry delays. "
         remedy += _if_intended("retrying for so long")
     elif message.state == "leased":
-        cause = f"it had to wait, and {_present_state(message)}"
+        cause = f"it had to wait, and {_describe_state(message)}"
         remedy = "Start more consumers, so that messages wait less. " + _if_intended("the wait")
         command = f"trimaran consumers live {queue}"
     else:
-        cause = f"a consumer has handed it back, and it {_present_state(message)}"
+        cause = f"a consumer has handed it back, and it {_describe_state(message)}"
         remedy = (
             "Its history shows why. Workers hand back a task that they do not know or cannot start, so check that a "
             "worker with this task is running. "
@@ -117,7 +117,7 @@ def overdue_message(queue: str, message: StuckMessage) -> Finding:
     )
 
 
-def _present_state(message: StuckMessage) -> str:
+def _describe_state(message: StuckMessage) -> str:
     if message.state == "leased":
         return f"is now held by {message.consumer or 'an unnamed consumer'}"
     if message.state == "delayed":

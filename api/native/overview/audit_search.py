@@ -39,15 +39,15 @@ class AuditFilter(NamedTuple):
             return False
         key = (record.key, record.key_note, record.holder)
         actions = _names_of(record.what)
-        if not (_has(self.key, *key) and _has(self.resource, record.on)):
+        if not (_is_in_any(self.key, *key) and _is_in_any(self.resource, record.on)):
             return False
-        if not _has(self.action.replace(" ", ""), *(name.replace(" ", "") for name in actions)):
+        if not _is_in_any(self.action.replace(" ", ""), *(name.replace(" ", "") for name in actions)):
             return False
         if not self.contains:
             return True
         headings = [f"{name} {record.on}" for name in actions]
         details = [text or "" for each in record.details for text in (each.name, each.old, each.new)]
-        return _has(self.contains, *key, *headings, record.refusal, record.address, record.node, *details)
+        return _is_in_any(self.contains, *key, *headings, record.refusal, record.address, record.node, *details)
 
 
 def _names_of(action: str) -> tuple[str, str]:
@@ -55,7 +55,7 @@ def _names_of(action: str) -> tuple[str, str]:
     return action, action.replace("cancel message", "delete message")
 
 
-def _has(wanted: str, *texts: str) -> bool:
+def _is_in_any(wanted: str, *texts: str) -> bool:
     return not wanted or any(wanted.casefold() in text.casefold() for text in texts)
 
 
@@ -92,7 +92,7 @@ class AuditPage(NamedTuple):
 
 def find_page(records: Sequence[ChangeRecord], wanted: AuditFilter, start: Cursor | None, limit: int) -> AuditPage:
     """Return up to `limit` matching records from `start` on. Each node's `records` must be ordered newest first."""
-    ordered = sorted(records, key=_order)
+    ordered = sorted(records, key=_sort_key)
     found: list[ChangeRecord] = []
     for position in range(0 if start is None else _position_of(ordered, start), len(ordered)):
         record = ordered[position]
@@ -105,7 +105,7 @@ def find_page(records: Sequence[ChangeRecord], wanted: AuditFilter, start: Curso
     return AuditPage(found, None)
 
 
-def _order(record: ChangeRecord | Cursor) -> tuple[int, str]:
+def _sort_key(record: ChangeRecord | Cursor) -> tuple[int, str]:
     return -record.at_ms, record.node
 
 
@@ -115,11 +115,11 @@ def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
     A node drops its oldest records first. If the cursor's record has been dropped, that node has no older ones, so the
     page begins with the next record of another node.
     """
-    same_second = [position for position, record in enumerate(ordered) if _order(record) == _order(cursor)]
+    same_second = [position for position, record in enumerate(ordered) if _sort_key(record) == _sort_key(cursor)]
     copies = [position for position in same_second if _digest(ordered[position]) == cursor.digest]
     if copies:
         return copies[max(0, len(copies) - 1 - cursor.earlier_copies)]
-    return sum(_order(record) <= _order(cursor) for record in ordered)
+    return sum(_sort_key(record) <= _sort_key(cursor) for record in ordered)
 
 
 def _digest(record: ChangeRecord) -> str:

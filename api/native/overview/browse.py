@@ -32,7 +32,7 @@ QUERIES_MAX = 60
 """The maximum number of scans for one request. The client continues with the cursor."""
 _CURSOR = r"^([0-9]{1,16})-([0-9]{1,16})$"
 StateFilter = Literal["all", "ready", "leased", "delayed", "retrying", "scheduled", "dead"]
-_KINDS_OF_DELAY = {"retrying": True, "scheduled": False}
+_IS_RETRYING_BY_FILTER = {"retrying": True, "scheduled": False}
 """The two `state` filters that select a part of the delayed messages, each with its `BrowseByState.is_retrying`."""
 
 
@@ -83,7 +83,7 @@ def selecting_query(
     check_text(task or "", REASON_BYTES_MAX, "task", empty=True)
     if source:
         check_existing_name(source, "source")
-    is_retrying = _KINDS_OF_DELAY.get(state)
+    is_retrying = _IS_RETRYING_BY_FILTER.get(state)
     # Check the level here, because replicas do not check it for a local `BrowseByState`. The read may go to a data
     # shard's replica of an older release, which would silently ignore the filters that it does not know.
     if task is not None and router_of(request).status().level < TASK_VIEWS_LEVEL:

@@ -154,7 +154,11 @@ async def list_steps(request: web.Request) -> web.Response:
     containers = []
     for node in page.steps:
         if node.kind == "step":
-            steps.append(WorkflowStepOut(node.number, node.name, _STATES[node.state], *_place(node, request[GRANT])))
+            steps.append(
+                WorkflowStepOut(
+                    node.number, node.name, _STATES[node.state], *_queue_and_message_id(node, request[GRANT])
+                )
+            )
         else:
             last_node = node.end - 1
             containers.append(
@@ -196,10 +200,12 @@ def require_on_queues(request: web.Request, right: Right, workflow: Workflow) ->
 def failed_step(step: Node, grant: Grant) -> FailedStepOut:
     """Return a failed step as a response object."""
     is_removed = not step.queue_number
-    return FailedStepOut(step.number, step.name, step.reason, is_removed, step.is_tolerated, *_place(step, grant))
+    return FailedStepOut(
+        step.number, step.name, step.reason, is_removed, step.is_tolerated, *_queue_and_message_id(step, grant)
+    )
 
 
-def _place(step: Node, grant: Grant) -> tuple[str | UnsetType, int | UnsetType]:
+def _queue_and_message_id(step: Node, grant: Grant) -> tuple[str | UnsetType, int | UnsetType]:
     return (step.queue, step.message_id or UNSET) if grant.may(Right.LOOK, step.queue) else (UNSET, UNSET)
 
 
