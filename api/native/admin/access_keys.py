@@ -74,7 +74,7 @@ class TrustIn(RequestBody):
     issuer: _Issuer
     claim: _Claim | UnsetType = UNSET
     value: _Value | UnsetType = UNSET
-    conditions: Annotated[list[ConditionIn], msgspec.Meta(max_length=16), describe("All of them must hold.")] = []
+    conditions: Annotated[list[ConditionIn], msgspec.Meta(max_length=16), describe("A token must match all.")] = []
 
 
 _Grants = Annotated[list[GrantIn], msgspec.Meta(min_length=1, max_length=ACCESS_GRANTS_MAX)]
@@ -86,7 +86,10 @@ class KeyEditIn(RequestBody):
     grants: _Grants | UnsetType = UNSET
     trusts: Annotated[list[TrustIn], msgspec.Meta(max_length=ACCESS_TRUSTS_MAX)] | UnsetType = UNSET
     note: Annotated[str, text(ACCESS_NOTE_BYTES_MAX, least=0)] | UnsetType = UNSET
-    revision: Annotated[int, msgspec.Meta(ge=0, le=2**53), describe("Edit only this revision.")] | None = None
+    revision: (
+        Annotated[int, msgspec.Meta(ge=0, le=2**53), describe("Refuse the edit if the key is at another revision.")]
+        | None
+    ) = None
 
 
 class KeyIn(RequestBody):
@@ -126,7 +129,8 @@ class TrustOut(msgspec.Struct, omit_defaults=True):
     claim: _Claim
     value: _Value
     conditions: Annotated[
-        list[ConditionOut], describe("Present if several must hold. `claim` and `value` then join theirs with *.")
+        list[ConditionOut],
+        describe("Present if there are several conditions. `claim` and `value` then have their parts, joined by *."),
     ] = []
 
 
@@ -144,7 +148,7 @@ class KeyOut(msgspec.Struct):
         Time | None,
         describe("When it last authenticated a request on any node, to the minute; null if no use is recorded."),
     ]
-    revision: Annotated[int, describe("The number of its edits.")]
+    revision: Annotated[int, describe("How often the key has been edited.")]
 
 
 class CreatedKeyOut(KeyOut):

@@ -66,7 +66,7 @@ class MatchingOut(msgspec.Struct):
         describe("The affected messages by their former state: ready, leased, retrying, scheduled or dead."),
     ]
     failed: Annotated[dict[str, Count], describe("The messages for which the change was refused, by cause.")]
-    last_id: Annotated[Count, describe("The highest id that is covered. Pass it back to exclude newer messages.")]
+    last_id: Annotated[Count, describe("The highest message id in the scan. Pass it back to exclude newer messages.")]
     cursor: Annotated[str | None, describe("Pass it back to continue; null at the end.")]
 
 

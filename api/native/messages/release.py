@@ -20,7 +20,9 @@ from trimaran.storage.rights import Right
 class ReleaseIn(RequestBody):
     """Identifies the lease to end, by the time of its delivery."""
 
-    last_delivered: Annotated[Time, describe("This field of the message. A later delivery keeps its lease.")]
+    last_delivered: Annotated[
+        Time, describe("The message's `last_delivered`. If the message was delivered again since, it is not released.")
+    ]
 
 
 async def release_message(request: web.Request) -> web.Response:

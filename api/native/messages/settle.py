@@ -75,7 +75,9 @@ class NackIn(RequestBody):
     reason: Reason = ""
     failed: Annotated[bool, describe("If false, the delivery does not count as an attempt.")] = True
     give_up: Annotated[bool, describe("Dead-letter the messages now, even if attempts remain.")] = False
-    traceback: Annotated[str, describe(f"Where it failed. At most its last {TRACEBACK_BYTES_MAX} bytes stay.")] = ""
+    traceback: Annotated[
+        str, describe(f"The failure's traceback. Only its last {TRACEBACK_BYTES_MAX} bytes are stored.")
+    ] = ""
 
     def without_free_text(self) -> NackIn:
         """Omit the reason and the traceback."""

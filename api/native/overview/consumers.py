@@ -50,7 +50,7 @@ class HeldMessageOut(msgspec.Struct):
 
     message_id: Id
     since: Annotated[Time, describe("When it was received.")]
-    last_delivered: Annotated[Time, describe("The value with which to release it.")]
+    last_delivered: Annotated[Time, describe("Pass this value to the route that releases the message.")]
     task: Task | UnsetType = UNSET
     task_arguments: Arguments | UnsetType = UNSET
 
@@ -65,7 +65,9 @@ class LiveConsumerOut(msgspec.Struct):
     address: Annotated[str, describe("The address of the client, or of its proxy.")]
     key: Annotated[str, describe("The id of its access key.")]
     messages: Annotated[list[HeldMessageOut], describe("Oldest lease first.")]
-    key_note: Annotated[str, describe("The note of that key, for readers of the audit log.")] | UnsetType = UNSET
+    key_note: Annotated[str, describe("The key's note. Only for callers who may read the audit log.")] | UnsetType = (
+        UNSET
+    )
 
 
 class LiveConsumersOut(msgspec.Struct):

@@ -68,7 +68,10 @@ class ProblemFoundOut(msgspec.Struct, kw_only=True):
     queue: str | UnsetType = UNSET
     message_id: Id | UnsetType = UNSET
     schedule: str | UnsetType = UNSET
-    strict_only: Annotated[bool, describe("It may be intended, and fails only doctor --strict.")] | UnsetType = UNSET
+    strict_only: (
+        Annotated[bool, describe("The condition may be intended, so it fails only `trimaran doctor --strict`.")]
+        | UnsetType
+    ) = UNSET
 
 
 class ProblemsOut(msgspec.Struct):

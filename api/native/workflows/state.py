@@ -64,7 +64,7 @@ class WorkflowContainerOut(msgspec.Struct):
 
     node: Count
     kind: Literal["chain", "group"]
-    last_node: Annotated[Count, describe("It contains the nodes after its own, up to this one.")]
+    last_node: Annotated[Count, describe("Its last nested node. It contains all nodes from `node` + 1 to this one.")]
     members: Annotated[Count, describe("The number of steps, chains and groups that are directly inside it.")]
     allow_failures: bool
 
