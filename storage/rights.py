@@ -42,6 +42,4 @@ class Need(NamedTuple):
     right: Right
     name: str | None = None
     kind: str = QUEUES
-    """The kind of the named resource (`storage.roles.KINDS`). It is empty for other resources, such as
-    registrations.
-    """
+    """The resource's kind (`storage.roles.KINDS`). It is empty for resources without one, such as registrations."""

@@ -56,9 +56,7 @@ class Change(NamedTuple):
     """The part of the resource that is changed, such as a message id. A merged record lists the parts."""
     details: tuple[Detail, ...] = ()
     needs_record: bool | None = None
-    """Whether the request is written to the audit log. None means that its effect is unknown; it is then written
-    too.
-    """
+    """Whether the request is written to the audit log. None means that its effect is unknown, and counts as True."""
 
 
 CHANGE = web.RequestKey("change", Change)

@@ -45,9 +45,7 @@ class _UnreadableError(Exception):
 
 
 def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) -> bool:
-    """Whether a command has changed anything. `was_redundant` is the result of `is_redundant` before the command
-    ran.
-    """
+    """Whether a command has changed anything. `was_redundant` is what `is_redundant` returned before it ran."""
     match outcome:
         case Refused():
             return False

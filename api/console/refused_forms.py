@@ -127,9 +127,7 @@ def _find_invalid_control(form: _Form, refusal: Refusal) -> _Control | None:
 
 
 def _values_to_restore(form: _Form, refusal: Refusal) -> dict[str, str]:
-    """Return the submitted values that are put back into the form. The other fields keep their freshly rendered
-    values.
-    """
+    """Return the submitted values to put back into the form. The other fields keep their newly rendered values."""
     typed = refusal.typed
     # A field `was.NAME` holds the value that the form first showed. If the user did not edit a field, show its current
     # value. Otherwise, saving again would revert a change that another user has made meanwhile.

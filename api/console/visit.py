@@ -96,9 +96,7 @@ class Visit:
         self.form: dict[str, str] = {}
         """The submitted form fields."""
         self.refusal: Refusal | None = None
-        """Set while a refused form is shown again. `render` then inserts the error and the typed values into the
-        form.
-        """
+        """Set while a refused form is shown again. `render` then inserts the error and the typed values."""
         self.is_stale = False
         """Whether some data came from this node's own replica because no leader responded."""
 

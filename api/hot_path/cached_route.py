@@ -73,18 +73,14 @@ class CachedRoute(ABC):
         return self.client.shard_0.access_index() == self.grant.access_index and not self.grant.has_expired()
 
     def is_authentic(self, values: list[str], body: bytes) -> bool:
-        """Whether the request with these varying header values and this body is correctly signed, or needs no
-        signature.
-        """
+        """Whether a request, given its varying header values and its body, is correctly signed or needs no signature."""
         try:
             return self._verifier is None or self._verifier.accepts(values, body, datetime.now(UTC))
         except sigv4.SignatureError:
             return False
 
     def headers(self, values: list[str]) -> Headers:
-        """Return a request's headers: the template's fixed ones and, if `reads_headers` is set, the varying
-        `values`.
-        """
+        """Return a request's headers. The varying `values` are included only if `reads_headers` is set."""
         if not self.reads_headers:
             return self._fixed
         headers = self._fixed.copy()

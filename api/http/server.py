@@ -29,9 +29,7 @@ READ_BUFFER_BYTES = 64 * 1024
 """aiohttp's read buffer size. It buffers twice this much of a body that no handler reads yet, plus one more read."""
 SPARE_MIN = 4
 SPARE_MAX = 256
-"""The lower and upper bound of `GuardedServer.spare`: the connections that a full gateway still accepts to refuse
-them.
-"""
+"""Bounds of `GuardedServer.spare`, the number of connections that a full gateway keeps open just to refuse them."""
 Connect = Callable[..., RequestHandler]
 """Creates an `api.http.connection.Connection`, given the server and aiohttp's options."""
 

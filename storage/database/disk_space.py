@@ -35,9 +35,7 @@ class DiskSpace:
         self._writes_in_place = writes_in_place(directory)
         self.housekeeping = housekeeping
         self.size_limit: int | None = None
-        """The store's size limit in bytes, or None if the disk had less space left at the last `available_bytes`
-        call.
-        """
+        """The store's size limit in bytes, or None if the disk had less space left at the last `available_bytes`."""
         self._removal: BackgroundTask[None] | None = None
         """The task that deletes a quarantined store."""
 

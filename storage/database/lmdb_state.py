@@ -128,9 +128,7 @@ class LmdbState:
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         self.key_index = KeyIndex()
-        """The index of the appended records. While it is being built, it covers only the keys before
-        `_first_unindexed_key`.
-        """
+        """The index of the appended records. While it is built, it has only the keys before `_first_unindexed_key`."""
         self._first_unindexed_key = APPENDED
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)

@@ -19,9 +19,7 @@ READ_CHARACTERS = 1000
 VALUE_CHARACTERS_MAX = 100
 ARGUMENTS_CHARACTERS_MAX = 300
 _WORKFLOW_ARGUMENTS = ('"$step"', '"$workflow"')
-"""Keyword arguments that only link a call to its workflow. They are not shown, because the task does not receive
-them.
-"""
+"""Keyword arguments that only link a call to its workflow. They are hidden, because the task does not receive them."""
 _TOKEN = re.compile(r""""(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?|[][(){},]""", re.DOTALL)
 """Matches one token of JSON or of a Python `repr`: a bracket, a comma, or a string, whose end may be cut off."""
 _KEYWORD = re.compile(r"""(["'])([^"'\\]*)\1\s*:\s*""")

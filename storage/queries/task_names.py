@@ -55,9 +55,7 @@ class Call(msgspec.Struct, frozen=True):
 
     @property
     def is_retry(self) -> bool:
-        """Whether Celery, dramatiq or taskiq sent this message to retry a failed call. They resend instead of
-        nacking.
-        """
+        """Whether Celery, dramatiq or taskiq sent this message to retry a failed call, as they do instead of a nack."""
         envelope = self.envelope
         counts = envelope.headers.retries, nested(envelope.options).retries, nested(envelope.labels).taskiq_retries
         return any(bytes(count) not in _NO_RETRIES for count in counts)

@@ -83,9 +83,7 @@ class Original(msgspec.Struct, array_like=True, frozen=True):
     message_id: int
     at_ms: Instant
     external_id: str = ""
-    """The id that the gateway gave the first message, such as SNS's `MessageId`. A duplicate publish returns this
-    id.
-    """
+    """The id that the gateway gave the first message, such as SNS's `MessageId`. A duplicate publish returns it."""
 
 
 class SigningKey(msgspec.Struct, array_like=True, frozen=True):

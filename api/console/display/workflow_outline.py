@@ -7,9 +7,7 @@ from typing import NamedTuple
 from trimaran.api.responses import WorkflowContainerOut, WorkflowStepOut, WorkflowStepsOut
 
 INDENTS_MAX = 8
-"""The maximum number of nesting levels that are drawn as indents. A row that is nested deeper shows its depth in
-text.
-"""
+"""The maximum number of nesting levels that are drawn as indents. A deeper row shows its depth as text."""
 
 
 class Row(NamedTuple):

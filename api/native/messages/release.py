@@ -26,9 +26,7 @@ class ReleaseIn(RequestBody):
 
 
 async def release_message(request: web.Request) -> web.Response:
-    """End the lease of a message. The consumer's receipt becomes stale, and the delivery is not counted as an
-    attempt.
-    """
+    """End a message's lease. The consumer's receipt becomes stale, and the delivery does not count as an attempt."""
     queue = queue_name(request)
     message_id = path_number(request, "message_id", "Use the message_id that the send returned.")
     last_ms = read_time((await read(request, ReleaseIn)).last_delivered, "$.last_delivered")

@@ -76,9 +76,7 @@ class StuckWork(msgspec.Struct):
     lease_ages_ms: dict[str, int] = {}
     """The age of each queue's oldest lease."""
     hung: dict[str, Finding] = {}
-    """For each queue in which all leases are old, the finding about its oldest lease. It explains the queue's
-    backlog.
-    """
+    """For each queue whose leases are all old, the finding about the oldest. It explains the queue's backlog."""
     of_queues: dict[str, list[Finding]] = {}
     schedules: list[FailingSchedule] = []
     is_outdated: bool = False
