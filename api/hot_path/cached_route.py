@@ -73,7 +73,7 @@ class CachedRoute(ABC):
         return self.client.shard_0.access_index() == self.grant.access_index and not self.grant.has_expired()
 
     def is_authentic(self, values: list[str], body: bytes) -> bool:
-        """Whether a request, given its varying header values and its body, is correctly signed or needs no signature."""
+        """Whether the request with these varying header values and this body is validly signed, or need not be."""
         try:
             return self._verifier is None or self._verifier.accepts(values, body, datetime.now(UTC))
         except sigv4.SignatureError:

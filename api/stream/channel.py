@@ -76,7 +76,7 @@ class Channel(asyncio.Protocol, ABC):
         self.expires_s = inf
         """When the stream's temporary key expires, by the wall clock."""
         self.renewed_with: AccessKey | None = None
-        """The temporary key that last extended `expires_s`. Its trust may differ from that of the stream's first key."""
+        """The temporary key that last extended `expires_s`. Its trust may differ from that of the first key."""
         self._pinged_s = -inf
         self._silence_ms = 0
         """The limit that the client has chosen, if any."""
