@@ -42,4 +42,4 @@ class Need(NamedTuple):
     right: Right
     name: str | None = None
     kind: str = QUEUES
-    """The resource's kind (`storage.roles.KINDS`), or empty if it has none."""
+    """The resource's kind (`storage.roles.KINDS`). It is empty for resources without one, such as registrations."""

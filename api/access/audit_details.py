@@ -188,8 +188,8 @@ def describe_change(operation: Operation, old: Values, outcome: Outcome) -> tupl
     """Return the values that a successful operation has set, changed or removed."""
     new = _new_values(operation, outcome)
     if isinstance(outcome, AccessKeyEdited):
-        old = _edited(outcome.old, outcome.key, "removed")
-        new = _edited(outcome.key, outcome.old, "added")
+        old = _values_of_edit(outcome.old, outcome.key, "removed")
+        new = _values_of_edit(outcome.key, outcome.old, "added")
     if isinstance(operation, PutTopic):
         old = {name: value for name, value in old.items() if name in new}
     if isinstance(operation, PutQueue) and operation.instead_of is None and old.get("paused"):
@@ -241,8 +241,12 @@ def _key(key: AccessKey) -> Values:
     )
 
 
-def _edited(key: AccessKey, other: AccessKey, label: str) -> Values:
-    """Describe one side of an edit. The parts that `other` lacks are also listed singly, as a long value is cut off."""
+def _values_of_edit(key: AccessKey, other: AccessKey, label: str) -> Values:
+    """Return the audit values of `key`, which is an access key before or after an edit. `other` is the other version.
+
+    Each grant and trust that `other` lacks also gets a value of its own, named `label.N`. The complete lists may be cut
+    off in the audit log, and would then not show the difference.
+    """
     grants, other_grants = (
         [f"{role}:{pattern}" for grant in each.grants for role in grant.roles for pattern in grant.queues]
         for each in (key, other)

@@ -1,7 +1,8 @@
 """Decides whether a command has changed anything, for the audit log.
 
-Most outcomes say so. For the other commands, the gateway reads the resource first. A command that is not listed here
-counts as a change, and so does one whose resource cannot be read.
+The outcome of most commands says whether they changed anything. For the others, the gateway first reads the resource,
+and compares it with the command. In case of doubt, a command counts as a change: if this module does not know its type,
+or if its resource cannot be read.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from trimaran.storage.records.workflows import Phase
 from trimaran.storage.rules.redrive import RUNNING
 from trimaran.storage.subscription_queues import subscription_queue
 
-_SUBSCRIPTION = ("filter", "filter_on", "enveloped", "dead_letter_queue")
+_SUBSCRIPTION_FIELDS = ("filter", "filter_on", "enveloped", "dead_letter_queue")
 
 
 class _UnreadableError(Exception):
@@ -44,13 +45,14 @@ class _UnreadableError(Exception):
 
 
 def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) -> bool:
-    """Whether a command has changed anything. `was_redundant` is what `is_redundant` returned before it."""
+    """Whether a command has changed anything. `was_redundant` is what `is_redundant` returned before it ran."""
     match outcome:
         case Refused():
             return False
         case QueuePut() | TopicPut() | SchedulePut() | RegistrationPut():
             return outcome.changed
-        case QuotaPut(created=True):  # the read has seen the effect of an earlier attempt with the same idempotency key
+        # The quota may have looked unchanged only because an earlier attempt with this idempotency key created it.
+        case QuotaPut(created=True):
             return True
         case RetriedNow():
             return outcome.count > 0
@@ -62,23 +64,26 @@ def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) 
 
 
 async def is_redundant(client: ShardRouter, seal_file: SealFile, operation: Operation) -> bool:
-    """Whether a resource is already as a command would leave it. False if the command's outcome will say so."""
+    """Read a command's resource, and return whether the command would leave it unchanged.
+
+    Return False for the commands that need no such read, because their outcome says whether they changed anything.
+    """
     try:
-        return await _compare(client, seal_file, operation)
+        return await _is_already_applied(client, seal_file, operation)
     except (ClusterError, SealError, _UnreadableError):
         return False
 
 
-async def _compare(client: ShardRouter, seal_file: SealFile, operation: Operation) -> bool:
+async def _is_already_applied(client: ShardRouter, seal_file: SealFile, operation: Operation) -> bool:
     match operation:
         case PutQuota():
             return operation.quota in (await _read(client, ListQuotas())).quotas
         case SetOwner():
-            return await _has_owner(client, operation)
+            return await _has_same_owner(client, operation)
         case PutPushTarget():
-            return await _has_target(client, seal_file, operation.queue, operation)
+            return await _has_same_target(client, seal_file, operation.queue, operation)
         case PutHttpSubscription():
-            return await _has_http_subscription(client, seal_file, operation)
+            return await _has_same_http_subscription(client, seal_file, operation)
         case ResumePushTarget():
             return (await _read(client, GetPushTarget(operation.queue))).target.health == Health()
         case CancelRedrive():
@@ -96,17 +101,20 @@ async def _compare(client: ShardRouter, seal_file: SealFile, operation: Operatio
     return False
 
 
-async def _has_owner(client: ShardRouter, put: SetOwner) -> bool:
+async def _has_same_owner(client: ShardRouter, put: SetOwner) -> bool:
     query = ListOwners(after=put.resource[:-1], patterns=[name_of(put.resource)])
     owners = (await _read(client, query)).owners
     wanted = (put.resource, put.scope, put.file_settings)
     return any((owner.resource, owner.scope, owner.file_settings) == wanted for owner in owners)
 
 
-async def _has_target(
+async def _has_same_target(
     client: ShardRouter, seal_file: SealFile, queue: str, put: PutPushTarget | PutHttpSubscription
 ) -> bool:
-    """Compare the endpoints after decrypting them, because each encryption gives other bytes."""
+    """Whether the queue's push target is already as `put` would leave it.
+
+    The endpoints are compared after decryption, because encrypting the same endpoint twice gives different bytes.
+    """
     old = (await _read(client, GetPushTarget(queue))).target
     keeps_health = isinstance(put, PutPushTarget) and put.keeps_health
     if old.version != put.instead_of or not (keeps_health or old.health == Health()):
@@ -118,15 +126,15 @@ async def _has_target(
     return sealer.open(subject, old.settings.endpoint) == sealer.open(subject, put.settings.endpoint)
 
 
-async def _has_http_subscription(client: ShardRouter, seal_file: SealFile, put: PutHttpSubscription) -> bool:
+async def _has_same_http_subscription(client: ShardRouter, seal_file: SealFile, put: PutHttpSubscription) -> bool:
     queue = subscription_queue(put.topic, put.name)
-    if not await _has_target(client, seal_file, queue, put):
+    if not await _has_same_target(client, seal_file, queue, put):
         return False
     settings = (await _read(client, GetQueue(queue))).settings
     if put.applied_to(settings) != settings:
         return False
     found = (await _read(client, ListSubscriptions(put.topic, only=put.name))).subscriptions
-    return any(all(getattr(old, name) == getattr(put, name) for name in _SUBSCRIPTION) for old in found)
+    return any(all(getattr(old, name) == getattr(put, name) for name in _SUBSCRIPTION_FIELDS) for old in found)
 
 
 async def _read(client: ShardRouter, query: Returns[OutcomeT]) -> OutcomeT:

@@ -1,7 +1,8 @@
-"""Declarations by keys that may not change the resource: they succeed if it already is as declared.
+"""Lets a key that may only read a resource *declare* it: a PUT or PATCH succeeds if it would change nothing.
 
-The gateway reads the resource with the caller's own rights, and writes nothing. A declaration therefore reveals nothing
-that the key could not read. Push targets and subscriptions of URLs are absent, because only managers may read a URL.
+The gateway answers such a request by reading the resource with the caller's own rights, and writes nothing. A
+declaration therefore reveals nothing that the key could not read anyway. Push targets and subscriptions of URLs cannot
+be declared in this way, because only managers may read their URLs.
 """
 
 from __future__ import annotations
@@ -25,18 +26,18 @@ DECLARING_ROUTES = {
     ("PUT", "/v1/producers/{producer}"): Right.LOOK,
     ("PUT", "/v1/consumers/{consumer}"): Right.LOOK,
 }
-"""The right that each of these routes needs for a request that changes nothing."""
+"""The routes that accept declarations, each with the right that is enough if the request changes nothing."""
 
 
 class Declaration(NamedTuple):
-    """How to answer a command by reading."""
+    """How to answer one type of command without running it. `query` builds the query that reads its resource."""
 
     query: Callable[[Any], Operation]
     outcome: Callable[[Any, Any], Outcome | None]
-    """Returns the command's outcome, given that of the query; None if the command asks for a change."""
+    """Takes the command and the query's outcome. Returns the command's outcome, or None if it would make a change."""
 
 
-def _queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:
+def _declare_queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:
     if put.only_new:
         is_same = all(getattr(put.settings, name) == getattr(found.settings, name) for name in put.declared)
         return Refused(QUEUE_EXISTS) if is_same else None
@@ -48,13 +49,13 @@ def _queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:
     return queues.QueuePutWhilePaused(created=False, changed=False) if stays_paused else None
 
 
-def _topic(put: topics.PutTopic, found: topics.TopicInfo) -> Outcome | None:
+def _declare_topic(put: topics.PutTopic, found: topics.TopicInfo) -> Outcome | None:
     labels = [] if put.when == "new" else [*put.labels.items(), *put.expected_labels.items()]
     is_same = put.fifo == found.fifo and all(found.labels.get(name, "") == text for name, text in labels)
     return topics.TopicPut(created=False, changed=False) if is_same else None
 
 
-def _subscription(put: topics.PutSubscription, found: topics.SubscriptionList) -> Outcome | None:
+def _declare_subscription(put: topics.PutSubscription, found: topics.SubscriptionList) -> Outcome | None:
     fields = ("queue", "pattern", "filter", "filter_on", "enveloped", "dead_letter_queue")
     for old in found.subscriptions:
         if put.instead_of == 0:
@@ -65,22 +66,24 @@ def _subscription(put: topics.PutSubscription, found: topics.SubscriptionList) -
     return None
 
 
-def _schedule(put: schedules.PutSchedule, found: schedules.ScheduleInfo) -> Outcome | None:
+def _declare_schedule(put: schedules.PutSchedule, found: schedules.ScheduleInfo) -> Outcome | None:
     old = found.schedule
     return schedules.SchedulePut(False, False, old.next_ms, old.after_ms) if old.plan == put.plan else None
 
 
-def _registration(put: registrations.PutRegistration, found: registrations.RegistrationList) -> Outcome | None:
+def _declare_registration(put: registrations.PutRegistration, found: registrations.RegistrationList) -> Outcome | None:
     is_same = any((old.name, old.type) == (put.name, put.type_) for old in found.registrations)
     return registrations.RegistrationPut(created=False, changed=False) if is_same else None
 
 
 DECLARATIONS: dict[type, Declaration] = {
-    queues.PutQueue: Declaration(lambda put: queues.GetQueue(put.queue), _queue),
-    topics.PutTopic: Declaration(lambda put: topics.GetTopic(put.topic), _topic),
-    topics.PutSubscription: Declaration(lambda put: topics.ListSubscriptions(put.topic, only=put.name), _subscription),
-    schedules.PutSchedule: Declaration(lambda put: schedules.GetSchedule(put.schedule), _schedule),
+    queues.PutQueue: Declaration(lambda put: queues.GetQueue(put.queue), _declare_queue),
+    topics.PutTopic: Declaration(lambda put: topics.GetTopic(put.topic), _declare_topic),
+    topics.PutSubscription: Declaration(
+        lambda put: topics.ListSubscriptions(put.topic, only=put.name), _declare_subscription
+    ),
+    schedules.PutSchedule: Declaration(lambda put: schedules.GetSchedule(put.schedule), _declare_schedule),
     registrations.PutRegistration: Declaration(
-        lambda put: registrations.GetRegistration(put.kind, put.id), _registration
+        lambda put: registrations.GetRegistration(put.kind, put.id), _declare_registration
     ),
 }

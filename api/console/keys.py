@@ -71,9 +71,9 @@ async def post(visit: Visit) -> web.Response:
             raise invalid("queues", "this field is empty", "Enter names or patterns, or * for all queues.")
         grants.insert(0, GrantOut(roles=[*roles], queues=queues))
     params = {"grants": grants, "note": form.get("note", ""), "trusts": _read_lines(form, "trusts", read_trust)}
-    with _locating_patterns(grants, "queues" if has_main_grant else "grants"):
+    with _rewording_pattern_errors(grants, "queues" if has_main_grant else "grants"):
         created = await visit.call("POST", "/v1/keys", params, returns=CreatedKeyOut)
-    response = await visit.render("key_created.html", created=created, words=_in_words(created))
+    response = await visit.render("key_created.html", created=created, words=_description_of(created))
     if visit.key is None:  # sign in with the first key, which would otherwise lock out its creator
         set_session_cookie(
             response,
@@ -84,18 +84,21 @@ async def post(visit: Visit) -> web.Response:
 
 
 async def show_key(visit: Visit) -> web.Response:
-    """Describe one key, above the form that edits it."""
+    """Show the page of one access key: a description of what it allows, and a form to edit it."""
     shown = await visit.get_from_leader(_path(visit), returns=KeyOut)
     if shown is None:
         return await visit.render("keys.html", keys=None)
-    return await visit.render("key.html", shown=shown, trust_text=trust_text, words=_in_words(shown), is_saved=False)
+    return await visit.render(
+        "key.html", shown=shown, trust_text=trust_text, words=_description_of(shown), is_saved=False
+    )
 
 
 async def edit(visit: Visit) -> web.Response:
-    """Save the form, unless the key has been edited since the form was shown."""
+    """Save the edited access key, unless another user has changed the key since the form was shown."""
     form = visit.form
     old = await visit.call("GET", _path(visit), returns=KeyOut)
-    # An unchanged line keeps its trust, even if the API has given that a claim that the text cannot express.
+    # For an unchanged line, reuse the stored trust instead of parsing the line. A trust that was created through the
+    # API may have a claim that does not survive the conversion to text and back.
     known = {trust_text(trust): trust for trust in old["trusts"]}
     revision = form.get("revision", "")[:15]
     grants = join_grants(split_grants(_read_lines(form, "grants", _read_grant)))
@@ -105,10 +108,10 @@ async def edit(visit: Visit) -> web.Response:
         "note": form.get("note", ""),
         "revision": int(revision) if revision.isdecimal() else revision,
     }
-    with _locating_patterns(grants, "grants"):
+    with _rewording_pattern_errors(grants, "grants"):
         edited = await visit.call("PATCH", _path(visit), params, returns=EditedKeyOut)
     if edited["warnings"]:
-        words = _in_words(edited)
+        words = _description_of(edited)
         words["warnings"] += edited["warnings"]
         return await visit.render("key.html", shown=edited, trust_text=trust_text, words=words, is_saved=True)
     return visit.redirect(f"/console/access/{old['id']}", "key-saved")
@@ -118,7 +121,7 @@ def _path(visit: Visit) -> str:
     return f"/v1/keys/{quote(visit.path_params['key'], safe='')}"
 
 
-def _in_words(key: KeyOut) -> dict[str, list[str]]:
+def _description_of(key: KeyOut) -> dict[str, list[str]]:
     return {"sentences": [*describe_key(key["grants"], key["trusts"])], "warnings": [*trust_warnings(key["trusts"])]}
 
 
@@ -132,8 +135,11 @@ def _read_grant(line: str) -> GrantOut:
 
 
 @contextmanager
-def _locating_patterns(grants: list[GrantOut], first_field: str) -> Iterator[None]:
-    """Make the API's error about patterns name their form field and the pattern. `first_field` has the first grant."""
+def _rewording_pattern_errors(grants: list[GrantOut], first_field: str) -> Iterator[None]:
+    """Reword an API error about a grant's patterns, so that it names the form field and quotes the invalid pattern.
+
+    `first_field` is the form field from which the first grant came. All other grants came from the field `grants`.
+    """
     try:
         yield
     except Problem as problem:

@@ -1,4 +1,4 @@
-"""Says in words who can use an access key and what it allows, and warns of trusts that are probably mistakes."""
+"""Describes in words who can use an access key and what it allows. Also warns of trusts that look like mistakes."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ ROLES = {
     "manager": "sends and receives; creates, changes and deletes",
     "admin": "has full access; manages keys, quotas and nodes",
 }
-_KINDS_OF = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
-"""The other roles act on every kind."""
+_KINDS_BY_ROLE = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
+"""The kinds of resource on which each of these roles has rights. Roles that are not listed have rights on all kinds."""
 REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."
 WITHOUT_KEYS = (
     "programs on a node's own machine have full access, as do all others with --insecure-listen. If a node has a "
@@ -29,7 +29,7 @@ WITHOUT_KEYS = (
 
 
 def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iterator[str]:
-    """Return a sentence for each trust and for each role."""
+    """Yield sentences that describe an access key: one for each of its trusts, and one for each role of each grant."""
     if not trusts:
         yield "Anyone who has its secret can use this key."
     for at, trust in enumerate(trusts):
@@ -37,29 +37,34 @@ def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iter
         yield f"Anyone with a token from {trust['issuer']} in which {tests} can {'also ' if at else ''}get this key."
     for grant in grants:
         for role in grant["roles"]:
-            kinds = _KINDS_OF.get(role, ())
+            kinds = _KINDS_BY_ROLE.get(role, ())
             names = []
             for kind, rest in map(split_kind, grant["queues"]):
                 if kind and kinds and kind not in kinds:
-                    yield f"On {_named(kind, rest)}, it only monitors, because a {role} has no rights on {kind}."
+                    resources = _describe_resources(kind, rest)
+                    yield f"On {resources}, it only monitors, because a {role} has no rights on {kind}."
                 else:
-                    names.append(_named(kind or " and ".join(kinds) or "resources", rest))
+                    names.append(_describe_resources(kind or " and ".join(kinds) or "resources", rest))
             if names:
                 yield f"On {' and '.join(names)}, it {ROLES.get(role, f'is a {role}')}."
 
 
-def _named(kinds: str, pattern: str) -> str:
+def _describe_resources(kinds: str, pattern: str) -> str:
     return f"all {kinds}" if pattern == ALL_QUEUES else f"{kinds} named {pattern}"
 
 
 def mixed_issuers(trusts: Iterable[tuple[str, list[tuple[str, str]]]]) -> list[str]:
-    """Return the issuers whose trusts test different claims, given each trust's issuer and conditions."""
+    """Return the issuers for which a key has several trusts that test different claims.
+
+    This is often a mistake: the author meant to require all the claims, but any one trust is enough. `trusts` has the
+    issuer and the conditions of each trust.
+    """
     tested = {(issuer, frozenset(dict(conditions))) for issuer, conditions in trusts}
     return sorted(issuer for issuer, count in Counter(issuer for issuer, _ in tested).items() if count > 1)
 
 
 def trust_warnings(trusts: Sequence[TrustOut]) -> Iterator[str]:
-    """Return a warning for each way in which the trusts may admit other holders than intended."""
+    """Yield a warning for each likely mistake in a key's trusts that would admit the wrong holders."""
     for issuer in mixed_issuers((trust["issuer"], conditions_of(trust)) for trust in trusts):
         yield f"the trusts of {issuer} test different claims, and any one trust is enough. {REQUIRE_ALL}"
     for trust in trusts:

@@ -143,7 +143,7 @@ class PurgedOut(msgspec.Struct):
 
 CHANGE_TRIES_MAX = 10
 """Maximum attempts at changing settings while other requests change the same queue."""
-_FIT = {"current": None, "unlimited": True, "limited": False}
+_DEAD_LETTERS_FIT = {"current": None, "unlimited": True, "limited": False}
 
 
 async def put_queue(request: web.Request) -> web.Response:
@@ -156,7 +156,8 @@ async def put_queue(request: web.Request) -> web.Response:
     is_empty = not await read_bytes(request)
     put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
     if only_new and (need := request[GRANT].missing(put)) is not None:
-        # Task workers continue after a 403. After "exists", they PATCH their settings, which every node must accept.
+        # Below level 11, refuse the declaration with 403, after which task workers simply continue. If they got
+        # "exists" instead, they would PATCH their settings next, which a node of an older release would refuse.
         if router_of(request).level_for(name) < PATTERN_KINDS_LEVEL:
             raise forbidden(request[GRANT], need)
         put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])
@@ -187,7 +188,7 @@ async def check_loss(request: web.Request) -> web.Response:
     """Count the messages that a PATCH with these settings would drop, and change nothing."""
     name = queue_name(request)
     given = _given(await read(request, SomeSettings))
-    fit = _FIT[choice(request, "dead_letter_queue", *_FIT)]
+    fit = _DEAD_LETTERS_FIT[choice(request, "dead_letter_queue", *_DEAD_LETTERS_FIT)]
     info = (await submit(request, GetQueue(name))).outcome
     settings = msgspec.structs.replace(info.settings, **given)
     check_settings(name, settings)
@@ -330,7 +331,11 @@ def _level(request: web.Request) -> int:
 
 
 def _settings(settings: QueueSettings, level: int) -> dict[str, Any]:
-    """Return all settings, including those with default values. A client may send them back to an older node."""
+    """Return all of a queue's settings for a response, including those that have their default values.
+
+    During an upgrade, a setting of a higher level is omitted if it has its default. A client may send the settings back
+    to a node of an older release, which would refuse the unknown field.
+    """
     out = msgspec.structs.asdict(settings)
     if level < WORK_WARNINGS_LEVEL and settings.loss_warning and not settings.lease_warning_ms:
         del out["lease_warning_ms"], out["loss_warning"]
@@ -344,9 +349,9 @@ _LAST_ID = in_query(
     {"type": "integer", "minimum": 0, "maximum": MESSAGE_ID_MAX},
     "Fail unless this is still the queue's last_id. This protects messages that arrived after you read the queue.",
 )
-_PLANNED = in_query(
+_DEAD_LETTER_LIMIT = in_query(
     "dead_letter_queue",
-    {"enum": [*_FIT], "default": "current"},
+    {"enum": [*_DEAD_LETTERS_FIT], "default": "current"},
     "Whether the dead-letter queue will have a size limit, if you are about to create or change it too.",
 )
 _DECLARES = (KEY, OWNER)
@@ -354,7 +359,15 @@ ROUTES = (
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
     Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), _DECLARES),
     Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, _DECLARES),
-    Route("POST", "/v1/queues/{queue}/loss/check", check_loss, Right.LOOK, SomeSettings, {200: LossOut}, [_PLANNED]),
+    Route(
+        "POST",
+        "/v1/queues/{queue}/loss/check",
+        check_loss,
+        Right.LOOK,
+        SomeSettings,
+        {200: LossOut},
+        [_DEAD_LETTER_LIMIT],
+    ),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
     Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),

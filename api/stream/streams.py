@@ -67,8 +67,10 @@ class Streams:
         self._meter = app[METER]
         self._settings = app[SETTINGS]
         self.open: set[OpenStream] = set()
-        self.is_draining = self.is_closing = False
-        """Whether subscriptions are refused, and whether all requests are."""
+        self.is_draining = False
+        """Whether new subscriptions are refused."""
+        self.is_closing = False
+        """Whether all requests are refused."""
         self._callers: dict[object, Shared] = {}
         self._subscription_counts = Counter[str]()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -128,7 +130,8 @@ class Streams:
             self.check_pools(time.monotonic())
             if rounds % SILENCE_CHECK_ROUNDS == 0:
                 now_s = time.monotonic()
-                await asyncio.sleep(0)  # if this process was paused, first read what has arrived in the meantime
+                # If this process was paused, let the event loop read the waiting data before judging clients silent.
+                await asyncio.sleep(0)
                 await self.check_silence(now_s)
         self._checks = None
 

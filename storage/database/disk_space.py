@@ -35,9 +35,9 @@ class DiskSpace:
         self._writes_in_place = writes_in_place(directory)
         self.housekeeping = housekeeping
         self.size_limit: int | None = None
-        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
+        """The store's size limit in bytes, or None if the disk had less space left at the last `available_bytes`."""
         self._removal: BackgroundTask[None] | None = None
-        """The task that deletes a damaged store which was set aside."""
+        """The task that deletes a quarantined store."""
 
     @property
     def used_bytes(self) -> int:
@@ -63,7 +63,7 @@ class DiskSpace:
         The reserves count as available, because they exist to be used when nothing else is. The log and the state need
         space at the same time, so the smaller reserve decides. Files that await removal also count as available.
 
-        If the disk has less free space than the store uses, this starts deleting a damaged store that was set aside.
+        If the disk has less free space than the store uses, this starts deleting a quarantined store.
         """
         spares = self._log.spares
         used = self._log.used_bytes + self._state.used_bytes

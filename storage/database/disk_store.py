@@ -2,9 +2,9 @@
 
     directory/store/log/       entries with their message bodies, and local metadata (`storage.log`)
     directory/store/state/     the state (`storage.database.lmdb_state`)
-    directory/store/last-frame evidence of where the log ends (`storage.log.witness`)
+    directory/store/last-frame evidence of where the log ends (`storage.log.end_marker`)
     directory/store/key-ID     present if the store is encrypted (`storage.base.store_key`)
-    directory/damaged/         a damaged store that was set aside, kept until its space is needed
+    directory/damaged/         a quarantined damaged store, kept until its space is needed
     directory/owner.lock       locked by the one process that uses the directory
 
 A commit writes one log frame and syncs it. A checkpoint is written periodically, always after that sync, so everything
@@ -37,7 +37,7 @@ from trimaran.storage.base.disk import (
 )
 from trimaran.storage.base.key_index import KeyIndex
 from trimaran.storage.base.private_files import ensure_private_folder
-from trimaran.storage.base.protocols import BodyBatch, DamageError, LogEntry, StorageFailure
+from trimaran.storage.base.protocols import BodyBatch, DamageError, LogEntry, StorageFailure, Store
 from trimaran.storage.base.store_key import find_key
 from trimaran.storage.database.checkpoint_policy import CheckpointPolicy
 from trimaran.storage.database.disk_space import DiskSpace
@@ -55,19 +55,19 @@ from trimaran.storage.database.snapshots import SnapshotFile, start_snapshot
 from trimaran.storage.database.store_directory import find_segment_bytes, finish_conversion, open_state
 from trimaran.storage.database.store_repair import StoreRepair
 from trimaran.storage.log.encrypted_files import open_folder
+from trimaran.storage.log.end_marker import MARKER_FILE, LogEndMarker, read_marked_frame
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.format import encode_fingerprint
 from trimaran.storage.log.held_files import HeldFiles
 from trimaran.storage.log.housekeeping import Housekeeping
 from trimaran.storage.log.log import SEGMENT_BYTES, DiskLog
 from trimaran.storage.log.tolerance import Tolerance
-from trimaran.storage.log.witness import WITNESS_FILE, Witness, read_witness
 
 SEGMENT_BYTES_MIN = 512 * 1024
 """Minimum segment size, which applies to stores with a small size limit."""
 
-WITNESS_FRAME_S = 0.05
-"""Delay after which an empty frame is written as a witness that the last frame was durable."""
+EMPTY_FRAME_S = 0.05
+"""How long after the last write an empty frame is written. It proves that the frame before it was durable."""
 
 HOUSEKEEPING_S = 1.0
 """Interval of housekeeping when no checkpoint triggers it, so that an idle store still releases freed space."""
@@ -83,14 +83,17 @@ def segment_size(bytes_max: int, existing_bytes: int | None = None) -> int:
     return min(SEGMENT_BYTES, max(existing_bytes or bytes_max // 128, SEGMENT_BYTES_MIN))
 
 
-class DiskStore:
-    """Implements `Store` (`storage.base.protocols`) in a directory on a local file system.
+class DiskStore(Store):
+    """A `Store` in a directory on a local file system.
 
-    `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The
-    size of a log segment follows from `bytes_max`, or with `keeps_segment_size` from the existing files.
-    `identity` names the replica; a directory that was first opened with a different identity is rejected.
-    An encrypted store needs its key among `keys`. A new store is encrypted with the first of them.
-    With `held`, a commit into a deleted file fails, and `close` writes deleted files back.
+    `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The size
+    of a log segment is derived from `bytes_max`, or from the existing segments if `keeps_segment_size` is set.
+
+    `identity` names the replica; a directory that was first opened with a different identity is rejected. An encrypted
+    store needs its key among `keys`. A new store is encrypted with the first of them.
+
+    `held` protects the store against other programs that delete its files: a commit to a deleted log file fails, and
+    `close` writes the deleted files back.
 
     `on_migration(old, new)` is called before a store of an older format is migrated, and
     `on_migration_progress(done_bytes, all_bytes)` periodically during the migration. `on_checkpoint(seconds)` is called
@@ -149,8 +152,8 @@ class DiskStore:
             self.is_encrypted = key is not None
             self.key_id = "" if key is None else key.id
             files = open_folder(self._directory / STORE / LOG, key, self._held.open_log if self._held else Folder)
-            witnessed = read_witness(self._directory / STORE)
-            self._log = DiskLog(files, checkpoint, witnessed=witnessed, segment_bytes=self._segment_bytes)
+            marked_frame = read_marked_frame(self._directory / STORE)
+            self._log = DiskLog(files, checkpoint, marked_frame=marked_frame, segment_bytes=self._segment_bytes)
             self._live = CheckpointLiveRanges(self._state.tables)
             self._repair = LogEntryRepair(self._log, self._state, self._checkpoint)
             self.repair = StoreRepair(self._repair, self._guard, lambda: self._writing)
@@ -162,13 +165,12 @@ class DiskStore:
         except BaseException:
             self._state.close()
             raise
-        self._witness = Witness(self._directory / STORE)
+        self._end_marker = LogEndMarker(self._directory / STORE)
         if self._held:
-            self._held.hold(str(self._directory / STORE / WITNESS_FILE))
-        # Record the loss in the witness file now, because starting the next segment can destroy the other evidence of
-        # it.
+            self._held.hold(str(self._directory / STORE / MARKER_FILE))
+        # Record the loss in the log-end marker now. Starting the next segment can destroy the other evidence of it.
         if self._log.has_lost_data:
-            self._witness.record(self._log.frame, sync=True)
+            self._end_marker.record(self._log.frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)
         self.is_stateless = checkpoint.frame == 0 and self._log.last_index > 1
         """Whether the log was found without its state. Only the state could prove that the log's end is not missing."""
@@ -176,7 +178,7 @@ class DiskStore:
         self._checkpoint_policy = CheckpointPolicy()
         self._appended_bytes = 0
         """The size of the entries that were appended since the last checkpoint."""
-        self._witness_due_s = inf
+        self._empty_frame_due_s = inf
         self._housekeeping_due_s = 0.0
 
     def _check_log(self) -> DamageError | None:
@@ -205,14 +207,13 @@ class DiskStore:
 
     @property
     def key_index(self) -> KeyIndex:
-        """The index of the appended records. It is completed first, unless `index_keys` has done that."""
+        """The index of the appended records. If `index_keys` has not completed the index, this blocks to do so."""
         while not self._state.is_indexed:
             self.index_keys()
         return self._state.key_index
 
     @fail_stop
     def index_keys(self) -> bool:
-        """Add some milliseconds' worth of records to `key_index`. Return whether it is complete."""
         if not self._state.is_indexed:
             self._state.index_keys()
         return self._state.is_indexed
@@ -221,7 +222,6 @@ class DiskStore:
     # times.
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
@@ -230,7 +230,6 @@ class DiskStore:
             self._guard.stop_and_raise(error)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of `key`."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         assert self._writing, "written outside a transaction"
@@ -240,7 +239,6 @@ class DiskStore:
             self._guard.stop_and_raise(error)
 
     def delete(self, key: bytes) -> None:
-        """Delete `key`. A missing key is not an error."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         assert self._writing, "written outside a transaction"
@@ -250,7 +248,6 @@ class DiskStore:
             self._guard.stop_and_raise(error)
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
-        """Return the record with the smallest key ≥ `prefix + start` that begins with `prefix`."""
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
@@ -260,13 +257,9 @@ class DiskStore:
 
     @fail_stop
     def floor(self, prefix: bytes, end: bytes) -> tuple[bytes, bytes] | None:
-        """Return the record with the greatest key ≤ `prefix + end` that begins with `prefix`."""
         return self._state.floor(prefix, end)
 
     def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records whose keys begin with `prefix`, starting at `prefix + start`. Do not write while
-        iterating.
-        """
         if self._guard.failure is not None:
             raise self._guard.stopped_error()
         try:
@@ -279,14 +272,10 @@ class DiskStore:
 
     @fail_stop
     def read(self, index: int, offset: int, size: int) -> bytes:
-        """Read part of the log entry at `index`. The bytes must belong to live messages."""
         return self._log.read(index, offset, size)
 
     @fail_stop
     def read_checked(self, index: int, offset: int, size: int) -> bytes | None:
-        """Like `read`, but slower: verify the bytes against the log's checksums, and return None if they are
-        damaged.
-        """
         is_salvaged = index in self._log.tolerance.salvaged_entries
         with suppress(DamageError):
             return self._log.checked(index, [(offset, size)], is_tolerant=is_salvaged)[0][1]
@@ -294,7 +283,6 @@ class DiskStore:
 
     @fail_stop
     def fingerprint(self, index: int) -> bytes:
-        """Return the fingerprint of the log entry at `index`."""
         found = self._log.fingerprint(index)
         if found is None:
             raise DamageError(f"log entry {index} is missing", [index])
@@ -304,17 +292,14 @@ class DiskStore:
 
     @property
     def first_index(self) -> int:
-        """Index of the first entry of the contiguous log."""
         return self._log.first_index
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry of the log."""
         return self._log.last_index
 
     @property
     def has_lost_data(self) -> bool:
-        """Whether entries or metadata that this replica may have acknowledged are gone."""
         return self._log.has_lost_data
 
     @property
@@ -324,36 +309,30 @@ class DiskStore:
 
     @property
     def was_torn(self) -> bool:
-        """Whether the log's last write was found incomplete and dropped. It may have been damaged after its sync."""
         return self._log.was_torn
 
     @fail_stop
     def append(self, index: int, term: int, payload: bytes) -> None:
-        """Append an entry."""
         assert self._writing, "written outside a transaction"
         self._log.append(index, term, payload)
         self._appended_bytes += len(payload)
 
     @fail_stop
     def truncate(self, index: int) -> None:
-        """Delete the entry at `index` and all later ones."""
         assert self._writing, "written outside a transaction"
         assert index > self.applied[0], "applied entries are committed and cannot be truncated"
         self._log.truncate(index)
 
     @fail_stop
     def get_entry(self, index: int) -> LogEntry | None:
-        """Return the verified entry at `index`, or None if it is not in the contiguous log."""
         return self._log.get_entry(index)
 
     @fail_stop
     def term(self, index: int) -> int:
-        """Return the term of an entry. `index` must be at least `first_index - 1`."""
         return self._log.term(index)
 
     @fail_stop
     def keep_from(self, index: int) -> None:
-        """Advance `first_index` towards `index`, because replication needs no older entry."""
         assert self._writing, "written outside a transaction"
         self._log.keep_from(min(index, self.checkpoint_index + 1))
 
@@ -361,7 +340,6 @@ class DiskStore:
 
     @fail_stop
     def meta(self, name: str) -> bytes | None:
-        """Return a local metadata value, or None."""
         return self._log.metadata(name)
 
     @fail_stop
@@ -375,50 +353,45 @@ class DiskStore:
 
     @property
     def checkpoint_index(self) -> int:
-        """Index of the last entry applied in the checkpoint."""
         return self._state.checkpoint.index
 
     @property
     def due_s(self) -> float:
-        """Monotonic time at which `commit` should be called even if nothing has changed."""
-        return min(self._witness_due_s, self._checkpoint_policy.due_s, self._housekeeping_due_s)
+        return min(self._empty_frame_due_s, self._checkpoint_policy.due_s, self._housekeeping_due_s)
 
     @fail_stop
     def begin(self) -> None:
-        """Begin the transaction of a tick."""
         assert not self._writing, "one transaction at a time"
         self._writing = True
 
     def request_compaction(self) -> None:
-        """Release the space of deleted messages soon, even from files that are still mostly live."""
         self._space.housekeeping.compact_thoroughly()
 
     def request_checkpoint(self) -> None:
-        """Make the next commit write a checkpoint."""
         self._checkpoint_policy.due_s = 0.0
 
     def set_applied(self, index: int, term: int) -> None:
-        """Record that all entries up to this one have been applied to the state."""
         assert self._writing, "written outside a transaction"
         self.applied = (index, term)
 
     @fail_stop
     def commit(self, committed_index: int = 0) -> None:
-        """Make the log durable, and write a checkpoint if one is due."""
         assert self._writing, "committed outside a transaction"
         self._writing = False
         log = self._log
         now_s = time.monotonic()
-        if log.has_changes or now_s >= self._witness_due_s:
+        if log.has_changes or now_s >= self._empty_frame_due_s:
             # An empty frame proves that the previous one was durable, in case that one is damaged later.
-            self._witness_due_s = now_s + WITNESS_FRAME_S if log.has_changes else inf
+            self._empty_frame_due_s = now_s + EMPTY_FRAME_S if log.has_changes else inf
             log.write(committed_index)
             log.sync()
             if self._held:
                 self._held.check([f"{self._log_path}/{log.newest_name}"])
-            # After a power cut, only the witness file or a checkpoint can show that a new segment has existed. So sync
-            # the witness for a segment's first frame, unless a checkpoint follows.
-            self._witness.record(log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s)
+            # After a power cut, only the log-end marker or a checkpoint can show that a new segment has existed. So
+            # sync the marker for a segment's first frame, unless a checkpoint follows.
+            self._end_marker.record(
+                log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s
+            )
         # Count applied entries too: even one that changes no record occupies the log until it is checkpointed.
         changes = self._state.changes + (self.applied[0] - self.checkpoint_index)
         self._checkpoint_policy.record_changes(changes, now_s)
@@ -434,14 +407,16 @@ class DiskStore:
     def _postpone_checkpoint(self, changes: int, now_s: float) -> bool:
         """Postpone a small checkpoint while entries keep arriving, and return whether that was possible.
 
-        A checkpoint is also durable evidence of where the log ends, so the witness file is synced in its place.
+        A checkpoint also records durably where the log ends. While it is postponed, a background sync of the log-end
+        marker provides that evidence.
         """
         policy = self._checkpoint_policy
-        is_busy = self._witness_due_s < inf  # entries were written within the last `WITNESS_FRAME_S`
-        is_new_segment = self._log.frame == self._log.first_frame  # its evidence cannot wait for a background sync
+        is_busy = self._empty_frame_due_s < inf  # entries were written within the last `EMPTY_FRAME_S`
+        # The existence of a new segment must be recorded durably at once, and not by a background sync.
+        is_new_segment = self._log.frame == self._log.first_frame
         if not is_busy or is_new_segment or not policy.may_postpone(changes, self._appended_bytes, now_s):
             return False
-        if not self._witness.start_sync():
+        if not self._end_marker.start_sync():
             return False
         policy.postpone(now_s)
         return True
@@ -455,7 +430,8 @@ class DiskStore:
         duration_s = time.monotonic() - begun_s
         self._checkpoint_policy.record_checkpoint(duration_s)
         self._on_checkpoint(duration_s)
-        self._state.read_ahead_expiring()  # not timed, because it would make checkpoints more frequent
+        # The read-ahead is not part of the measured duration, because a longer duration causes more checkpoints.
+        self._state.read_ahead_expiring()
 
     def close(self) -> None:
         """Close the files. Committed changes are checkpointed to speed up the next start; others are discarded."""
@@ -468,12 +444,12 @@ class DiskStore:
             self._installer.close()
         self._space.close()
         # A checkpoint also proves that the last frame was durable.
-        has_changes = self._state.changes or self.applied[0] > self.checkpoint_index or self._witness_due_s < inf
+        has_changes = self._state.changes or self.applied[0] > self.checkpoint_index or self._empty_frame_due_s < inf
         if self._guard.failure is None and not self._writing and has_changes:
             with suppress(StorageFailure):
                 self._checkpoint()
         self._log.close()
-        self._witness.close()
+        self._end_marker.close()
         self._state.close()
         self._guard.stop(StorageFailure("the store is closed"))
         self._release()
@@ -516,24 +492,20 @@ class DiskStore:
 
     @fail_stop
     def available_bytes(self) -> int:
-        """Estimate how many more bytes fit (`DiskSpace.available_bytes`)."""
         return self._space.available_bytes()
 
     @property
     def size_limit(self) -> int | None:
-        """The store's limit in bytes if that, and not the disk, decided the latest `available_bytes`."""
         return self._space.size_limit
 
     # --- scrubbing ----------------------------------------------------------------------------------------------------
 
     @fail_stop
     def start_digest(self, span: Span = WHOLE, pace: Pace = FAST_PACE) -> BackgroundTask[SpanDigest]:
-        """Start digesting `span` of the last checkpoint."""
         return self._track(start_digest(self._state.tables, span, pace))
 
     @fail_stop
     def start_check(self, pace: Pace) -> BackgroundTask[SpanDigest]:
-        """Start verifying the log on disk."""
         return self._track(start_check(self._log, self._live, pace))
 
     def _track(self, reader: _Reader) -> _Reader:
@@ -547,19 +519,16 @@ class DiskStore:
 
     @fail_stop
     def start_body_read(self, after: int, size: int) -> BackgroundTask[BodyBatch]:
-        """Start reading the bodies after entry `after` for another replica."""
         return self._track(
             BackgroundTask("log-export", self._log.start_export(self._live, after, size).read, EXPORT_PACE)
         )
 
     @fail_stop
     def start_snapshot(self, reserve_bytes: int = 0) -> SnapshotFile:
-        """Start creating a snapshot of the last checkpoint."""
         return self._track(start_snapshot(self._state.tables, self._directory, reserve_bytes))
 
     @fail_stop
     def start_install(self) -> DiskSnapshotInstaller:
-        """Start or resume receiving a snapshot."""
         if self._installer is None:
             self._installer = DiskSnapshotInstaller(self._log, self._state, self.available_bytes, self._guard.stop)
         return self._installer

@@ -44,12 +44,14 @@ HOT = frozenset(b"mns")
 """Key prefixes of the records that almost every entry reads and writes: the shard, queues and sessions."""
 
 EXPIRING = (APPENDED, b"K", b"R", b"v", LANE_TIMERS + TIMER_KEYS)
-"""Key prefixes of the records of idempotency keys and dedup ids, which are deleted in order, long after they were
-written. Their pages may have left the page cache by then, and each would block the event loop for one disk read.
+"""Key prefixes of the records that belong to idempotency keys and dedup ids.
+
+These records are deleted in key order when they expire, long after they were written. Their pages may have left the
+page cache by then. Without `read_ahead_expiring`, each page would block the event loop for one disk read.
 """
 
 RECORDS_PER_PAGE = 25
-"""A low estimate for such records, which determines how many pages are read ahead."""
+"""A low estimate of how many `EXPIRING` records fit in a page. It determines how many pages are read ahead."""
 
 INDEX_STEP_KEYS = 4096
 """Keys that one call of `index_keys` adds to the index, in about 10 ms."""
@@ -126,8 +128,8 @@ class LmdbState:
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         self.key_index = KeyIndex()
-        """Has the appended records before `_unindexed_key`."""
-        self._unindexed_key = APPENDED
+        """The index of the appended records. While it is built, it has only the keys before `_first_unindexed_key`."""
+        self._first_unindexed_key = APPENDED
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
             """The description of the log stored with the last checkpoint."""
@@ -138,7 +140,7 @@ class LmdbState:
         """Number of records written since the last checkpoint."""
         self._hot: dict[bytes, bytes] = {}
         """Write-back cache of hot records. It is flushed before any ordered lookup that could see them."""
-        self._expired: list[bytes] = []
+        self._expired_keys: list[bytes] = []
         self.page_bytes = self._txn.stat(self._state)["psize"]
         self.reserved_bytes = 0
         """Bytes allocated after the last page, as of the last `reserve`."""
@@ -146,18 +148,18 @@ class LmdbState:
     @property
     def is_indexed(self) -> bool:
         """Whether `key_index` has all appended records."""
-        return self._unindexed_key is _AFTER_ALL_KEYS
+        return self._first_unindexed_key is _AFTER_ALL_KEYS
 
     def index_keys(self) -> None:
-        """Index the next appended records. Their values are not read, so a damaged one is no obstacle."""
+        """Add the next appended records to `key_index`. Only keys are read, so a damaged value causes no error."""
         cursor = self._txn.cursor(db=self._state)
-        remaining = cursor.iternext(values=False) if seek(cursor, self._unindexed_key) else ()
+        remaining = cursor.iternext(values=False) if seek(cursor, self._first_unindexed_key) else ()
         stored_keys = list(map(bytes, islice(remaining, INDEX_STEP_KEYS + 1)))
         if len(stored_keys) > INDEX_STEP_KEYS:
-            self._unindexed_key = stored_keys.pop()
-            read_ahead(self.path, self.page_bytes, self._unindexed_key, INDEX_STEP_KEYS // RECORDS_PER_PAGE)
+            self._first_unindexed_key = stored_keys.pop()
+            read_ahead(self.path, self.page_bytes, self._first_unindexed_key, INDEX_STEP_KEYS // RECORDS_PER_PAGE)
         else:
-            self._unindexed_key = _AFTER_ALL_KEYS
+            self._first_unindexed_key = _AFTER_ALL_KEYS
         self.key_index.add(stored_keys)
         self._resident.trim()
 
@@ -190,12 +192,13 @@ class LmdbState:
         """Set the value of `key`."""
         assert 0 < len(key) <= KEY_BYTES_MAX, "the key is empty or too long"
         if key[0] in HOT:
-            self.changes += key not in self._hot
+            if key not in self._hot:
+                self.changes += 1
             self._hot[key] = value
             return
         if key < APPENDED:
             self._txn.put(key, self._encode(key, value), db=self._state)
-        elif self._txn.replace(key, self._encode(key, value), self._state) is None and key < self._unindexed_key:
+        elif self._txn.replace(key, self._encode(key, value), self._state) is None and key < self._first_unindexed_key:
             self.key_index.add((key,))
         self.changes += 1
 
@@ -205,10 +208,10 @@ class LmdbState:
             self._hot.pop(key, None)
             if not self._txn.delete(key, db=self._state):
                 self._check_absence(self._txn.cursor(db=self._state), key)
-            elif APPENDED <= key < self._unindexed_key:
+            elif APPENDED <= key < self._first_unindexed_key:
                 self.key_index.remove(key)
             if key.startswith(EXPIRING):
-                self._expired.append(key)
+                self._expired_keys.append(key)
             self.changes += 1
 
     def first(self, prefix: bytes, start: bytes = b"") -> tuple[bytes, bytes] | None:
@@ -274,10 +277,14 @@ class LmdbState:
         self._resident.trim()
 
     def read_ahead_expiring(self) -> None:
-        """Read ahead the records that expire next: about as many as have expired since the last call, or more."""
-        for key in {each[0]: each for each in self._expired}.values():
-            read_ahead(self.path, self.page_bytes, key, 8 + len(self._expired) // RECORDS_PER_PAGE)
-        self._expired.clear()
+        """Ask the kernel to cache the pages of the `EXPIRING` records that will be deleted next.
+
+        For each key prefix, the read-ahead starts at the last deleted key. It covers at least as many records as were
+        deleted since the previous call.
+        """
+        for key in {each[0]: each for each in self._expired_keys}.values():
+            read_ahead(self.path, self.page_bytes, key, 8 + len(self._expired_keys) // RECORDS_PER_PAGE)
+        self._expired_keys.clear()
 
     def reserve(self, size: int) -> None:
         """Allocate `size` bytes after the last page, so that the database can still grow when the disk is full.

@@ -56,7 +56,7 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
         return (
             KEY_ID.fullmatch(self.id) is not None
             and 0 < len(self.sealed) <= ACCESS_SEALED_BYTES_MAX
-            and _are_valid(grants, self.trusts, self.note)
+            and _are_valid_parts(grants, self.trusts, self.note)
         )
 
     @property
@@ -70,7 +70,10 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
 
 
 class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
-    """Replace those parts of an access key that are not None. With `revision`, the key must still have that one."""
+    """Replace the grants, the trusts or the note of an access key. A field that is None leaves that part unchanged.
+
+    If `revision` is set, the edit is refused unless the key is still at that revision.
+    """
 
     traits = management_traits(KEY_EDITS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
@@ -83,10 +86,12 @@ class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
     @property
     def is_valid(self) -> bool:
         is_named = KEY_ID.fullmatch(self.id) is not None
-        return is_named and self.grants != [] and _are_valid(self.grants or [], self.trusts or [], self.note or "")
+        return (
+            is_named and self.grants != [] and _are_valid_parts(self.grants or [], self.trusts or [], self.note or "")
+        )
 
 
-def _are_valid(grants: list[KeyGrant], trusts: list[Trust], note: str) -> bool:
+def _are_valid_parts(grants: list[KeyGrant], trusts: list[Trust], note: str) -> bool:
     return (
         len(grants) <= ACCESS_GRANTS_MAX
         and sum(len(grant.queues) for grant in grants) <= ACCESS_TOTAL_PATTERNS_MAX
@@ -171,16 +176,16 @@ class ExtendedAccessKeyList(AccessKeyList, frozen=True, tag=201):
 
 
 class EditedAccessKeyList(AccessKeyList, frozen=True, tag=203):
-    """The list, if any key has been edited."""
+    """The form of `AccessKeyList` that is returned if any key has been edited."""
 
     keys: Sequence[EditedAccessKey]
 
 
 class EmptiedAccessKeyList(AccessKeyList, frozen=True, tag=204):
-    """The list, if it is empty because the last key was revoked."""
+    """The form of `AccessKeyList` that is returned if there are no keys because the last one was revoked."""
 
 
 AccessKeyOperation = CreateAccessKey | EditAccessKey | RevokeAccessKey
 AccessKeyQuery = ListAccessKeys
-_List = AccessKeyList | ExtendedAccessKeyList | EditedAccessKeyList | EmptiedAccessKeyList
-AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyEdited | _List
+_AnyKeyList = AccessKeyList | ExtendedAccessKeyList | EditedAccessKeyList | EmptiedAccessKeyList
+AccessKeyOutcome = AccessKeyCreated | ExtendedAccessKeyCreated | AccessKeyEdited | _AnyKeyList

@@ -62,7 +62,11 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
 
 
 def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
-    """Count the retries among the next delayed messages. Only those that no nack has delayed are read."""
+    """Count the messages that wait for a retry, in one bounded scan of a queue's delayed messages.
+
+    A nacked message is recognized by its state. The body of any other message is read, because some task libraries
+    retry by sending a new message.
+    """
     if not (0 <= query.after_id < ID_END and 0 <= query.after_ms < ID_END):
         return Refused(MALFORMED)
     queue = find_queue(state, query.queue)
@@ -156,7 +160,8 @@ def _timers(state: State, prefix: bytes, marker: bytes, start: _Place) -> Iterat
         if subject.startswith(marker):
             chunk_id = keys.read_u64(subject[len(marker) :])
         else:
-            due_ms = due_ms + (subject > marker)
+            if subject > marker:  # this millisecond has no further timers with the marker
+                due_ms += 1
             chunk_id = 0
         yield due_ms, chunk_id
         chunk_id += 1

@@ -1,6 +1,7 @@
-"""Formats the arguments of a call for display, as in `7, currency="EUR"`.
+"""Formats the arguments of a task call for display, as in `7, currency="EUR"`.
 
-Only the start of their text is read, and no value is built, so size and nesting do not affect the cost.
+Only the start of the arguments' text is scanned, and it is not parsed into values. Large or deeply nested arguments
+therefore cost no more than small ones.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ import msgspec
 from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, nested, string
 
 READ_CHARACTERS = 1000
-"""How much is read of the positional arguments, and of the keyword arguments."""
+"""The number of characters that are scanned of the positional arguments, and again of the keyword arguments."""
 VALUE_CHARACTERS_MAX = 100
 ARGUMENTS_CHARACTERS_MAX = 300
 _WORKFLOW_ARGUMENTS = ('"$step"', '"$workflow"')
-"""The arguments that link a call to its workflow. The task does not get them."""
+"""Keyword arguments that only link a call to its workflow. They are hidden, because the task does not receive them."""
 _TOKEN = re.compile(r""""(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?|[][(){},]""", re.DOTALL)
-"""A string, which may be cut off, a bracket or a comma, in JSON or in a Python `repr`."""
+"""Matches one token of JSON or of a Python `repr`: a bracket, a comma, or a string, whose end may be cut off."""
 _KEYWORD = re.compile(r"""(["'])([^"'\\]*)\1\s*:\s*""")
 _ESCAPES = re.compile(r"\\\\|(?:\\u[0-9a-fA-F]{4})+")
 _LINE_BREAK = re.compile(r"\n\s*")
@@ -28,7 +29,7 @@ _LINE_BREAK = re.compile(r"\n\s*")
 
 def format_arguments(call: Call) -> str:
     """Return the arguments as one line of printable text. An ellipsis marks each omission."""
-    positional, keywords = _sources(call)
+    positional, keywords = _argument_texts(call)
     text = ""
     for argument in _arguments(positional, keywords):
         text += f", {argument}" if text else argument
@@ -37,43 +38,47 @@ def format_arguments(call: Call) -> str:
     return _shortened(text, ARGUMENTS_CHARACTERS_MAX)
 
 
-def _sources(call: Call) -> tuple[str, str]:
-    """Return the start of the list of positional arguments, and that of the mapping of keyword arguments."""
+def _argument_texts(call: Call) -> tuple[str, str]:
+    """Return the start of two texts: the call's list of positional arguments, and its mapping of keyword arguments."""
     envelope = call.envelope
     if is_object(envelope.arguments):
         if envelope.task not in DJANGO_TASKS:
-            return "", _start(envelope.arguments)
+            return "", _start_of_text(envelope.arguments)
         inner = nested(envelope.arguments)
-        return _start(inner.args), _start(inner.kwargs)
+        return _start_of_text(inner.args), _start_of_text(inner.kwargs)
     if is_object(envelope.kwargs):
-        return _start(envelope.args), _start(envelope.kwargs)
-    # Celery's headers describe the arguments whatever the serializer is, and a sender can use them to hide secrets.
+        return _start_of_text(envelope.args), _start_of_text(envelope.kwargs)
+    # For Celery, prefer the headers to the body. They describe the arguments with any serializer, and a sender may have
+    # overridden them to hide secrets.
     positional = string(envelope.headers.argsrepr)[:READ_CHARACTERS]
     keywords = string(envelope.headers.kwargsrepr)[:READ_CHARACTERS]
     if positional or keywords:
         return positional, keywords
     body = string(envelope.body)[:READ_CHARACTERS]
-    parts = _items(body) if body.startswith("[") else iter(["…"])
+    parts = _split_elements(body) if body.startswith("[") else iter(["…"])
     return next(parts, ""), next(parts, "")
 
 
-def _start(value: msgspec.Raw) -> str:
+def _start_of_text(value: msgspec.Raw) -> str:
     text = bytes(memoryview(value)[:READ_CHARACTERS]).decode(errors="replace")
     return text if text.startswith(("[", "{")) else ""
 
 
 def _arguments(positional: str, keywords: str) -> Iterator[str]:
-    yield from map(_value, _items(positional))
-    for item in _items(keywords):
+    yield from map(_format_value, _split_elements(positional))
+    for item in _split_elements(keywords):
         if keyword := _KEYWORD.match(item):
             if not item.startswith(_WORKFLOW_ARGUMENTS):
-                yield f"{_value(keyword[2])}={_value(item[keyword.end() :])}"
+                yield f"{_format_value(keyword[2])}={_format_value(item[keyword.end() :])}"
         else:
-            yield _value(item)
+            yield _format_value(item)
 
 
-def _items(text: str) -> Iterator[str]:
-    """Yield the elements of a list, a tuple or a mapping, which may be cut off. Any other text is one element."""
+def _split_elements(text: str) -> Iterator[str]:
+    """Yield the text of each top-level element of a list, a tuple or a mapping, whose end may be cut off.
+
+    Text that does not begin with a bracket is yielded as one element.
+    """
     if not text.startswith(("[", "(", "{")):
         yield from [text] if text else []
         return
@@ -93,7 +98,7 @@ def _items(text: str) -> Iterator[str]:
     yield f"{text[start:].strip()}…"
 
 
-def _value(text: str) -> str:
+def _format_value(text: str) -> str:
     text = _ESCAPES.sub(_unescaped, _LINE_BREAK.sub(" ", text))[: VALUE_CHARACTERS_MAX + 1]
     if not text.isprintable():
         text = "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
@@ -101,7 +106,7 @@ def _value(text: str) -> str:
 
 
 def _unescaped(escapes: re.Match[str]) -> str:
-    """Return the characters that JSON has written as numbers, if they are printable."""
+    """Decode a run of JSON's Unicode escapes. Keep the escapes if they stand for unprintable characters."""
     text: str = json.loads(f'"{escapes[0]}"')
     return text if text.isprintable() and text != "\\" else escapes[0]
 

@@ -52,7 +52,8 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     """Create a key. The first must be an admin key without a trust, so that keys can be managed without an issuer."""
     if level_of(operation) > work.level:
-        # An older release, which supports no higher level, refuses this operation in the same way.
+        # The operation has values that the cluster's level does not allow yet. A replica of an older release refuses
+        # them as malformed, and all replicas must reach the same outcome.
         return Refused(MALFORMED)
     access = _access(work)
     if work.state.get(keys.access_key(operation.id)) is not None:
@@ -64,12 +65,17 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     if not (access.admins or is_admin):
         return Refused(FIRST_ADMIN)
     work.state.put(keys.access_key(key.id), records.encode(key))
-    _put(work, AccessSummary(access.keys + 1, access.admins + is_admin, work.index))
+    admins = access.admins + 1 if is_admin else access.admins
+    _put(work, AccessSummary(access.keys + 1, admins, work.index))
     return ExtendedAccessKeyCreated(key) if isinstance(key, ExtendedAccessKey) else AccessKeyCreated(key)
 
 
 def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
-    """Edit a key. A secret that was shown could forge temporary keys, so a key has trusts either always or never."""
+    """Replace the grants, the trusts or the note of an access key.
+
+    An edit cannot add a key's first trust: the secret of a key without trusts was shown at its creation, and anyone who
+    has it could forge temporary keys. An edit cannot remove the last trust either.
+    """
     found = work.state.get(keys.access_key(operation.id))
     if found is None:
         return Refused(ACCESS_KEY_NOT_FOUND)
@@ -86,7 +92,11 @@ def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
     note = old.note if operation.note is None else operation.note
     key = msgspec.structs.replace(key, note=note, revision=old.revision + 1)
     access = _access(work)
-    admins = access.admins + key.is_permanent_admin - old.is_permanent_admin
+    admins = access.admins
+    if old.is_permanent_admin:
+        admins -= 1
+    if key.is_permanent_admin:
+        admins += 1
     if not admins:
         return Refused(ADMIN_NEEDED)
     work.state.put(keys.access_key(key.id), records.encode(key))
@@ -95,7 +105,7 @@ def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
 
 
 def _with_trusts(key: EditedAccessKey, trusts: list[Trust]) -> EditedAccessKey:
-    """Replace the trusts. The temporary keys of an old trust stay valid if a new one covers it."""
+    """Replace a key's trusts. Temporary keys stay valid if a new trust covers the trust that admitted them."""
     moved = {at: to for at, old in enumerate(key.trusts) for to, new in enumerate(trusts) if new.covers(old)}
     replaced = [(old.digest, at) for at, old in enumerate(key.trusts) if old not in trusts]
     widened = [(digest, moved[at]) for digest, at in key.widened + replaced if at in moved][-ACCESS_TRUSTS_MAX:]
@@ -116,7 +126,8 @@ def revoke_access_key(work: UnitOfWork, operation: RevokeAccessKey) -> Outcome:
     if access.keys == 1 and work.level >= KEY_EDITS_LEVEL:
         _put(work, EmptiedAccessSummary(0, 0, work.index, all_revoked=True))
     else:
-        _put(work, AccessSummary(access.keys - 1, access.admins - is_admin, work.index))
+        admins = access.admins - 1 if is_admin else access.admins
+        _put(work, AccessSummary(access.keys - 1, admins, work.index))
     return Done()
 
 

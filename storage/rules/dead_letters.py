@@ -53,7 +53,8 @@ def release(
     if is_last or (attempts_max and segment.attempts >= attempts_max):
         _dead_letter(chunk, segment, why, traceback, is_final=is_last)
         return
-    # An unseen delivery, which has no token, is no failure. A dead letter keeps the traceback of its reason.
+    # Store the traceback only for a real failure. A delivery that was handed back has the token 0, and has not failed.
+    # A dead letter keeps the traceback of the failure that dead-lettered it, until it is redriven.
     if segment.token and (segment.dead is None or segment.redriven):
         _replace_tracebacks(chunk, segment, traceback)
     if delay_ms:
@@ -79,7 +80,7 @@ def _dead_letter(chunk: OpenChunk, segment: Segment, why: str, traceback: str, *
 
 
 def _keep_dead(chunk: OpenChunk, segment: Segment, why: str, traceback: str = "") -> None:
-    _record(chunk, segment, traceback)
+    _record_dead_lettering(chunk, segment, traceback)
     history.note(chunk, segment.first, segment.count, history.DEAD, segment.consumer, why)
     segment.dead = _dead(chunk, segment, chunk.id, why)
     segment.due_ms = DEAD
@@ -118,7 +119,7 @@ def move_to_dead_letters(
     if target is None or (target.settings.fifo and (extras is None or not extras.group)):
         return False
     dead = _dead(chunk, segment, chunk.id + segment.first, why)
-    _record(chunk, segment, traceback)
+    _record_dead_lettering(chunk, segment, traceback)
     message_id = move(chunk, segment, target, dead, why=why)
     if not is_final:
         forwards.remember(chunk, segment, target, message_id)
@@ -126,14 +127,17 @@ def move_to_dead_letters(
 
 
 def _replace_tracebacks(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
-    """A failure without a traceback deletes the previous one too, which would otherwise appear as its cause."""
+    """Replace the stored tracebacks of the segment's messages with `traceback`.
+
+    An empty `traceback` only deletes the old ones, which would otherwise be shown as the cause of the new failure.
+    """
     first_id = chunk.id + segment.first
     tracebacks.take(chunk.work.state, chunk.queue.number, first_id, segment.count)
     for message_id in range(first_id, first_id + segment.count) if traceback else ():
         tracebacks.put(chunk.work.state, chunk.queue.number, message_id, traceback.encode())
 
 
-def _record(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
+def _record_dead_lettering(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
     _replace_tracebacks(chunk, segment, traceback)
     chunk.queue.counts.given_up += segment.count
     chunk.work.shard.dead_lettered += segment.count

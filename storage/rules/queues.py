@@ -70,7 +70,8 @@ def _may_create_or_delete(operation: QueueOperation) -> bool:
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
     if level_of(operation) > work.level:
-        # An older release, which supports no higher level, refuses this operation in the same way.
+        # The operation has values that the cluster's level does not allow yet. A replica of an older release refuses
+        # them as malformed, and all replicas must reach the same outcome.
         return Refused(MALFORMED)
     name = operation.queue
     settings = operation.settings
@@ -219,7 +220,8 @@ def purge_queue(work: UnitOfWork, operation: PurgeQueue) -> Outcome:
     work.remove_queue(queue)
     emptied = queue.without_messages(queue_number(work))
     emptied.counts.purged += count
-    emptied.history_from_id = emptied.purged_id = queue.next_id
+    emptied.history_from_id = queue.next_id
+    emptied.purged_id = queue.next_id
     emptied.purged_ms = work.now_ms
     work.add_queue(emptied)
     queue_emptied(work, queue.number, emptied.number)

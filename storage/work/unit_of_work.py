@@ -55,7 +55,8 @@ class UnitOfWork:
         self.index = index
         found = state.get(keys.SHARD_KEY)
         self.shard = records.decode_shard(found) if found is not None else Shard()
-        self.now_ms = self.shard.clock_ms = max(self.shard.clock_ms, at_ms)
+        self.now_ms = max(self.shard.clock_ms, at_ms)
+        self.shard.clock_ms = self.now_ms
         self.is_paused = is_cluster_paused(state)
         """Whether the cluster is paused after a restore (`storage.rules.backup`)."""
         self.ownership = find_ownership(state)
@@ -95,7 +96,9 @@ class UnitOfWork:
         self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The idempotency records that the entry has touched, by access key."""
         self.next_position = index << 16
-        """The position of the next appended record (`storage.work.identifiers`). Positions need not be unique."""
+        """The position for the next appended record (`storage.work.identifiers`). Two records may get the same
+        position, because their stored keys also include their own keys.
+        """
         self.histories: dict[bytes, History] = {}
         """Modified histories that have not been written yet, by key."""
         self._queues: dict[str, Queue] = {}

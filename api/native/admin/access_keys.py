@@ -74,19 +74,22 @@ class TrustIn(RequestBody):
     issuer: _Issuer
     claim: _Claim | UnsetType = UNSET
     value: _Value | UnsetType = UNSET
-    conditions: Annotated[list[ConditionIn], msgspec.Meta(max_length=16), describe("All of them must hold.")] = []
+    conditions: Annotated[list[ConditionIn], msgspec.Meta(max_length=16), describe("A token must match all.")] = []
 
 
 _Grants = Annotated[list[GrantIn], msgspec.Meta(min_length=1, max_length=ACCESS_GRANTS_MAX)]
 
 
 class KeyEditIn(RequestBody):
-    """The parts of an access key to replace. The others stay, as do its id and its secret."""
+    """The parts of an access key to replace. Omitted parts, the key's id and its secret do not change."""
 
     grants: _Grants | UnsetType = UNSET
     trusts: Annotated[list[TrustIn], msgspec.Meta(max_length=ACCESS_TRUSTS_MAX)] | UnsetType = UNSET
     note: Annotated[str, text(ACCESS_NOTE_BYTES_MAX, least=0)] | UnsetType = UNSET
-    revision: Annotated[int, msgspec.Meta(ge=0, le=2**53), describe("Edit only this revision.")] | None = None
+    revision: (
+        Annotated[int, msgspec.Meta(ge=0, le=2**53), describe("Refuse the edit if the key is at another revision.")]
+        | None
+    ) = None
 
 
 class KeyIn(RequestBody):
@@ -126,7 +129,8 @@ class TrustOut(msgspec.Struct, omit_defaults=True):
     claim: _Claim
     value: _Value
     conditions: Annotated[
-        list[ConditionOut], describe("Present if several must hold. `claim` and `value` then join theirs with *.")
+        list[ConditionOut],
+        describe("Present if there are several conditions. `claim` and `value` then have their parts, joined by *."),
     ] = []
 
 
@@ -144,7 +148,7 @@ class KeyOut(msgspec.Struct):
         Time | None,
         describe("When it last authenticated a request on any node, to the minute; null if no use is recorded."),
     ]
-    revision: Annotated[int, describe("The number of its edits.")]
+    revision: Annotated[int, describe("How often the key has been edited.")]
 
 
 class CreatedKeyOut(KeyOut):
@@ -252,7 +256,7 @@ def _trust(given: TrustIn, path: str) -> Trust:
     if len(trust.claim.encode()) > TRUST_CLAIM_BYTES_MAX or len(trust.value.encode()) > TRUST_VALUE_BYTES_MAX:
         detail = f"the claims may have {TRUST_CLAIM_BYTES_MAX} bytes in all, and the values {TRUST_VALUE_BYTES_MAX}"
         raise invalid(path, detail, "Use fewer or shorter conditions.")
-    # A trust that is copied from a response has all the fields.
+    # Accept `claim` and `value` beside `conditions` if they agree. A trust copied from a response has all three.
     if (given.claim, given.value) not in ((UNSET, UNSET), (trust.claim, trust.value)):
         raise invalid(path, "cannot be combined with another claim or value", "Give only the conditions.")
     return trust

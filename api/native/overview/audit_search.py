@@ -18,14 +18,14 @@ _CURSOR = re.compile(r"([0-9]{1,19})\.([0-9a-f]{16})\.([0-9]{1,9})\.(.*)")
 
 
 def outcome_of(record: ChangeRecord) -> AuditOutcome:
-    """Classify the response that a record's request got."""
+    """Return whether an audited request was done or refused, or whether its outcome is unknown."""
     if record.status >= ABANDONED:
         return "unknown"
     return "refused" if record.refusal else "done"
 
 
 class AuditFilter(NamedTuple):
-    """Conditions on a record. Each text matches any part of its fields, in any case. An empty one matches all."""
+    """The filters of an audit search. Texts match as substrings, ignoring case. An empty filter matches all records."""
 
     contains: str = ""
     key: str = ""
@@ -39,33 +39,36 @@ class AuditFilter(NamedTuple):
             return False
         key = (record.key, record.key_note, record.holder)
         actions = _names_of(record.what)
-        if not (_has(self.key, *key) and _has(self.resource, record.on)):
+        if not (_is_in_any(self.key, *key) and _is_in_any(self.resource, record.on)):
             return False
-        if not _has(self.action.replace(" ", ""), *(name.replace(" ", "") for name in actions)):
+        if not _is_in_any(self.action.replace(" ", ""), *(name.replace(" ", "") for name in actions)):
             return False
         if not self.contains:
             return True
         headings = [f"{name} {record.on}" for name in actions]
         details = [text or "" for each in record.details for text in (each.name, each.old, each.new)]
-        return _has(self.contains, *key, *headings, record.refusal, record.address, record.node, *details)
+        return _is_in_any(self.contains, *key, *headings, record.refusal, record.address, record.node, *details)
 
 
 def _names_of(action: str) -> tuple[str, str]:
-    """Return the name of an action in the log, and its name in the console."""
+    """Return both names by which a user may search for an action: the audit log's, and the console's."""
     return action, action.replace("cancel message", "delete message")
 
 
-def _has(wanted: str, *texts: str) -> bool:
+def _is_in_any(wanted: str, *texts: str) -> bool:
     return not wanted or any(wanted.casefold() in text.casefold() for text in texts)
 
 
 class Cursor(NamedTuple):
-    """Identifies the first record of a page. Records have no ids, and new ones shift all positions."""
+    """Identifies the first audit record of a page by its time, its node and a digest of its contents.
+
+    Records have no ids, and an offset would not work, because each new record shifts all others.
+    """
 
     at_ms: int
     digest: str
     earlier_copies: int
-    """The number of older records that are identical to this one."""
+    """How many older records are identical to this one. The count distinguishes records with the same digest."""
     node: str
 
     def __str__(self) -> str:
@@ -81,15 +84,15 @@ class Cursor(NamedTuple):
 
 
 class AuditPage(NamedTuple):
-    """Matching records, newest first, and the start of the next page if more match."""
+    """One page of matching audit records, newest first. `next` is the start of the next page, or None at the end."""
 
     records: list[ChangeRecord]
     next: Cursor | None
 
 
 def find_page(records: Sequence[ChangeRecord], wanted: AuditFilter, start: Cursor | None, limit: int) -> AuditPage:
-    """Return the first `limit` matches from `start` on. In `records`, those of each node are newest first."""
-    ordered = sorted(records, key=_order)
+    """Return up to `limit` matching records from `start` on. Each node's `records` must be ordered newest first."""
+    ordered = sorted(records, key=_sort_key)
     found: list[ChangeRecord] = []
     for position in range(0 if start is None else _position_of(ordered, start), len(ordered)):
         record = ordered[position]
@@ -102,20 +105,24 @@ def find_page(records: Sequence[ChangeRecord], wanted: AuditFilter, start: Curso
     return AuditPage(found, None)
 
 
-def _order(record: ChangeRecord | Cursor) -> tuple[int, str]:
+def _sort_key(record: ChangeRecord | Cursor) -> tuple[int, str]:
     return -record.at_ms, record.node
 
 
 def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
-    """If the cursor's record is gone, so are its node's older ones, and the page begins with those of other nodes."""
-    same_second = [position for position, record in enumerate(ordered) if _order(record) == _order(cursor)]
+    """Return the position in `ordered` at which the cursor's page begins.
+
+    A node drops its oldest records first. If the cursor's record has been dropped, that node has no older ones, so the
+    page begins with the next record of another node.
+    """
+    same_second = [position for position, record in enumerate(ordered) if _sort_key(record) == _sort_key(cursor)]
     copies = [position for position in same_second if _digest(ordered[position]) == cursor.digest]
     if copies:
         return copies[max(0, len(copies) - 1 - cursor.earlier_copies)]
-    return sum(_order(record) <= _order(cursor) for record in ordered)
+    return sum(_sort_key(record) <= _sort_key(cursor) for record in ordered)
 
 
 def _digest(record: ChangeRecord) -> str:
-    """Omit the note, which may be the key's current one."""
+    """Hash a record for a cursor. The key's note is left out, because it may be edited between two pages."""
     encoded = msgspec.json.encode(msgspec.structs.replace(record, key_note=""))
     return hashlib.blake2b(encoded, digest_size=8).hexdigest()

@@ -1,4 +1,6 @@
-"""The witness file: the number of the last durable frame, kept outside the log's folder.
+"""The log-end marker: a small file with the number of the last durable frame, kept outside the log's folder.
+
+Recovery compares that number with the frames that it finds, and so notices a log whose end has been lost.
 
 The number is written after the frame's sync, and is usually not synced itself. Whichever version a crash leaves is
 therefore true, although after a power cut it may be old. A file that is missing, damaged or not writable proves
@@ -15,59 +17,60 @@ from pathlib import Path
 from trimaran.storage.base.background import UNTHROTTLED, BackgroundTask, Pause
 from trimaran.storage.base.disk import sync_directory
 
-WITNESS_FILE = "last-frame"
+MARKER_FILE = "last-frame"
 
 _RECORD = struct.Struct("<qq")
 """The number, and its complement as a check."""
 
 
-def read_witness(folder: Path) -> int:
+def read_marked_frame(folder: Path) -> int:
     """Return the number of a frame that was durable in the store `folder`, or 0."""
     with suppress(OSError, struct.error):
-        frame, complement = _RECORD.unpack((folder / WITNESS_FILE).read_bytes()[: _RECORD.size])
+        frame, complement = _RECORD.unpack((folder / MARKER_FILE).read_bytes()[: _RECORD.size])
         if frame == ~complement:
             return int(frame)
     return 0
 
 
-class Witness:
-    """Writes the witness file of the store `folder`."""
+class LogEndMarker:
+    """Writes the log-end marker of the store in `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self._descriptor = -1
-        self._is_current = False
-        """Whether the last `record` succeeded."""
+        self._is_up_to_date = False
+        """Whether the last call of `record` succeeded."""
         self._syncing: BackgroundTask[bool] | None = None
         with suppress(OSError):
-            is_new = not (folder / WITNESS_FILE).exists()
-            self._descriptor = os.open(folder / WITNESS_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            is_new = not (folder / MARKER_FILE).exists()
+            self._descriptor = os.open(folder / MARKER_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             if is_new:
                 sync_directory(folder)
 
     def record(self, frame: int, *, sync: bool) -> None:
         """Record that frame number `frame` is durable."""
-        self._is_current = False
+        self._is_up_to_date = False
         with suppress(OSError):
             os.pwrite(self._descriptor, _RECORD.pack(frame, ~frame), 0)
             if sync:
                 os.fdatasync(self._descriptor)
-            self._is_current = True
+            self._is_up_to_date = True
 
     def start_sync(self) -> bool:
-        """Sync the file in the background. Return False if the file cannot be relied on.
+        """Start syncing the marker in the background. Return whether the caller can rely on the marker.
 
-        That is the case if the last write has failed, or the previous sync has failed or has not finished.
+        The caller cannot if the last `record` failed, or if the previous sync has failed or is still running.
         """
         previous = self._syncing
         if previous is not None and previous.is_running:
             return False
-        self._syncing = BackgroundTask("witness", self._sync, UNTHROTTLED)
-        return self._is_current and (previous is None or previous.result)
+        self._syncing = BackgroundTask("log-end-marker", self._sync, UNTHROTTLED)
+        return self._is_up_to_date and (previous is None or previous.result)
 
     def _sync(self, _: Pause) -> bool:
         try:
             os.fdatasync(self._descriptor)
-            return os.fstat(self._descriptor).st_nlink > 0  # the file may have been deleted
+            # Syncing a deleted file succeeds, but leaves no evidence on disk.
+            return os.fstat(self._descriptor).st_nlink > 0
         except OSError:
             return False
 
