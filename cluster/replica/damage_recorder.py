@@ -1,7 +1,7 @@
 """Keeps a replica's damage record (`cluster.replica.side_files`), and reports new damage to the operator.
 
 The record is written before any repair starts. It is removed when the repair is durable, or when the replacement store
-has been marked as lost. On a full disk, repairs are attempted without the file, but nothing is moved aside.
+has been marked as lost. On a full disk, repairs are attempted without the file, but nothing is quarantined.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ class Health:
 
     @property
     def is_reset_approved(self) -> bool:
-        """Whether a majority has approved the reset of this damaged replica, so that its store may be moved aside."""
+        """Whether a majority has approved the reset of this damaged replica, so that its store may be quarantined."""
         return self._reset_poll is not None and self._reset_poll.is_reset_approved
 
     @property

@@ -107,7 +107,7 @@ class Lifecycle:
         self._was_lost = False
         self._checksum_error_s: float | None = None
         self._pending_error: DamageError | BadChecksumError | None = None
-        self._is_state_aside = False
+        self._is_state_quarantined = False
         self.replica = self._open()
         if self.store is not None and self._members.restore_founders(self.replica):
             self.replica = create_replica(self._members.current, self.store, self.counters, self._damage.cause)
@@ -153,7 +153,7 @@ class Lifecycle:
         except DamageError as error:
             return self._open(error)
         self._was_lost = replica.engine.voting.is_lost
-        self._is_state_aside = False
+        self._is_state_quarantined = False
         return replica
 
     def _verify_after_crash(self) -> DamageError | None:
@@ -396,8 +396,8 @@ class Lifecycle:
 
     def _set_aside(self) -> None:
         # If the store does not open, only its state is quarantined at first. If that does not help, the log follows.
-        keeps_log = self.store is None and not self._is_state_aside
-        self._is_state_aside = keeps_log
+        keeps_log = self.store is None and not self._is_state_quarantined
+        self._is_state_quarantined = keeps_log
         _log.critical(
             "reset approved by a majority: moving the store aside", kept_as=DAMAGED_FOLDER, keeps_log=keeps_log
         )

@@ -4,8 +4,8 @@ Each kind of damage has its own repair. If that fails, the replica falls back to
 
     damaged log entries     fetched from peers (`cluster.replica.entry_repair`), while the replica runs if it can
     damaged state           replaced with a snapshot (`cluster.replica.resync`), while a stub replaces the replica
-    state does not open     moved aside once a reset is approved; the log is kept and the replica is marked as lost
-    anything else           the whole store is moved aside once a reset is approved
+    state does not open     quarantined once a reset is approved; the log is kept and the replica is marked as lost
+    anything else           the whole store is quarantined once a reset is approved
 
 Damage that every replica has is not repaired again: the replica serves in spite of it (`cluster.replica.known_damage`).
 """

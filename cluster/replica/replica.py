@@ -282,7 +282,7 @@ class Replica:
 
     @property
     def is_reset_approved(self) -> bool:
-        """Whether a majority has approved the reset of this damaged replica, so that its store may be moved aside."""
+        """Whether a majority has approved the reset of this damaged replica, so that its store may be quarantined."""
         return self.parts.health.is_reset_approved
 
     def report(self) -> Report:

@@ -1,4 +1,4 @@
-"""Reset: a replica with a damaged store moves it aside and starts empty, once a majority has approved that.
+"""Reset: a replica with a damaged store quarantines it and starts empty, once a majority has approved that.
 
 A reset is the last resort. The replica first tries to fetch only the damaged entries (`cluster.replica.entry_repair`)
 or a snapshot (`cluster.replica.resync`).
@@ -14,9 +14,10 @@ The damaged replica polls all peers, in rounds, for approval of its reset. A pee
 * it knows a leader and has applied an entry of that leader's term, so that its log is a prefix of the leader's, and
 * it has every entry that the damaged replica had committed.
 
-When a majority of the voters, not counting the damaged replica, has approved within one round, the replica may move its
-store aside. It is then *lost* (`cluster.raft.voting_eligibility`): like a wiped replica, it neither votes nor counts
-towards the quorum until a leader readmits it, and it gets all its data from its peers.
+When a majority of the voters, not counting the damaged replica, has approved within one round, the replica may
+*quarantine* its store: it moves the store into a folder of its own, and starts a new one. The replica is then *lost*
+(`cluster.raft.voting_eligibility`): like a wiped replica, it neither votes nor counts towards the quorum until a leader
+readmits it, and it gets all its data from its peers.
 
 Two replicas never reset by relying on each other. Let Q(X) be the majority that approved X's reset, and Q(Y) the one
 that approved Y's. Suppose that Y is in Q(X) and X is in Q(Y). Y approved X before Y was damaged, hence before Y polled,
@@ -31,7 +32,7 @@ that. A replica that has lost any of its data must be treated like one that has 
 
 A follower that needs a snapshot, but has no free space for it next to its old store, polls in the same way. The
 argument above only requires that a replica approves no other reset once it has started polling, and that holds for this
-follower too. Its store is deleted as soon as it has been moved aside. It writes no damage record, for which there may
+follower too. Its store is deleted as soon as it has been quarantined. It writes no damage record, for which there may
 be no space: after a crash it has either its old store or an empty one, and `cluster.raft.voting_eligibility` covers
 both cases.
 

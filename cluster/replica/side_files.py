@@ -1,7 +1,7 @@
 """The files next to a store, which stay readable when the store itself is not.
 
 * `ailing.json` is the damage record: the cause, and the damaged entries. It exists from when damage is found until the
-  store is repaired or moved aside.
+  store is repaired or quarantined.
 * `members.json` is the last known membership, for finding the peers when the store cannot be read. The configuration
   may be outdated, and on a node that joined later it yields a cluster id that the members would reject.
   In a data replica's directory it is `null` until the first membership is recorded, so that its loss can be noticed.
@@ -55,7 +55,7 @@ def write_damage_record(directory: Path, record: DamageRecord) -> None:
 
 
 def remove_damage_record(directory: Path) -> None:
-    """Remove the damage record after the store has been repaired or moved aside."""
+    """Remove the damage record after the store has been repaired or quarantined."""
     (directory / _DAMAGE_FILE).unlink(missing_ok=True)
     sync_directory(directory)
 

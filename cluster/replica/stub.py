@@ -123,7 +123,7 @@ class RepairStub:
 
     @property
     def is_reset_approved(self) -> bool:
-        """Whether the store may be moved aside."""
+        """Whether the store may be quarantined."""
         return self._reset_poll.is_reset_approved
 
     def tick(self) -> None:

@@ -132,7 +132,7 @@ class Sender(Replication):
         store.begin()
         store.keep_from(3)
         host = SimpleNamespace(send=lambda _, message: self.sent.append(message), cluster_time_ms=lambda: 77)
-        host.epoch = lambda: None
+        host.clock_epoch = lambda: None
         tuning = Tuning(batch_bytes=4, batch_entries=3, defer_s=1)
         context = Context("a", host, float, tuning, {"b", "c"})
         self.retention = Retention(context, self.journal)
