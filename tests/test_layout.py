@@ -284,7 +284,7 @@ def test_tests_wait_on_conditions_and_never_sleep() -> None:
         for path in (ROOT / "tests").rglob("*.py")
         if "sleep(" in path.read_text()
         and path.name not in ("waiting.py", "job_handlers.py")  # a job's work takes time
-        and path != ROOT / "tests/scenarios/links.py"  # so does a transfer on a slow link
+        and path != ROOT / "tests/tcp_proxy.py"  # so does a transfer on a slow link
         and path != ROOT / "tests/cluster/network/test_crowds.py"  # and a pause of a gateway, by the kernel's clock
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.Call)

@@ -6,7 +6,7 @@ import time
 
 from tests.chaos.fault import Fault, wait_until
 from tests.chaos.network import HUB, RAFT_PORT, between
-from tests.chaos.proxy import SlowLink
+from tests.tcp_proxy import Link
 
 
 class Cut(Fault):
@@ -99,15 +99,18 @@ class SlowLinks(Fault):
 
     async def inject(self) -> str:
         delay_max_s = self.rng.choice((0.02, 0.1, 0.2))
-        self.links: list[SlowLink] = []
+        self.links: list[Link] = []
         network = self.fleet.network
         for name in self.names:
             ports = {}
             for peer in self.names:
                 if peer != name:
-                    link = SlowLink(network.address(peer), RAFT_PORT, self.rng, delay_max_s)
+                    link = Link(RAFT_PORT, network.address(peer))
+                    link.jitter_s = delay_max_s
+                    link.rng = self.rng
+                    await link.listen(HUB)
                     self.links.append(link)
-                    ports[peer] = await link.start(HUB)
+                    ports[peer] = link.port
             network.detour(name, ports)
         await self.redial()
         return f"links slow by up to {delay_max_s * 1000:.0f} ms"

@@ -1,7 +1,6 @@
-"""Proxies between a client and a node, which record the HTTP requests and can cause faults."""
+"""HTTP proxies between a client and a node. The TCP proxy is in tests/tcp_proxy.py."""
 
 import asyncio
-import re
 import socket
 from contextlib import asynccontextmanager, suppress
 
@@ -11,48 +10,6 @@ from aiohttp import ClientError, ClientSession, web
 from tests import programs
 from tests.client.test_nodes import other_server
 from tests.waiting import eventually
-
-
-class Link:
-    """A TCP proxy. While it is cut, requests still arrive but responses are dropped, which is the worst case."""
-
-    def __init__(self, port):
-        self._port, self._writers = port, []
-        self.url, self.is_cut, self.has_lost = "", False, asyncio.Event()
-        self.requests = []
-        """The last part of the path of each HTTP request."""
-
-    def disconnect(self):
-        """End all connections. New ones work."""
-        self.is_cut = False
-        for writer in self._writers:
-            writer.close()
-
-    async def serve(self, reader, writer):
-        responses, requests = await asyncio.open_connection("127.0.0.1", self._port)
-        self._writers += [writer, requests]
-        await asyncio.gather(self._pump(reader, requests, False), self._pump(responses, writer, True))
-
-    async def _pump(self, reader, writer, is_response):
-        with suppress(ConnectionError):
-            while data := await reader.read(65536):
-                self.requests += [name.decode() for name in re.findall(rb"/(\w+) HTTP/1.1\r\n", data)]
-                if is_response and self.is_cut:
-                    self.has_lost.set()
-                else:
-                    writer.write(data)
-        writer.close()
-
-
-@asynccontextmanager
-async def linked(node):
-    link = Link(node.port)
-    async with await asyncio.start_server(link.serve, "127.0.0.1", 0) as server:
-        link.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        try:
-            yield link
-        finally:
-            link.disconnect()
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from tests.api.fake_client import Gateway
-from tests.client.proxies import Link, linked
+from tests.tcp_proxy import Link
 from tests.waiting import eventually
 from trimaran import AsyncClient
 from trimaran.client.transport.attempts import RESPONSE_TIMEOUT_S
@@ -18,7 +18,7 @@ Step = Callable[[float], None]
 
 @pytest.fixture
 async def link(node: Gateway) -> AsyncIterator[Link]:
-    async with linked(node) as link:
+    async with Link(node.port) as link:
         yield link
 
 

@@ -8,8 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import web
 
-from tests.client.proxies import Link, without_stream
+from tests.client.proxies import without_stream
 from tests.stream.peer import TIMEOUT_S, streams_of
+from tests.tcp_proxy import Link
 from tests.waiting import eventually
 from trimaran import AsyncClient
 from trimaran.api.stream import frames
@@ -20,22 +21,12 @@ from trimaran.tasks import App
 from trimaran.tasks.worker import Worker
 
 
-class Outage(Link):
-    is_down = False
-
-    async def serve(self, reader, writer):
-        if self.is_down:
-            writer.close()
-        else:
-            await super().serve(reader, writer)
-
-
 @asynccontextmanager
 async def busy_worker(node, client):
     """Yield a link, the worker behind it, and the events of the one job that it is running."""
-    link, events, finish = Outage(node.port), [], asyncio.Event()
-    async with await asyncio.start_server(link.serve, "127.0.0.1", 0) as server:
-        app = App(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+    events, finish = [], asyncio.Event()
+    async with Link(node.port) as link:
+        app = App(link.url)
 
         @app.task
         async def job() -> None:
@@ -60,7 +51,6 @@ async def busy_worker(node, client):
             worker.stop()
             await running
             await app.close()
-            link.disconnect()
 
 
 async def test_worker_without_free_slots_subscribes_again_and_keeps_its_job(node, client, monkeypatch):

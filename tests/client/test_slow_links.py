@@ -2,12 +2,14 @@
 
 import asyncio
 import socket
-from contextlib import asynccontextmanager, suppress
+from collections import Counter
+from math import inf
 
 import pytest
 
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import send
+from tests.tcp_proxy import Link
 from tests.waiting import eventually
 from trimaran import AsyncClient, Unavailable
 from trimaran.client.subscription import POLL_BYTES_MAX
@@ -26,45 +28,27 @@ async def clock(monkeypatch):
     return offset_s
 
 
-@asynccontextmanager
-async def slow_link(node: Gateway, clock, *, stops_after=None):
-    """Yield the URL of a proxy that advances the clock as data passes. After `stops_after` bytes, only time passes."""
-    writers = []
+class SlowLink(Link):
+    """Advances the clock as data passes. After `stops_after` bytes in one direction, only time passes."""
 
-    async def pump(reader, writer):
-        passed = 0
-        with suppress(ConnectionError):
-            while data := await reader.read(16_384):
-                passed += len(data)
-                if stops_after is not None and passed > stops_after:
-                    while not writer.is_closing():
-                        clock[0] += 0.05
-                        await asyncio.sleep(0)
-                    return
-                clock[0] += STEP_S * len(data) / STEP_BYTES
-                writer.write(data)
-                await writer.drain()
+    def __init__(self, node: Gateway, clock, *, stops_after=inf):
+        buffers = [(socket.SOL_SOCKET, option, 32_768) for option in (socket.SO_RCVBUF, socket.SO_SNDBUF)]
+        super().__init__(node.port, client_side=buffers, server_side=buffers)
+        self._clock = clock
+        self._stops_after = stops_after
+        self._passed_bytes = Counter()
+
+    async def forward(self, direction, outlet, data):
+        self._passed_bytes[outlet] += len(data)
+        if self._passed_bytes[outlet] > self._stops_after:
+            while not outlet.writer.is_closing():
+                self._clock[0] += 0.05
                 await asyncio.sleep(0)
-        writer.close()
-
-    async def serve(reader, writer):
-        far = socket.socket()
-        far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32_768)
-        far.connect(("127.0.0.1", node.port))
-        far.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32_768)
-        responses, requests = await asyncio.open_connection(sock=far, limit=16_384)
-        writers.extend([writer, requests])
-        await asyncio.gather(pump(reader, requests), pump(responses, writer))
-
-    listener = socket.create_server(("127.0.0.1", 0))
-    for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
-        listener.setsockopt(socket.SOL_SOCKET, option, 32_768)
-    async with await asyncio.start_server(serve, sock=listener, limit=16_384):
-        try:
-            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
-        finally:
-            for writer in writers:
-                writer.transport.abort()
+            return
+        self._clock[0] += STEP_S * len(data) / STEP_BYTES
+        outlet.writer.write(data)
+        await outlet.writer.drain()
+        await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize("direction", ["up", "down"])
@@ -72,7 +56,7 @@ async def test_http_transfer_may_outlast_the_timeouts_of_client_and_node(node, c
     await client.queue("jobs").create()
     if direction == "down":
         await send(node, "jobs", *[BODY] * COUNT)
-    async with slow_link(node, clock) as url, AsyncClient(url, retry_timeout=0, stream=False) as slow:
+    async with SlowLink(node, clock) as link, AsyncClient(link.url, retry_timeout=0, stream=False) as slow:
         queue = slow.queue("jobs")
         done = await (queue.send_batch([BODY] * COUNT) if direction == "up" else queue.receive_batch(COUNT, wait=0))
         assert (len(done), clock[0] > 50) == (COUNT, True)
@@ -84,7 +68,7 @@ async def test_http_transfer_may_outlast_the_timeouts_of_client_and_node(node, c
 async def test_http_transfer_that_stops_times_out(node, client, clock, direction):
     await client.queue("jobs").create()
     await send(node, "jobs", *[BODY] * COUNT)
-    async with slow_link(node, clock, stops_after=10**6) as url, AsyncClient(url, retry_timeout=0) as slow:
+    async with SlowLink(node, clock, stops_after=10**6) as link, AsyncClient(link.url, retry_timeout=0) as slow:
         queue = slow.queue("jobs")
         with pytest.raises(Unavailable, match="timed out"):
             await (queue.send_batch([BODY] * COUNT) if direction == "up" else queue.receive_batch(COUNT, wait=0))

@@ -10,7 +10,8 @@ from aiohttp import web
 
 from tests.api.fake_client import gateway
 from tests.api.keys import keyed_gateway, make_key
-from tests.client.proxies import UPGRADE, linked, nginx, without_stream
+from tests.client.proxies import UPGRADE, nginx, without_stream
+from tests.tcp_proxy import Link
 from tests.waiting import eventually
 from trimaran import AccessDenied, AsyncClient, Client, NotFound, TooLarge
 from trimaran.client import receiver
@@ -30,7 +31,7 @@ def all_work_is_short(monkeypatch):
 
 @pytest.fixture
 async def link(node):
-    async with linked(node) as link:
+    async with Link(node.port) as link:
         yield link
 
 
@@ -40,7 +41,7 @@ async def queue(node, link):
     async with AsyncClient(f"{link.url},http://127.0.0.1:{node.port}") as client:
         queue = await client.queue("q", int).create()
         assert await client.nodes.stream()
-        link.requests.clear()
+        link.forget_requests()
         yield queue
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -12,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.proxy import SlowLink
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster
+from tests.tcp_proxy import Link
 
 pytestmark = pytest.mark.processes
 
@@ -24,14 +23,17 @@ MIB = 1 << 20
 @asynccontextmanager
 async def narrow_cluster(directory: Path, extra: tuple[str, ...] = ()) -> AsyncIterator[Cluster]:
     """Yield three nodes that were moved to addresses behind slow links and restarted there."""
-    links: list[SlowLink] = []
+    links: list[Link] = []
     async with Cluster(directory, extra=extra) as cluster:
         try:
             moved: dict[str, str] = {}
             for name, node in cluster.nodes.items():
                 host, _, port = node.raft.rpartition(":")
-                links.append(SlowLink(host, int(port), random.Random(name), 0.0, BYTES_PER_S))
-                address = f"{host}:{await links[-1].start(host)}"
+                link = Link(int(port), host)
+                link.connection_bytes_per_s = BYTES_PER_S
+                await link.listen(host)
+                links.append(link)
+                address = f"{host}:{link.port}"
                 await cluster.ok("n1", "PATCH", f"/v1/cluster/members/{name}", {"address": address})
                 moved[name] = address
             # If a peer is not up yet, a node tries all its other known addresses, so it must not have any.

@@ -11,9 +11,9 @@ from yarl import URL
 
 from tests.api.keys import basic
 from tests.api.test_https import Place
-from tests.client.proxies import Link
 from tests.push.receiver import receiver
 from tests.push.test_sender import post, url_of
+from tests.tcp_proxy import Link
 from trimaran.api.input.proxy import Proxy, read_proxy
 from trimaran.api.push import address_checks
 from trimaran.api.push.allow_list import Refusal

@@ -1,16 +1,30 @@
-"""A driver with two links to one real node, and a queue of its own."""
+"""A driver with its own queue, and two links to one real node. The client takes each link for a separate node."""
 
 from __future__ import annotations
 
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from tests.scenarios.driver import Driver, running
-from tests.scenarios.links import Link, linked
+from tests.tcp_proxy import Link
 from tests.waiting import eventually
 from trimaran import AsyncClient
 
 POLLING = {"TRIMARAN_STREAM": "0"}
+SMALL_BUFFERS = {
+    "client_side": [(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096), (socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)],
+    "server_side": [(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)],
+}
+"""The links' socket options. With loopback's defaults, the kernel would buffer megabytes and hide a slow link."""
+
+
+def response(status: int, body: str, *headers: str) -> bytes:
+    head = [f"HTTP/1.1 {status} Failed", f"Content-Length: {len(body)}", "Connection: close", *headers]
+    return "\r\n".join([*head, "", body]).encode()
+
+
+BAD_GATEWAY = response(502, "<html>Bad Gateway</html>", "Content-Type: text/html")
 
 
 @asynccontextmanager
@@ -20,8 +34,8 @@ async def staged(
     await admin.queue(queue).create()
     port = int(admin.nodes.urls[0].rpartition(":")[2])
     async with (
-        linked(port) as first,
-        linked(port) as second,
+        Link(port, **SMALL_BUFFERS) as first,
+        Link(port, **SMALL_BUFFERS) as second,
         running(command, {"TRIMARAN_URL": f"{first.url},{second.url}", **variables}, retry_timeout_ms) as driver,
     ):
         yield driver, first, second

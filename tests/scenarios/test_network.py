@@ -6,9 +6,8 @@ import pytest
 
 from tests.processes.nodes import free_ports
 from tests.scenarios.driver import running
-from tests.scenarios.links import BAD_GATEWAY, response
 from tests.scenarios.rules import rules
-from tests.scenarios.scene import POLLING, holds, listed
+from tests.scenarios.scene import BAD_GATEWAY, POLLING, holds, listed, response
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
@@ -19,7 +18,7 @@ async def test_lost_response_of_a_send_stores_one_message(scene, admin, queue) -
     async with scene() as (driver, first, _):
         first.loses = b"message_id"
         assert (await driver.send(queue, "once"))["outcome"] == "done"
-        assert first.lost
+        assert first.has_lost.is_set()
         assert await listed(admin, queue) == [("once", "ready", 0)]
 
 
@@ -34,8 +33,8 @@ async def test_lost_delivery_and_lost_ack_result_in_one_handling(scene, admin, q
         await holds(admin, queue)
         driver.do("stop", timeout_ms=10_000)
         await driver.expect("stopped")
-        assert first.lost
-        assert second.lost
+        assert first.has_lost.is_set()
+        assert second.has_lost.is_set()
         assert len(driver.seen("started")) == 1
 
 
@@ -97,7 +96,7 @@ async def test_outage_is_reported_and_retried_with_pauses(scene, admin, queue) -
         await holds(admin, queue)
         for link in (first, second):
             link.canned = BAD_GATEWAY
-            link.requests.clear()
+            link.forget_requests()
             link.disconnect()
         await driver.expect("reported")
 

@@ -17,9 +17,9 @@ import pytest
 import pytest_asyncio
 
 from tests.scenarios.driver import command_of
-from tests.scenarios.links import BAD_GATEWAY, Link, response
 from tests.scenarios.rules import rules
-from tests.scenarios.scene import POLLING, staged
+from tests.scenarios.scene import BAD_GATEWAY, POLLING, response, staged
+from tests.tcp_proxy import Link
 from tests.waiting import WAIT_TIMEOUT_S, eventually
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
@@ -85,7 +85,7 @@ async def was_awaited(first: Link, second: Link) -> None:
 async def test_idle_stream_leaves_a_silent_node(start, queue) -> None:
     driver, first, second = await start("stream")
     driver.do("consume", queue=queue.name, concurrency=1, lease_ms=LONG_LEASE_MS)
-    await eventually(lambda: b"hello" in first.responses)
+    await eventually(lambda: b"hello" in first.response_bytes)
     first.is_silent = True
     await eventually(lambda: second.requests, poll_s=0.2)
     first.disconnect()
@@ -116,10 +116,10 @@ async def test_retried_poll_is_extended_within_the_rest_of_its_lease(start, queu
     first.loses, second.canned = b"receipt", BAD_GATEWAY
     held = await queue.send("hold")
     driver.do("consume", queue=queue.name, concurrency=1, lease_ms=36_000)
-    await eventually(lambda: first.lost)
+    await eventually(first.has_lost.is_set)
     await stays(queue, held, 24.5)  # Less than a third is left.
     first.loses = None
-    await eventually(lambda: b"extended" in first.responses or driver.seen("aborted"))
+    await eventually(lambda: b"extended" in first.response_bytes or driver.seen("aborted"))
     assert [each["attempt"] for each in driver.seen("started")] == [1]
     assert not driver.seen("aborted")
 

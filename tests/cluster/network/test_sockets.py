@@ -19,6 +19,7 @@ import uvloop
 from structlog.testing import capture_logs
 
 from tests.cluster.network.certs import Authority
+from tests.tcp_proxy import Link
 from tests.waiting import eventually
 from trimaran.cluster.network import sockets
 from trimaran.cluster.network.connection import Connection
@@ -222,35 +223,16 @@ async def test_dialler_checks_name_in_certificate(authority: Authority, other: A
 
 
 async def test_replayed_tls_session_is_refused(authority: Authority) -> None:
-    async with host(authority.tls("n1")) as (served, port):
-        recorded = bytearray()
-
-        async def record(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            upstream_reader, upstream = await asyncio.open_connection("127.0.0.1", port)
-
-            async def back() -> None:
-                while data := await upstream_reader.read(65536):
-                    writer.write(data)
-
-            backwards = asyncio.create_task(back())
-            while data := await reader.read(65536):
-                recorded.extend(data)
-                upstream.write(data)
-            backwards.cancel()
-            upstream.close()
-            writer.close()
-
-        recorder = await asyncio.start_server(record, "127.0.0.1", 0)
-        async with recorder:
-            member = await come_in(recorder.sockets[0].getsockname()[1], "n2", authority.tls("n2"))
-            member.send(PING)
-            await asyncio.wait_for(served.pinged.wait(), PATIENCE_S)
-            parsed = list(served.parsed)
-            assert [kind for kind, _ in parsed] == [HELLO, PING]
-            await visit(port, bytes(recorded))
-            assert served.parsed == parsed, "nothing of it was understood"
-            assert served.met["n2"].transport is not None, "the member's own connection is still there"
-            member.close()
+    async with host(authority.tls("n1")) as (served, port), Link(port) as recorder:
+        member = await come_in(recorder.port, "n2", authority.tls("n2"))
+        member.send(PING)
+        await asyncio.wait_for(served.pinged.wait(), PATIENCE_S)
+        parsed = list(served.parsed)
+        assert [kind for kind, _ in parsed] == [HELLO, PING]
+        await visit(port, bytes(recorder.request_bytes))
+        assert served.parsed == parsed, "nothing of it was understood"
+        assert served.met["n2"].transport is not None, "the member's own connection is still there"
+        member.close()
 
 
 async def test_garbage_after_hello_closes_connection(authority: Authority) -> None:
