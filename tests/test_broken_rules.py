@@ -25,6 +25,8 @@ from tests.simulation.broken import Variant
 from trimaran import cluster, storage
 from trimaran.api import stream
 
+pytestmark = pytest.mark.slow
+
 Places = dict[Any, dict[str, Any]]
 
 ENGINE_PARTS = set(broken_engines.PARTS.values())

@@ -13,6 +13,8 @@ import pytest
 from trimaran.api.routes import ROUTES
 from trimaran.cluster.runtime.process import python
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parent.parent
 PACKAGES = ("storage", "cluster", "api")
 """Top-level folders that are installed inside the package `trimaran`."""

@@ -53,6 +53,7 @@ def test_installation_is_recognized_in_source_code(source):
     assert installs(source)
 
 
+@pytest.mark.extended
 def test_pytest_never_installs():
     files = [path for folder in ("tests", "benchmarks/checks") for path in (ROOT / folder).rglob("*.py")]
     found = {str(path.relative_to(ROOT)) for path in files if installs(path.read_text())}

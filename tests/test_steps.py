@@ -7,6 +7,8 @@ import pytest
 
 from tests import steps
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _outermost(monkeypatch):

@@ -21,6 +21,8 @@ from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
 from tests.processes.nodes import free_ports
 
+pytestmark = pytest.mark.slow
+
 
 def figures(per_s: float) -> Figures:
     return Figures(
@@ -236,6 +238,7 @@ def nodes(folder: Path, monkeypatch: pytest.MonkeyPatch, *, is_deployed: bool) -
     return trimaran.Trimaran(folder, is_deployed=is_deployed)
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_deployed_nodes_pass_the_checks_and_serve_the_sqs_loads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -253,6 +256,7 @@ async def test_deployed_nodes_pass_the_checks_and_serve_the_sqs_loads(
         await system.stop()
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_bare_nodes_fail_each_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     system = nodes(tmp_path, monkeypatch, is_deployed=False)

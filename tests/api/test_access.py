@@ -93,6 +93,7 @@ async def test_cross_site_request_cannot_use_cached_basic_credentials(node: Gate
     assert (await asked(node, ADMIN, "GET", "/v1/queues/jobs/messages", Sec_Fetch_Site="none")).status == 200, "typed"
 
 
+@pytest.mark.slow
 async def test_authentication_is_required_once_a_key_exists(node: Gateway) -> None:
     refused = await ask(node, "GET", "/v1/queues")
     assert (refused.status, refused["detail"]) == (401, "The request has no access key.")
@@ -211,7 +212,9 @@ class Names(dict[str, str]):
         return "1"
 
 
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize(
+    "role", [role if role == "admin" else pytest.param(role, marks=pytest.mark.slow) for role in ROLES]
+)
 async def test_role_allows_the_routes_of_its_rights_on_its_queues(node: Gateway, role: str) -> None:
     mine = "TRIMINEMINEMINEMIN01"
     await asked(node, ADMIN, "PUT", "/v1/queues/default", {})

@@ -19,6 +19,8 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.records import Trust
 
+pytestmark = pytest.mark.slow
+
 OLD, SHOP, NEW = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1", "TRINEWNEWNEWNEWNEW01"
 
 

@@ -16,6 +16,8 @@ from trimaran.api.access.audit import NAME_CHARACTERS_MAX, REFUSED_MAX
 from trimaran.api.access.audit_details import DETAILS_BYTES_MAX
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 
 

@@ -61,6 +61,7 @@ async def deleted(client: AsyncTestClient) -> None:
     await client.queue("jobs").delete()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "told"),
     [

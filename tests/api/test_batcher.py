@@ -43,6 +43,8 @@ from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
 from trimaran.api.http.meter import ABANDONED
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["still_clock"]
 
 ROUTE = "POST /v1/queues/{queue}/messages"
@@ -302,6 +304,7 @@ async def test_hot_batch_ends_with_its_time_slice(node: Gateway, monkeypatch: py
     assert await confirmed_bodies(node, wires) == [[letter] for letter in "abcde"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("form", [JSON, MSGPACK])
 @pytest.mark.parametrize(
     "settings", [{}, {"fifo": True}, {"body_bytes_max": 100}, {"dedup_by": "content", "dedup_window_ms": 60_000}]

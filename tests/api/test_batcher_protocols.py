@@ -35,6 +35,8 @@ from trimaran.storage.levels import SEND_KEYS_LEVEL
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.send import Send
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["still_clock"]
 
 every_protocol = pytest.mark.parametrize("protocol", ["http", "sqs", "stream"])
@@ -209,6 +211,7 @@ SQS_OPTIONS = {
 }
 
 
+@pytest.mark.extended
 @every_protocol
 @pytest.mark.parametrize("has_keys", [False, True])
 @pytest.mark.parametrize(

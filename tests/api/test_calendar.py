@@ -21,6 +21,8 @@ from trimaran.storage.operations.backup import MarkRestored
 from trimaran.storage.settings import DAY_MS
 from trimaran.testing.node import Node
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def node():

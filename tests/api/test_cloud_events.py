@@ -29,6 +29,7 @@ async def send_event(node: Gateway, data: bytes, content_type: str = "applicatio
 # --- traces -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_trace_context_is_added_to_messages_without_one(node: Gateway) -> None:
     own = PARENT.replace("0af7", "1111")
     batch = {"messages": [{"body": "a", "attributes": {"b": 1}}, {"body": "c", "attributes": {"traceparent": own}}]}
@@ -47,6 +48,7 @@ async def test_trace_context_is_added_to_published_messages(node: Gateway) -> No
     assert (await received(node))[0]["attributes"] == {"traceparent": PARENT}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "parent",
     [
@@ -148,6 +150,7 @@ def without(name: str) -> bytes:
     return json.dumps({key: value for key, value in EVENT.items() if key != name}).encode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "form", "field"),
     [

@@ -63,6 +63,7 @@ async def test_content_search_stops_at_each_limit_and_resumes_without_gaps(
     assert found == [1, 3, 4, 6, 7, 9, 10, 12]
 
 
+@pytest.mark.slow
 async def test_content_search_command_continues_to_the_end(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -9,6 +9,8 @@ import pytest
 from tests.api.validated_requests import JSON, MSGPACK, ask
 from trimaran.cli.terminal.output import UsageError, json_option
 
+pytestmark = pytest.mark.slow
+
 LIMIT = "at most 8 levels deep"
 
 
@@ -24,6 +26,7 @@ async def test_deep_filter_in_a_receive_names_the_limit(node, form, depth):
     assert LIMIT in (await ask(node, "POST", "/v1/queues/jobs/receive", body, form=form))["detail"]
 
 
+@pytest.mark.extended
 async def test_deep_value_in_the_decoder_process_is_refused_as_too_deep(node):
     for depth in (600, 100_000):  # the first is decoded, and overflows the stack only when its values are counted
         body = f'{{"body":"{"," * 150_000}","attributes":{nested(depth)}}}'.encode()
@@ -42,6 +45,7 @@ async def test_deep_sqs_request_is_refused_as_too_deep(node, depth):
     assert (response.status, LIMIT.encode() in response.document) == (400, True)
 
 
+@pytest.mark.extended
 async def test_deep_sns_filter_policy_names_the_limit(node):
     await ask(node, "PUT", "/v1/topics/news", {})
     form = {

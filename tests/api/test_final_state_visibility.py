@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
+
+pytestmark = pytest.mark.slow
 
 ADMIN, MINE, SECRET = "TRIMADMINADMINADMIN1", "TRIMINEMINEMINEMIN01", "s" * 40
 

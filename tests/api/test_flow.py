@@ -18,6 +18,8 @@ from trimaran.api.native.overview import flow_history, flow_recorder, queue_tabl
 from trimaran.api.native.overview.flow_history import TIERS, FlowHistory
 from trimaran.cluster.client.errors import ClusterError
 
+pytestmark = pytest.mark.slow
+
 JOBS = "/v1/queues/jobs"
 MIDNIGHT_S = 20_000 * 86_400
 

@@ -98,6 +98,7 @@ def offers(page: str) -> set[str]:
     return set(re.findall(r'name="do" value="[^"]*"|href="[^"]*mails[^"]*"', page))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["producer", "subscriber", "viewer"])
 async def test_grant_on_another_name_changes_no_route_and_no_page(node: Gateway, role: str) -> None:
     make_granted_key(node, SINGLE, SECRET, f"{role}:mails*")

@@ -61,6 +61,7 @@ class RawClient:
         return await self.read_response()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "asked",
     [

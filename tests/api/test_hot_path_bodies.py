@@ -32,6 +32,8 @@ from trimaran.api.hot_path import connection
 from trimaran.cluster.runtime import time_slices
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 
+pytestmark = pytest.mark.slow
+
 HEAD, BODY = head_and_body(SEND())
 
 

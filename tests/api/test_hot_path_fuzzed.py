@@ -46,6 +46,8 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["still_clock"]
 
 SEEDS = int(os.environ.get("FUZZ_EXAMPLES", "2"))
@@ -227,10 +229,16 @@ async def exchange(wire: Wire, pieces: list[bytes]) -> tuple[list[bytes], bool]:
     return wire.heard()
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, SEEDS))])
 @pytest.mark.parametrize(
     ("protocol", "credentials"),
-    [("native", "none"), ("native", "basic"), ("native", "signature"), ("sqs", "none"), ("sqs", "signature")],
+    [
+        pytest.param("native", "none", marks=pytest.mark.extended),
+        pytest.param("native", "basic", marks=pytest.mark.extended),
+        pytest.param("native", "signature", marks=pytest.mark.extended),
+        pytest.param("sqs", "none", marks=pytest.mark.extended),
+        ("sqs", "signature"),
+    ],
 )
 async def test_hot_path_never_disagrees_with_the_parser(
     protocol: str, credentials: str, seed: int, monkeypatch: pytest.MonkeyPatch

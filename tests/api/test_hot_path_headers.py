@@ -67,6 +67,7 @@ async def is_refused(node: Gateway, asked: bytes) -> bool:
 # --- varying values ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("credentials", ["none", "basic", "signature"])
 async def test_hot_path_knows_every_header_whose_value_the_usual_path_reads(credentials: str) -> None:
     """If this fails, add the header to `FIXED_HEADERS`, or make the shortcuts read it from each request."""
@@ -159,6 +160,7 @@ async def test_hot_path_leaves_an_invalid_x_ray_header_to_the_usual_path(node: G
     assert [await served(node, asked.replace(b"Root=1", b"Root=\xff")) for _ in range(2)] == [(400, "usual")] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "path"),
     [

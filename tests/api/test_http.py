@@ -96,6 +96,7 @@ BAD = [
 ]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("method", "path", "body", "status", "field"), BAD, ids=range(len(BAD)))
 @pytest.mark.asyncio(loop_scope="module")
 async def test_invalid_input_names_the_field_and_changes_nothing(
@@ -173,6 +174,7 @@ async def test_silent_client_is_disconnected(node: Cluster, sent: bytes) -> None
     writer.close()
 
 
+@pytest.mark.extended
 @pytest.mark.asyncio(loop_scope="module")
 async def test_openapi_document_is_served_unchanged(node: Cluster) -> None:
     assert await node.ok("n1", "GET", "/openapi.json") == document(ROUTES)

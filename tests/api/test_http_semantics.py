@@ -21,6 +21,7 @@ SEND, RECEIVE = "/v1/queues/jobs/messages", "/v1/queues/jobs/receive"
 PAGES = ("/", "/healthz", "/readyz", "/openapi.json", "/metrics", "/console", "/console/console.css")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [None, "monitor", "admin"])
 async def test_head_has_the_status_and_type_of_get(role):
     async with keyed_gateway() as node:

@@ -30,6 +30,8 @@ from trimaran.cli.terminal.output import CA_VARIABLE
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
+pytestmark = pytest.mark.slow
+
 PATIENCE_S = 10.0
 
 

@@ -40,6 +40,7 @@ async def bodies(node: Gateway) -> list[Any]:
     return [message["body"] for message in (await ask(node, "GET", f"{QUEUE}/messages"))["messages"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
 async def test_json_body_is_returned_unchanged(node: Gateway, value: str) -> None:
     await post(node, "messages", b'{"messages": [{"body_json": %s }]}' % value.encode())

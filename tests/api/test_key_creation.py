@@ -14,6 +14,8 @@ from tests.console.visitor import Visitor
 from trimaran.api.access import sealing
 from trimaran.storage.queries import access_keys
 
+pytestmark = pytest.mark.slow
+
 ADMIN = "TRIADMINADMINADMIN01"
 AS_ADMIN = {"Authorization": basic(ADMIN, "secret")}
 GRANTS = [{"roles": ["consumer"], "queues": ["orders"]}, {"roles": ["producer"], "queues": ["mails*", "alerts"]}]

@@ -222,6 +222,7 @@ def test_node_that_switches_its_seal_key_first_stays_ready_and_one_without_its_f
     assert "is gone" in describe_seal_keys(seal).file_error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("one", "other", "retired", "connects"),
     [

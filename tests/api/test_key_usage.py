@@ -20,6 +20,7 @@ from trimaran.cluster.key_usage import KeyUsage
 ADMIN, SHOP, SQS = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1", "TRISQSSQSSQSSQSSQS01"
 
 
+@pytest.mark.slow
 async def test_key_usage_counts_only_authenticated_requests_and_writes_no_log_entry(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

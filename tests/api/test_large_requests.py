@@ -13,7 +13,7 @@ from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
 from trimaran.api.http.decoder import DecoderProcess
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 STATUSES = {
     "a large batch": 201,
@@ -48,6 +48,7 @@ async def test_large_request_is_refused_unread_or_decoded_by_the_child_process(u
     assert bool(decoded) == (name not in NOT_FOR_THE_DECODER)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", large_responses.ATTACKS)
 async def test_large_response_is_sent(url, name):
     assert await large_responses.ATTACKS[name](url) == 200

@@ -15,6 +15,8 @@ from trimaran.storage import keys
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Extend, Nack
 
+pytestmark = pytest.mark.slow
+
 COUNT = 2 * NACKS_PER_OPERATION + 1
 NACK = "/v1/queues/jobs/nack"
 
@@ -74,6 +76,7 @@ async def test_scattered_receipts_are_split_together_with_their_notes(
     assert pieces == [(CLAIMS_PER_OPERATION, {1: "first"}), (1, {2 * CLAIMS_PER_OPERATION + 1: "last"})]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("level", "pieces"), [(8, [SPANS_MAX, 1]), (7, [SPANS_MAX + 1])])
 async def test_ack_of_receipts_in_many_chunks_is_cut_into_smaller_pieces_from_level_8(
     node: Gateway, level: int, pieces: list[int]

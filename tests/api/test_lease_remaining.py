@@ -9,6 +9,8 @@ from tests.api.validated_requests import JSON, MSGPACK, ask
 from tests.stream import peer
 from trimaran.api.http.decoder import INLINE_BYTES
 
+pytestmark = pytest.mark.slow
+
 JOBS = "/v1/queues/jobs"
 FIELD = "lease_remaining_ms"
 

@@ -71,6 +71,7 @@ def test_reservation_moves_to_the_key_and_is_released() -> None:
 # --- requests ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_exhausted_budget_refuses_a_large_body_and_serves_a_small_one() -> None:
     async with gateway(in_flight_bytes_max=8 * MIB) as node, connected(node.port) as (_, slow):
         await ask(node, "PUT", "/v1/queues/jobs", {})
@@ -202,12 +203,14 @@ async def flood_with_keys(port: int, stack: AsyncExitStack, admin: ClientSession
         assert (answer.status, len(await answer.read()) > 7 * MIB) == (200, True), "others have their share"
 
 
+@pytest.mark.extended
 async def test_memory_budget_holds_under_unfinished_uploads() -> None:
     async with gateway(in_flight_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
         await flood_without_keys(node.port, stack)
         assert 0 < node.budget.held <= BUDGET
 
 
+@pytest.mark.extended
 async def test_memory_budget_holds_under_unauthenticated_uploads_and_unread_responses() -> None:
     async with keyed_gateway(in_flight_bytes_max=BUDGET) as node, AsyncExitStack() as stack:
         make_key(node, ADMIN, SECRET, "admin")

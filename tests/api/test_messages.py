@@ -10,6 +10,8 @@ from tests.api.fake_client import Gateway
 from tests.api.validated_requests import MSGPACK, Answer, ask, receipts, send
 from trimaran.storage.limits import HISTORY_MS
 
+pytestmark = pytest.mark.slow
+
 ONE = "/v1/queues/jobs/messages/1"
 
 

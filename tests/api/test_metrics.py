@@ -13,6 +13,8 @@ from tests.aws.callers import Caller
 from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.cluster.metrics import LATENCY_S, GatewayMetrics, Histogram
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _always_read(monkeypatch: pytest.MonkeyPatch) -> None:

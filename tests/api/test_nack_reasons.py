@@ -14,6 +14,8 @@ from tests.stream import peer
 from trimaran.storage.limits import REASON_BYTES_MAX
 from trimaran.storage.operations.settle import Nack
 
+pytestmark = pytest.mark.slow
+
 JOBS = "/v1/queues/jobs"
 FULL = "x" * REASON_BYTES_MAX
 REASONS = {

@@ -22,6 +22,8 @@ from trimaran.api.openapi.document import document, template
 from trimaran.api.openapi.examples import EXAMPLES
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
 
+pytestmark = pytest.mark.slow
+
 DESCRIBED = document(ROUTES)
 DOCS = Path(__file__).parents[2] / "docs"
 SEED_PATHS = {("post", "/send_message"), ("get", "/receive_message"), ("get", "/messages")}
@@ -124,6 +126,7 @@ def test_openapi_queue_parameter_accepts_the_queues_of_sns_subscriptions() -> No
     assert not any(map(schema.is_valid, ("q" * 81, "news~sns-1", f"t{SNS_QUEUE}", f"{SNS_QUEUE}.fifo")))
 
 
+@pytest.mark.extended
 def test_openapi_schemas_are_valid() -> None:
     for schema in DESCRIBED["components"]["schemas"].values():
         Draft202012Validator.check_schema(schema)

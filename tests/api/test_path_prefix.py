@@ -18,6 +18,8 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from trimaran import AsyncClient
 from trimaran.api.http.public_url import PublicUrl
 
+pytestmark = pytest.mark.slow
+
 KEY, SECRET = "TRIAAAAAAAAAAAAAAAAA", "s" * 40
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 

@@ -38,6 +38,7 @@ async def problem_codes(node):
     return [each["code"] for each in (await ask(node, "GET", "/v1/problems"))["problems"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["http", "cli", "python"])
 async def test_paused_queue_accepts_sends_and_delivers_them_when_resumed(node, capsys, way):
     await filled(node, attempts_max=3)
@@ -70,6 +71,7 @@ def test_long_poll_on_a_paused_queue_waits_without_writing_and_is_served_at_the_
     assert sum(each.count for each in cluster.answer(poll).deliveries) == 2
 
 
+@pytest.mark.slow
 async def test_restored_cluster_refuses_sends_and_resume_names_the_messages_that_expire(node, capsys):
     await filled(node)
     await ask(node, "PUT", "/v1/queues/empty", {})

@@ -16,6 +16,8 @@ from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations.refusals import CODES, Refused
 
+pytestmark = pytest.mark.slow
+
 API = Path(__file__).parents[2] / "api"
 
 
@@ -23,6 +25,7 @@ def test_every_refusal_code_is_in_the_table() -> None:
     assert set(REFUSALS) == CODES | {STORE_FULL, REPLICA_DAMAGED}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("code", sorted(REFUSALS))
 async def test_refusal_becomes_a_problem_document(node: Gateway, code: str) -> None:
     node.client.refuses_with = Refused(code, 7)

@@ -110,6 +110,7 @@ def test_policy_counts_as_a_denial_only_with_a_deny_statement(policy: str, denie
     assert Queues([queue("a", QueueSettings(sqs={"Policy": policy}))]).expecting_denial == ["a"] * denies
 
 
+@pytest.mark.slow
 async def test_policy_with_a_deny_is_noted_by_doctor_until_it_is_removed(capsys: pytest.CaptureFixture[str]) -> None:
     async with gateway() as node:
 
@@ -128,6 +129,7 @@ async def test_policy_with_a_deny_is_noted_by_doctor_until_it_is_removed(capsys:
         await eventually(is_gone, "the note is gone")
 
 
+@pytest.mark.slow
 async def test_problems_agree_in_api_doctor_metrics_and_console(capsys: pytest.CaptureFixture[str]) -> None:
     async with gateway() as node:
         url = f"http://127.0.0.1:{node.port}"
@@ -250,6 +252,7 @@ async def test_slow_queue_table_is_refreshed_in_the_background(node: Gateway, mo
         pass  # until it was read
 
 
+@pytest.mark.slow
 async def test_checking_many_queues_yields_to_the_event_loop() -> None:
     queues = [QueueInfo(f"q{number}", QueueSettings(), START_MS, 0, 0, 0, 0, dead=1) for number in range(10_000)]
     looking, turns = asyncio.ensure_future(queue_problems(Queues(queues), NOW_MS)), 0

@@ -14,6 +14,8 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.settle import Ack
 
+pytestmark = pytest.mark.slow
+
 
 async def test_queue_is_created_updated_purged_and_deleted(node: Gateway) -> None:
     created = await ask(node, "PUT", "/v1/queues/q.fifo", {"lease_ms": 5000})

@@ -14,6 +14,8 @@ from trimaran.api.access.request_rates import Throttle
 from trimaran.api.native.overview import queue_table
 from trimaran.storage.records import Quota
 
+pytestmark = pytest.mark.slow
+
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 SECRET = "secret"
 AS_ADMIN, AS_SHOP = (basic(key, SECRET) for key in (ADMIN, SHOP))

@@ -9,6 +9,8 @@ from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor
 from trimaran.api.access.rights import ROLES
 
+pytestmark = pytest.mark.slow
+
 ADMIN, READER, SECRET = "TRIADMINADMINADMIN01", "TRIREADERREADERREA01", "secret"
 AUTHORIZATION = basic(READER, SECRET)
 WRITES = (

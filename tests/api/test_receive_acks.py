@@ -15,6 +15,7 @@ async def leased(node: Gateway) -> int:
     return (await ask(node, "GET", "/v1/queues/jobs"))["leased"]
 
 
+@pytest.mark.slow
 async def test_receive_acks_receipts_and_reports_each_result(node: Gateway) -> None:
     await send(node, "jobs", *"abcd")
     [receipt] = await receipts(node, "jobs", 1)

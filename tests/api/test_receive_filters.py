@@ -12,6 +12,8 @@ from tests.api.validated_requests import MSGPACK, Answer, ask
 from trimaran.storage import limits
 from trimaran.storage.operations.receive import Received
 
+pytestmark = pytest.mark.slow
+
 RED = {"colour": ["red"]}
 
 

@@ -12,6 +12,8 @@ from tests.api.fake_client import Gateway
 from tests.api.validated_requests import MSGPACK, Answer, ask, receipts
 from trimaran.storage.queries import redrive
 
+pytestmark = pytest.mark.slow
+
 PATH = "/v1/queues/dead/redrive"
 
 

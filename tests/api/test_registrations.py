@@ -7,6 +7,8 @@ import pytest
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import ask, receipts
 
+pytestmark = pytest.mark.slow
+
 KINDS = ("producer", "consumer")
 
 

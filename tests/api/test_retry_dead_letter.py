@@ -13,6 +13,8 @@ from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Visitor
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 
 async def dead_letters(node: Gateway, holder: str = "dead", reason: str = "boom", **message: str) -> None:
     """Dead-letter three messages of the queue `q` into `holder`, which may be `q` itself."""

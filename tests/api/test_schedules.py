@@ -28,6 +28,7 @@ async def waiting(node: Gateway) -> list[dict[str, Any]]:
     return list((await ask(node, "GET", "/v1/queues/jobs/messages"))["messages"])
 
 
+@pytest.mark.slow
 async def test_schedule_sends_and_reports_its_sends(node: Gateway) -> None:
     made = await put(node, **EVERY | {"message": {"body": "tick", "attributes": {"a": 1}, "priority": 3}})
     assert (made.status, made["changed"]) == (201, True)

@@ -23,7 +23,7 @@ from tests.processes.nodes import Cluster
 from trimaran.api.openapi.document import document
 from trimaran.api.routes import ROUTES
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "0"))
 """The requests of each kind per operation. With 0, a few fixed ones are used."""
 HELD = 500
@@ -94,7 +94,6 @@ def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Asked]:
 
 @pytest.mark.parametrize("mode", [GenerationMode.POSITIVE, GenerationMode.NEGATIVE], ids=["sound", "unsound"])
 @pytest.mark.parametrize("operation", OPERATIONS, ids=[operation.label for operation in OPERATIONS])
-@pytest.mark.extended
 def test_responses_conform_to_the_openapi_description(
     asked: Asked, operation: APIOperation, mode: GenerationMode
 ) -> None:

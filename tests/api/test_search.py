@@ -15,6 +15,8 @@ from trimaran.storage.operations.search import MessagesFound, SearchMessages
 from trimaran.storage.queries import search
 from trimaran.storage.queries.search import answer
 
+pytestmark = pytest.mark.slow
+
 
 async def find(node: Gateway, text: str, **headers: str) -> dict[str, Any]:
     """Return the search results without timestamps."""
@@ -100,6 +102,7 @@ async def test_search_command_prints_the_results(shops: Gateway, capsys: pytest.
     assert await asyncio.to_thread(run, ["find", "nothing", "--url", url]) == 1
 
 
+@pytest.mark.extended
 async def test_search_finds_a_queue_and_id_although_many_earlier_queues_have_that_id(node: Gateway) -> None:
     for number in range(search.QUEUES_LOOKED_AT):
         await ask(node, "PUT", f"/v1/queues/a{number}", {})

@@ -24,6 +24,8 @@ from trimaran.node.config import Config
 from trimaran.node.config_loading import load
 from trimaran.node.serve import GatewayConfig, _children, _shard_config, check_certificates, is_unsealed, tls_files
 
+pytestmark = pytest.mark.slow
+
 PEERS = "n1=127.0.0.1:7800,n2=127.0.0.1:7801"
 
 

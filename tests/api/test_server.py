@@ -123,6 +123,7 @@ async def test_body_in_two_parts_is_read_within_the_timeout() -> None:
         assert (await reader.readline()).startswith(b"HTTP/1.1 201")
 
 
+@pytest.mark.slow
 async def test_write_timeout_drops_a_client_that_does_not_read() -> None:
     async with gateway(body_timeout_ms=200) as node:
         await ask(node, "PUT", "/v1/queues/jobs", {})

@@ -95,6 +95,7 @@ def earlier_release(*, splits: bool) -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "level", "spans", "per_span", "stale"),
     [

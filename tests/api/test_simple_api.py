@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import ask
 
 
+@pytest.mark.slow
 async def test_simple_api_sends_lists_receives_and_acks(node: Gateway) -> None:
     sent = await ask(node, "POST", "/send_message", {"message": "Hello, world!"})
     assert (sent.status, sent.document) == (201, {"message_id": 1, "timestamp": "2023-11-14T22:13:20.000Z"})

@@ -14,6 +14,8 @@ from trimaran.api.http.request import _may_repeat_members, _refuse_repeated
 from trimaran.api.http.settings import HttpSettings
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
+pytestmark = pytest.mark.slow
+
 SEND, RECEIVE, ACK = "/messages", "/receive", "/ack"
 
 BAD_JSON: list[tuple[str, bytes, str]] = [
@@ -92,6 +94,7 @@ BAD_JSON: list[tuple[str, bytes, str]] = [
 ]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("path", "body", "field"), BAD_JSON, ids=[f"{p}{b[:40]!r}" for p, b, _ in BAD_JSON])
 async def test_bad_json(node: Gateway, path: str, body: bytes, field: str) -> None:
     requested = len(node.client.asked)
@@ -198,6 +201,7 @@ async def test_request_size_and_body_size_have_separate_limits() -> None:
         assert (await ask(node, "GET", "/v1/queues/jobs"))["ready"] == 0
 
 
+@pytest.mark.extended
 async def test_msgpack_request_at_the_limit_never_creates_an_oversized_operation(node: Gateway) -> None:
     # A stored message is larger than its msgpack form, so the operation can be larger than the request.
     most = HttpSettings().request_bytes_max
@@ -212,6 +216,7 @@ async def test_msgpack_request_at_the_limit_never_creates_an_oversized_operation
     assert (await ask(node, "POST", "/v1/queues/jobs/messages", content, form=MSGPACK)).status == 413
 
 
+@pytest.mark.extended
 async def test_duplicate_member_is_found_among_very_many(node: Gateway) -> None:
     names = b",".join(b'"k%d":1' % number for number in range(200_000))
     body = b'{"body":"x","attributes":{' + names + b',"k199999":2}}'

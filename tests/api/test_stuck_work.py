@@ -20,6 +20,8 @@ from trimaran.storage.queries import stuck
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import DAY_MS, MINUTE_MS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def node(monkeypatch):
@@ -52,6 +54,7 @@ async def fifo(node: Gateway, count: int = 40, **settings: Any) -> None:
         await ask(node, "POST", "/v1/queues/f/messages", {"body": "x", "group": "g", "dedup_id": str(number)})
 
 
+@pytest.mark.extended
 async def test_blocked_group_behind_a_delayed_retry_is_reported_until_the_message_is_deleted(node):
     await fifo(node)
     await fail(node, "f", delay_ms=DAY_MS)

@@ -13,6 +13,8 @@ from trimaran.storage.filters import subscriptions
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.rules import publish as publishing
 
+pytestmark = pytest.mark.slow
+
 RED = {"colour": ["red"]}
 
 

@@ -11,6 +11,8 @@ from tests.api.validated_requests import MSGPACK, Answer, ask, receipts, send
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.transactions import Transaction
 
+pytestmark = pytest.mark.slow
+
 STALE = "10000000000000007" + "1"
 
 

@@ -23,6 +23,8 @@ from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 FIRST = AdminKey("LOCALDEVELOPMENT", "only-for-development")
 OTHER = "TRIADMINADMINADMIN01"
 CAUSES = ("empty", "damaged", "silent", "outdated")

@@ -22,6 +22,7 @@ async def node():
         yield opened
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [JSON, MSGPACK])
 async def test_workflow_of_the_manual_runs_once_although_each_part_is_repeated(node, form):
     nodes = json.loads(re.search(r"```json\n(.*?)```", read_page("workflows.md"), re.DOTALL)[1])["nodes"]
@@ -59,6 +60,7 @@ async def test_workflow_with_an_invalid_node_is_not_stored(node, nodes, field):
     assert (response.status, response["field"], (await ask(node, "GET", PATH)).status) == (400, "$.nodes" + field, 404)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("role", "pattern", "allowed"),
     [

@@ -67,6 +67,7 @@ def through_the_cluster(values: dict[str, Any], types: dict[str, AttributeType])
     return decode_properties(encode_properties(Properties(False, values, types)))
 
 
+@pytest.mark.extended
 @given(st.dictionaries(texts, given_attributes, max_size=10))
 @example({"n": text("1e999", "Number"), "m": text("9" * 256, "Number")})
 @example({"n": text(str(2**64), "Number"), "m": text(str(2**64 - 1), "Number"), "l": text(str(-(2**63)), "Number")})

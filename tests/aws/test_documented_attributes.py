@@ -19,6 +19,8 @@ from trimaran.api.aws.sns.unsupported import UNSUPPORTED_ATTRIBUTES
 from trimaran.api.aws.sqs import message_format, move_tasks, queue_attributes, queues, receive, send
 from trimaran.api.gateway.tracing import X_RAY_ATTRIBUTE
 
+pytestmark = pytest.mark.slow
+
 NUMBER = r"(\d[\d,]*)"
 
 

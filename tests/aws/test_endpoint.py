@@ -39,6 +39,8 @@ from trimaran.api.http.settings import HttpSettings
 from trimaran.storage.operations.aws import GetAwsState
 from trimaran.storage.operations.send import Send
 
+pytestmark = pytest.mark.slow
+
 JSON_HEADERS = {"X-Amz-Target": "AmazonSQS.ListQueues", "Content-Type": "application/x-amz-json-1.0"}
 NAMESPACE = "{http://queue.amazonaws.com/doc/2012-11-05/}"
 LIST = {"Action": "ListQueues", "Version": "2012-11-05"}
@@ -186,6 +188,7 @@ async def test_echoed_input_is_valid_xml(node: Gateway, asked: bytes) -> None:
     assert "\ufffd" in str(ElementTree.fromstring(body).findtext(f".//{NAMESPACE}Message"))
 
 
+@pytest.mark.extended
 async def test_oversized_form_is_rejected(node: Gateway) -> None:
     requested, headers = b"Action=SendMessage&QueueUrl=jobs&MessageBody=", {"Content-Type": FORM}
     assert (await fetch(node, "POST", "/", data=requested + b"%41" * MESSAGE_BYTES_MAX, headers=headers))[0] == 200

@@ -7,7 +7,11 @@ from __future__ import annotations
 import gc
 from types import FrameType
 
+import pytest
+
 from tests.aws.callers import URL, Caller, refused
+
+pytestmark = pytest.mark.slow
 
 
 async def test_error_response_leaves_no_reference_cycle_to_the_body(sqs: Caller) -> None:

@@ -12,6 +12,8 @@ from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask
 from tests.aws.callers import KEY_ID, SECRET, Caller, RefusedError
 
+pytestmark = pytest.mark.slow
+
 QUEUE, TOPIC = "arn:aws:sqs:us-east-1:000000000000:", "arn:aws:sns:us-east-1:000000000000:"
 OWN, OTHERS = "mine", "theirs"
 

@@ -46,6 +46,7 @@ async def aws():
         yield both
 
 
+@pytest.mark.slow
 async def test_fifo_publish_falls_back_and_still_deduplicates_at_level_7(aws):
     await aws.sns("CreateTopic", Name="a.fifo", Attributes={"FifoTopic": "true"})
     await aws.subscribe("jobs", "a.fifo")

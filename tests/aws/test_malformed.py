@@ -217,6 +217,7 @@ def test_malformed_requests_cover_every_action() -> None:
     }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("service", "action", "in_json"), CASES)
 async def test_malformed_requests_get_valid_responses(
     node: tuple[Gateway, dict[str, dict[str, dict[str, Any]]]], service: str, action: str, in_json: bool

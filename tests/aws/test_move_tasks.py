@@ -12,6 +12,8 @@ import pytest
 from tests.api import validated_requests
 from tests.aws.callers import Caller, refused
 
+pytestmark = pytest.mark.slow
+
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
 DEAD = ARN + "dead"
 NO_SOURCE = "The resource that you specified for the SourceArn parameter doesn't exist."

@@ -29,6 +29,7 @@ async def fetch(node: Gateway, path: str, **headers: str) -> tuple[int, str, str
         return answer.status, answer.content_type, await answer.text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["CreateQueue&QueueName=b", "ListQueues"])
 async def test_queue_url_rejects_actions_without_a_queue(node: Gateway, action: str) -> None:
     status, _, error_text = await fetch(node, f"{HERE}?Action={action}")

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
 from tests.aws.callers import NEWS, URL, Caller, RefusedError, refused
 
 
+@pytest.mark.slow
 async def test_exhausted_quota_returns_over_limit(sqs: Caller) -> None:
     await ask(sqs.gateway, "PUT", "/v1/quotas/job*", {"queues": 1, "stored_bytes": 4})
     result = await refused(sqs, "SendMessage", QueueUrl=URL, MessageBody="12345")

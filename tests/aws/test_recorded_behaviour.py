@@ -11,6 +11,8 @@ from botocore.exceptions import ClientError
 
 from tests.aws.callers import ARN, NEWS, QUEUE
 
+pytestmark = pytest.mark.slow
+
 FIFO = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
 UNTYPED = {"Message": "a", "MessageAttributes": {"Size": {"StringValue": "L"}}}
 

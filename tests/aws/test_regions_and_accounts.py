@@ -51,6 +51,7 @@ def test_arn_partition_follows_the_region() -> None:
     assert Location("us-gov-west-1").topic_arn("a") == "arn:aws-us-gov:sns:us-gov-west-1:000000000000:a"
 
 
+@pytest.mark.slow
 async def test_responses_use_the_client_region_and_account() -> None:
     """Infrastructure tools need this, because they compare responses with their configuration."""
     answers: list[dict[str, Any]] = []

@@ -102,6 +102,7 @@ def test_shapes_have_the_members_of_the_model(name: str, action: str) -> None:
 # --- requests ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @spoken
 @few
 @given(data=st.data())
@@ -150,6 +151,7 @@ def unwrap(kind: Any) -> tuple[Any, bool]:
     return (options[0], True) if isinstance(kind, UnionType) else (kind, False)
 
 
+@pytest.mark.slow
 @spoken
 @few
 @given(data=st.data())
@@ -181,6 +183,7 @@ REFUSALS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("dialect", "make", "shape"), REFUSALS)
 def test_errors_have_both_names_a_status_and_a_message(
     dialect: Dialect, make: Callable[[str, str], AwsError], shape: str

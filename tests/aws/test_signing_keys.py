@@ -21,6 +21,8 @@ from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.shards.operations import EndSplit
 from trimaran.storage.queries import aws as queries
 
+pytestmark = pytest.mark.slow
+
 ROTATE = "/v1/cluster/signing-key"
 
 
@@ -112,6 +114,7 @@ async def test_signing_key_of_level_8_works_until_it_is_rotated(client, seal):
         assert not any(key.private_key in value for _, value in client.store.scan(b""))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("has_seal_key", [True, False])
 async def test_signing_works_with_another_seal_key_or_none(client, seal, has_seal_key):
     wrong = seal.with_name("wrong.key")

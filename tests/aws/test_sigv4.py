@@ -161,6 +161,7 @@ def sign(signer: auth.SigV4Auth, request: AWSRequest, at: datetime = NOW) -> Htt
     return on_the_wire(request)
 
 
+@pytest.mark.slow
 @given(
     method=st.sampled_from(["GET", "POST", "put"]),
     path=paths.filter(encodable),

@@ -36,6 +36,7 @@ def text(value: str, kind: str = "String") -> dict[str, str]:
 # --- topics -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_topic_is_created_found_described_and_deleted(aws: Aws) -> None:
     tags = [{"Key": "ManagedBy", "Value": "Celery/Kombu"}, {"Key": "empty", "Value": ""}]
     requested = {"Name": "a", "Attributes": {"DisplayName": "A", "FifoTopic": "false"}, "Tags": tags}
@@ -308,6 +309,7 @@ async def test_lists_are_paginated(aws: Aws, monkeypatch: pytest.MonkeyPatch) ->
 # --- messages ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_delivery_is_raw_or_a_notification_per_subscription(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="raw")
     await aws.subscribe()
@@ -348,6 +350,7 @@ async def test_delivery_is_raw_or_a_notification_per_subscription(aws: Aws) -> N
     }
 
 
+@pytest.mark.slow
 async def test_filters_match_attributes_or_body_of_the_raw_message(aws: Aws) -> None:
     await aws.sqs("CreateQueue", QueueName="large")
     await aws.subscribe(FilterPolicy='{"kind": ["order"]}')
@@ -390,6 +393,7 @@ async def test_invalid_message_fails_its_whole_batch(
     assert await aws.bodies() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("raw", ["true", "false"])
 async def test_trace_header_is_stored_with_published_messages(aws: Aws, raw: str) -> None:
     await aws.subscribe(RawMessageDelivery=raw)
@@ -402,6 +406,7 @@ async def test_trace_header_is_stored_with_published_messages(aws: Aws, raw: str
     assert got == [trace, trace, None]
 
 
+@pytest.mark.slow
 async def test_oversized_message_fails_alone_in_a_batch(aws: Aws) -> None:
     await aws.sqs("SetQueueAttributes", QueueUrl="jobs", Attributes={"MaximumMessageSize": "1024"})
     await aws.subscribe()
@@ -498,6 +503,7 @@ async def test_fifo_notification_has_its_sequence_number(aws: Aws) -> None:
         assert [md5_of_body(body.encode()) for _, body in got] == [digest for digest, _ in got]
 
 
+@pytest.mark.slow
 async def test_sdk_retry_publishes_once_with_the_same_message_id(aws: Aws) -> None:
     await aws.subscribe()
     result = [
@@ -532,6 +538,7 @@ async def test_native_subscription_is_visible_in_sns_and_keeps_its_pattern(aws: 
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("code", sorted({*refusals.CODES, STORE_FULL}))
 async def test_refusals_all_map_to_sns_errors(aws: Aws, code: str) -> None:
     aws.sns.gateway.client.refuses_with = Refused(code, 5, queue="jobs")
@@ -570,6 +577,7 @@ async def test_unavailable_cluster_returns_a_retryable_error(aws: Aws) -> None:
 # --- the documentation ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_documentation_example_works(aws: Aws) -> None:
     page = (Path(__file__).parents[2] / "docs/use/sns.md").read_text()
     code = page.partition("```python\n")[2].partition("```")[0]

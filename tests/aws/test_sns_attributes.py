@@ -32,6 +32,7 @@ async def statements(aws: Aws):
     return json.loads((await attributes(aws))["Policy"])["Statement"]
 
 
+@pytest.mark.slow
 async def test_topic_policy_has_a_default_that_an_empty_value_restores(aws: Aws):
     default = {"Version": "2008-10-17", "Id": "__default_policy_ID", "Statement": [DEFAULT_STATEMENT]}
     assert json.loads((await attributes(aws))["Policy"]) == default
@@ -121,6 +122,7 @@ async def test_data_protection_policy_reads_back_and_is_not_an_attribute(aws: Aw
     assert await aws.sns("GetDataProtectionPolicy", ResourceArn=arn) == {}
 
 
+@pytest.mark.slow
 async def test_subject_is_any_text_without_control_characters(aws: Aws):
     await aws.subscribe()
     subjects = ["Caf\u00e9", "\u6ce8" * 100, " \U0001f6a2"]
@@ -132,6 +134,7 @@ async def test_subject_is_any_text_without_control_characters(aws: Aws):
         assert error[2] == "Invalid parameter: Subject"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("attribute", "limit"), [("1024", 1024), ("", 256 * 1024), ("1048576", 1024 * 1024)])
 async def test_maximum_message_size_limits_messages_with_attributes_and_batches(aws, attribute, limit):
     await aws.set_attribute("MaximumMessageSize", attribute)

@@ -416,6 +416,7 @@ CHECKS: dict[str, tuple[type[shapes.Shape], Callable[[Any], object]]] = {
 }
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.sampled_from(sorted(CHECKS)), st.data())
 def test_arbitrary_requests_raise_only_aws_errors(action: str, data: st.DataObject) -> None:

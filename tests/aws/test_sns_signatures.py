@@ -21,6 +21,8 @@ from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.levels import RaiseLevel
 
+pytestmark = pytest.mark.slow
+
 
 def services(node) -> Aws:
     return Aws(Caller(node, in_json=False, service="sns"), Caller(node, in_json=True))

@@ -21,6 +21,8 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 
+pytestmark = pytest.mark.slow
+
 LEGAL = st.text(
     st.characters(exclude_categories=["Cs", "Cc", "Cn"]) | st.sampled_from("\t\n\r"), min_size=1, max_size=40
 )

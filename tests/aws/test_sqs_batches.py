@@ -18,6 +18,7 @@ BATCHES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", sorted(BATCHES))
 async def test_invalid_batch_is_rejected_as_a_whole(sqs: Caller, action: str) -> None:
     entry, element = BATCHES[action]
@@ -96,6 +97,7 @@ async def test_oversized_batch_entries_fail_alone(sqs: Caller) -> None:
     assert "Successful" not in await sqs("SendMessageBatch", QueueUrl="small", Entries=all_too_large)
 
 
+@pytest.mark.slow
 async def test_batch_over_one_mebibyte_is_rejected_as_a_whole(sqs: Caller) -> None:
     half = 512 * 1024
     entries = [

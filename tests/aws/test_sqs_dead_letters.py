@@ -16,6 +16,7 @@ def redrive(queue: str, count: int | str = 2) -> dict[str, str]:
     return {"RedrivePolicy": json.dumps({"deadLetterTargetArn": ARN + queue, "maxReceiveCount": count})}
 
 
+@pytest.mark.slow
 async def test_redrive_policy_is_set_returned_and_removed(sqs: Caller, monkeypatch: pytest.MonkeyPatch) -> None:
     await sqs("CreateQueue", QueueName="dead")
     await sqs("CreateQueue", QueueName="new", Attributes=redrive("dead"))

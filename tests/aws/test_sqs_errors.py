@@ -18,11 +18,14 @@ from trimaran.cluster.leader.disk_space import STORE_FULL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.refusals import Refused
 
+pytestmark = pytest.mark.slow
+
 
 def test_refusals_all_map_to_sqs_errors() -> None:
     assert set(calls.REFUSALS) == refusals.CODES | {STORE_FULL}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("code", sorted(refusals.CODES | {STORE_FULL}))
 async def test_refusals_are_returned_as_sqs_errors(sqs: Caller, code: str) -> None:
     sqs.gateway.client.refuses_with = Refused(code, 7)

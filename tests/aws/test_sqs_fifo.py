@@ -10,6 +10,8 @@ import pytest
 
 from tests.aws.callers import URL, Caller, refused
 
+pytestmark = pytest.mark.slow
+
 NO_DEDUP_ID = (
     400,
     "InvalidParameterValue",

@@ -13,6 +13,7 @@ from tests.aws.callers import Caller, refused
 # --- tags -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_tags_are_added_and_removed(sqs: Caller) -> None:
     await sqs("CreateQueue", QueueName="new", tags={"team": "sails", "colour": ""})
     await sqs("TagQueue", QueueUrl="new", Tags={"team": "oars", "größe": "ü"})

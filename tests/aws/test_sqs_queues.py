@@ -45,6 +45,7 @@ def test_native_queue_attributes_are_reported_in_whole_seconds() -> None:
     }
 
 
+@pytest.mark.slow
 async def test_new_queue_has_the_sqs_defaults(sqs: Caller) -> None:
     url = (await sqs("GetQueueUrl", QueueName="jobs"))["QueueUrl"]
     assert url == f"http://127.0.0.1:{sqs.gateway.port}/000000000000/jobs"
@@ -83,6 +84,7 @@ async def test_create_queue_stops_if_the_lookup_fails(sqs: Caller) -> None:
     assert sqs.gateway.client.asked[-1] == GetQueue("new")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("given", "more"),
     [

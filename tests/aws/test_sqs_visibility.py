@@ -5,9 +5,13 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from tests.aws.callers import URL, Caller, counts, receive, refused, send
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.settle import Nack
+
+pytestmark = pytest.mark.slow
 
 # --- visibility -------------------------------------------------------------------------------------------------------
 

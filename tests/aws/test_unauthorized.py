@@ -30,6 +30,8 @@ from trimaran.api.routes import RIGHTS
 from trimaran.storage.operations.access_keys import ListAccessKeys
 from trimaran.storage.rights import Right
 
+pytestmark = pytest.mark.slow
+
 VERSIONS = {service.name: service.version for service in (SQS, SNS)}
 ACTIONS = [(service.name, action) for service in (SQS, SNS) for action in service.shapes]
 TOPIC = quote("arn:aws:sns:us-east-1:000000000000:jobs", safe="")
@@ -112,6 +114,7 @@ async def test_signature_lookalike_in_the_query_is_rejected(node: Gateway, query
     await assert_rejected(node, "POST", "/", "MissingAuthenticationToken", data=f"{requested}&{query}", headers=IN_FORM)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("method", "path"), sorted(key for key, right in RIGHTS.items() if right is not Right.OPEN))
 async def test_native_routes_reject_requests_without_a_key(node: Gateway, method: str, path: str) -> None:
     where = re.sub(r"{\w+}", "1", path.replace("{queue}", "jobs"))

@@ -18,6 +18,8 @@ from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.log import housekeeping
 from trimaran.storage.queries.summary import digest_of
 
+pytestmark = pytest.mark.extended
+
 PLAN = BackupPlan(every_ms=1500, keep_ms=6000, follows=True)
 
 
@@ -112,7 +114,6 @@ class Faults(Directory):
             self.compacted_bytes = max(self.compacted_bytes, lifecycle.store.compacted_bytes)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
 def test_every_listed_point_restores_after_random_crashes(tmp_path, monkeypatch, seed):
     for name, value in {"COMPACTION_BYTES_MIN": 0, "BACKOFF_S": 0, "BACKOFF_FACTOR": 0, "SHARE_SEARCHING": 1}.items():

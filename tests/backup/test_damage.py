@@ -76,6 +76,7 @@ def failing_with(number: int):
 disk_full = failing_with(errno.ENOSPC)
 
 
+@pytest.mark.extended
 def test_list_verify_and_restore_at_a_time(cli):
     first, second = json.loads(cli("list backups --key key --json"))["points"]
     assert (first["messages"], first["log_until"], second["messages"]) == (2, None, 4)
@@ -100,6 +101,7 @@ def damage(how: str, path: Path, other: Path) -> None:
         path.write_bytes(other.read_bytes())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("folder", "how"),
     [
@@ -144,6 +146,7 @@ def test_object_is_valid_only_under_its_own_name_and_with_every_bit_intact(key):
             codec.decode(path, content, path)
 
 
+@pytest.mark.slow
 def test_damaged_manifest_leaves_the_other_points_usable(cli):
     first, _ = json.loads(cli("list backups --key key --json"))["points"]
     Path("backups/c/points/0000000003").write_bytes(b"")
@@ -161,6 +164,7 @@ def test_key_is_private_never_overwritten_and_the_only_one_that_works(cli):
     assert not Path("new").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "code", "message"),
     [
@@ -190,6 +194,7 @@ def test_bad_input_gets_a_remedy(cli, line, code, message):
     assert message in cli(line, code)
 
 
+@pytest.mark.slow
 def test_restore_id_demands_the_same_options_on_every_node(cli):
     restore_id = json.loads(cli("restore plain --plain --data a --json"))["restore_id"]
     assert "does not match" in cli(f"restore plain --plain --data b --restore-id {restore_id} --without-keys", 2)
@@ -258,6 +263,7 @@ def test_deep_check_without_a_writable_temporary_directory_names_tmpdir(cli, mon
     assert "; set TMPDIR to" in cli("verify plain --plain --deep", 1)
 
 
+@pytest.mark.slow
 def test_restore_needs_a_choice_between_several_clusters(cli):
     old = Catalog(destination.Directory(Path("plain")), Codec(None), "c")
     Catalog(old.destination, Codec(None), "d").create_point(old.point(1))
@@ -293,6 +299,7 @@ def test_restore_to_a_full_disk_leaves_it_empty(cli, monkeypatch, when):
     assert os.listdir("new") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["destination", "spool"])
 def test_backup_to_a_full_disk_leaves_nothing_behind_and_succeeds_later(single, tmp_path, monkeypatch, place):
     sent, process, write = single.produce("q", 3), single.writer(), destination.write_atomically

@@ -12,6 +12,8 @@ from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 FOLLOW = BackupPlan(every_ms=3_600_000, follows=True)
 
 

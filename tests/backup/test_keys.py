@@ -12,6 +12,8 @@ from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.queries import access_keys
 from trimaran.storage.records import KeyGrant, Trust
 
+pytestmark = pytest.mark.slow
+
 KEY_ID = "TK" + "A" * 18
 
 
@@ -23,6 +25,7 @@ def test_backup_key_is_read_in_any_unicode_encoding(tmp_path, encoding, mark):
     assert read_key(tmp_path / "key") == key
 
 
+@pytest.mark.extended
 def test_restore_warns_unless_the_seal_key_opens_the_access_keys(single, tmp_path, capsys):
     for name in ("right", "wrong"):
         sealing.make(tmp_path / name / "seal.key")

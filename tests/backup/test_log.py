@@ -31,6 +31,7 @@ def newest(cluster):
     return cluster.catalog.point(cluster.catalog.numbers()[-1])
 
 
+@pytest.mark.slow
 def test_point_in_time_restore_to_just_before_a_purge(single, tmp_path):
     sent, process = single.produce("q", 3), single.writer(FOLLOW)
     first = process.snapshot()
@@ -51,6 +52,7 @@ def test_point_in_time_restore_to_just_before_a_purge(single, tmp_path):
     assert restored_bodies(tmp_path, catalog, purged) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("back_ms", [120_000, 3 * 86_400_000])
 def test_point_in_time_restore_works_before_and_after_the_clocks_were_set_back(single, tmp_path, back_ms):
     sent, process = single.produce("q", 2), single.writer(FOLLOW)
@@ -69,6 +71,7 @@ def test_point_in_time_restore_works_before_and_after_the_clocks_were_set_back(s
     assert catalog.point_at(catalog.numbers()[:1], first.at_ms) == first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "is_raised",
     [pytest.param(False, marks=pytest.mark.extended), True],
@@ -158,6 +161,7 @@ def test_log_retention_ends_at(single, cause):
     assert replica.engine.first_index > replica.engine.last_index
 
 
+@pytest.mark.slow
 def test_prune_keeps_the_snapshot_and_log_of_the_oldest_wanted_point(single, tmp_path):
     process, sent = single.writer(FOLLOW._replace(keep_ms=50_000)), []
     for _ in range(3):
@@ -206,6 +210,7 @@ def test_log_retention_ends_on_a_replica_that_is_no_longer_the_source(three):
     assert [name for name, replica in three.replicas.items() if replica.backups.floors()] == [preferred]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_arriving", [True, False])
 def test_log_request_times_out_only_if_no_response_is_arriving(single, monkeypatch, is_arriving):
     """A response of 4 MiB takes half a minute at 1 Mbit/s."""

@@ -19,7 +19,7 @@ from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.objects import Codec
 from trimaran.storage.lookup import find_queue
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 MESSAGES, RECEIVE, ACK = (f"/v1/queues/q/{action}" for action in ("messages", "receive", "ack"))
 
@@ -88,7 +88,6 @@ class Load:
         await eventually(has_sent, f"{count} more messages are sent")
 
 
-@pytest.mark.extended
 async def test_restore_after_a_backup_under_load_keeps_the_history_and_reuses_no_id(tmp_path):
     backups = (tmp_path / "backups", "--key", tmp_path / "backup.key")
     await trimaran("backup", "key", backups[-1])
@@ -148,7 +147,6 @@ async def test_backup_of_a_real_node_restores(tmp_path):
         assert find_queue(store, "q").ready == 1
 
 
-@pytest.mark.extended
 async def test_fork_on_a_laptop_needs_no_production_keys_and_has_the_log_until_sigterm(tmp_path):
     backups = (tmp_path / "backups", "--plain")
     async with Cluster(tmp_path, 1) as cluster:

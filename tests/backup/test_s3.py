@@ -91,6 +91,7 @@ def url(server) -> str:
     return f"s3://{name}/team ä %2F+#1/prod/"
 
 
+@pytest.mark.extended
 def test_s3_backups_are_incremental_pruned_and_restorable_despite_errors(single, server, url, tmp_path):
     seen = set()
 
@@ -132,6 +133,7 @@ def test_s3_stall_fails_the_backup_but_not_the_cluster(single, server, url, tmp_
     assert restored_bodies(tmp_path, Catalog(Bucket(url), Codec(KEY), "c"), point) == sent
 
 
+@pytest.mark.slow
 def test_s3_upload_of_a_large_object_may_outlast_the_timeout(server, url):
     bucket, content, uploads = Bucket(url, 1.0), bytes(SMALL_BYTES + 1), []
 
@@ -145,6 +147,7 @@ def test_s3_upload_of_a_large_object_may_outlast_the_timeout(server, url):
     assert (len(uploads), Bucket(url).get("c/bodies/1")) == (1, content)
 
 
+@pytest.mark.slow
 def test_s3_refusals_name_their_remedy(server, url, capsys, monkeypatch):
     assert run(["backup", "list", "s3://absent/prod", "--plain"]) == 1
     assert "create the bucket" in capsys.readouterr().err
@@ -175,6 +178,7 @@ def test_s3_without_conditional_writes_ends_the_schedule_before_any_upload(singl
     assert Bucket(url).sizes("c") == {}
 
 
+@pytest.mark.slow
 def test_s3_retries_upload_no_more_copies_while_manifests_are_refused(single, server, url):
     bucket, counts = Bucket(url), []
     process = single.writer(destination=bucket)
@@ -187,6 +191,7 @@ def test_s3_retries_upload_no_more_copies_while_manifests_are_refused(single, se
     assert counts[0] == counts[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_demanded", [True, False])
 def test_s3_checksums_are_sent_only_if_object_lock_demands_them(single, server, url, tmp_path, is_demanded):
     def policy(request):
@@ -214,6 +219,7 @@ def test_s3_append_only_policy_suffices(single, server, url):
     assert "must allow s3:DeleteObject" in single.warnings[0]
 
 
+@pytest.mark.slow
 def test_s3_versioning_and_ignored_conditions_are_reported_once(single, server, url):
     connection = http.client.HTTPConnection(server.url.removeprefix("http://"))
     enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"

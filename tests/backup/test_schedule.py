@@ -35,6 +35,7 @@ async def is_overdue(cluster: Cluster) -> bool:
     return any(each["code"] == "backup-overdue" for each in problems)
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_backup_that_exits_hangs_or_keeps_failing_is_reported_until_it_succeeds(tmp_path):
     destination, key = tmp_path / "backups", tmp_path / "backup.key"

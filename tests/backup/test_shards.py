@@ -77,10 +77,12 @@ def jobs_at_a_cut_under_load(cluster) -> int:
     return found[1]["in"] + found[2]["out"]
 
 
+@pytest.mark.slow
 def test_cut_loses_no_job_that_is_sent_to_one_shard_and_then_acked_in_another(cluster):
     assert jobs_at_a_cut_under_load(cluster) in (JOBS, JOBS + 1)
 
 
+@pytest.mark.slow
 def test_cut_without_the_hold_loses_jobs(cluster, monkeypatch):
     monkeypatch.setattr(Holds, "until_s", property(lambda self: -inf, lambda self, value: None), raising=False)
     begin = Holds.begin
@@ -109,6 +111,7 @@ def test_hold_ends_by_itself_and_is_then_not_confirmed(single):
     assert "too late" in hold(single, "a", is_release=True).refusal
 
 
+@pytest.mark.slow
 def test_hold_is_confirmed_only_by_a_leader_with_a_majority(three):
     leader = three.leader
     assert hold(three, next(name for name in three.names if name != leader), is_release=False).refusal
@@ -132,6 +135,7 @@ def test_no_point_is_written_while_a_leader_is_slow_or_names_are_fenced(cluster)
     assert [path for path in cluster.main.root.rglob("*") if path.is_file()] == []
 
 
+@pytest.mark.extended
 def test_continuous_backup_spans_enable_and_a_split(unsplit):
     cluster, main = unsplit, unsplit.main
     process = main.writer(FOLLOW._replace(keep_ms=50_000))
@@ -224,6 +228,7 @@ def test_nodes_restore_only_their_own_shards_and_agree_on_the_rest(cluster, tmp_
     assert membership.voters == {"n1.2.4": "127.0.0.1:7808", "n2.2.4": "127.0.0.1:7809", "n4.2.4": "127.0.0.1:7810"}
 
 
+@pytest.mark.slow
 def test_single_node_needs_a_raft_address_for_a_backup_with_shards(cluster, tmp_path, capsys, monkeypatch):
     cluster.main.writer(key=None).snapshot()
     command = ["backup", "restore", str(cluster.main.root), "--plain", "--data", str(tmp_path / "fork")]

@@ -19,6 +19,8 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.send import Send
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 86_400_000
 
 

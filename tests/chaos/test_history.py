@@ -22,6 +22,8 @@ from tests.chaos.history import (
     check,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def sent(*bodies: str, ids: list[int] | None = None, at_s: float = 0.0) -> Sending:
     """Return a send that is requested at `at_s` and confirmed 0.1 s later."""

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.chaos.returning import SILENCE_S, Extension, check_extensions
+
+pytestmark = pytest.mark.slow
 
 
 def test_extended_lease_may_end_only_once_its_gateway_can_have_been_silent() -> None:

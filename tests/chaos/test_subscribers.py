@@ -5,6 +5,8 @@ import pytest
 from tests.chaos.faults import FAULTS
 from tests.chaos.subscribers import STRIKE_ONCE, Arrival, Outage, check_attempts
 
+pytestmark = pytest.mark.slow
+
 FROZEN = Outage("pause-one", 10.0, 17.0)
 
 

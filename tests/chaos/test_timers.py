@@ -17,6 +17,8 @@ from tests.chaos.timer_history import (
     check_timers,
 )
 
+pytestmark = pytest.mark.slow
+
 STEADY = [Era(5000)]
 FORWARD = [Era(5000, ended_s=110), Era(8000, begun_s=100)]
 BACK = [Era(5000, ended_s=110), Era(2000, begun_s=100)]

@@ -25,6 +25,7 @@ def test_admin_key_is_read_from_the_variable_or_a_file(tmp_path, key_id, secret,
     assert secret not in repr(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
@@ -47,6 +48,7 @@ def test_admin_key_that_is_malformed_stops_the_node_and_is_not_quoted(tmp_path, 
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "cause"),
     [

@@ -94,6 +94,7 @@ def damage_one(queue: Queue, bodies: list[str]) -> list[str]:
     return [bodies[0][:-1] + "!", *bodies[1:]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("breaks", "verdict"),
     [

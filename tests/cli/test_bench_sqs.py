@@ -14,7 +14,10 @@ from trimaran.cli.loadgen.load import BenchError
 from trimaran.cli.loadgen.sqs import WORKLOADS, Figure, Sqs, compare
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.extended
 async def test_bench_sqs_does_the_same_work_through_both_apis(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

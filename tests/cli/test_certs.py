@@ -15,6 +15,8 @@ from trimaran.cli.main import run
 from trimaran.cluster.network.tls import Tls, TlsFiles
 from trimaran.node.certificates import CertificateError, create_ca, describe, issue
 
+pytestmark = pytest.mark.slow
+
 Trimaran = Callable[..., tuple[int, str, str]]
 
 

@@ -63,6 +63,7 @@ def receive(trimaran: Trimaran, queue: str, *flags: str) -> list[dict[str, objec
     return [json.loads(line) for line in trimaran("receive", queue, "--json", *flags)[1].splitlines()]
 
 
+@pytest.mark.extended
 def test_send_receive_and_ack(trimaran: Trimaran, queue: str) -> None:
     assert trimaran("send", queue, "one slööp", "-a", "colour=red") == (0, f"sent message 1 to {queue}\n", "")
     code, output, _ = trimaran("receive", queue)
@@ -89,6 +90,7 @@ def test_scrub_runs_on_request(trimaran: Trimaran, queue: str) -> None:
     assert node["scrub"]["bytes"] > 0
 
 
+@pytest.mark.extended
 def test_receive_filter_returns_only_matches(trimaran: Trimaran, queue: str) -> None:
     for colour in ("blue", "red", "blue", "red"):
         assert trimaran("send", queue, f"a {colour} boat", "-a", f"colour={colour}")[0] == 0
@@ -231,6 +233,7 @@ def test_quotas_are_set_listed_and_deleted(trimaran: Trimaran) -> None:
     assert trimaran("quotas", "delete", "quota-*")[0] == 0
 
 
+@pytest.mark.extended
 def test_access_keys_are_created_used_and_revoked(
     trimaran: Trimaran, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

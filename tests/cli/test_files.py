@@ -17,7 +17,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.send import Sent
 
 __all__ = ["node", "queue", "trimaran"]
-pytestmark = pytest.mark.usefixtures("queue")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("queue")]
 SEND = ("send", "q", "--file", "-")
 NUMBERS = [str(number) for number in range(25)]
 DOUBLE_SPACED = "\n\n".join(NUMBERS).encode()
@@ -87,6 +87,7 @@ async def test_send_file_reports_its_position_when_interrupted(node, small_batch
     assert "sent 20 messages to q.\nLines 41 to 49 were not confirmed" in error
 
 
+@pytest.mark.extended
 async def test_send_file_finishes_after_the_reader_of_its_output_exits(node):
     reading, writing = os.pipe()
     os.close(reading)
@@ -106,6 +107,7 @@ async def test_send_file_counts_duplicates_and_refuses_one_id_for_several_lines(
     assert (await trimaran(*SEND, "--dedup-id", "x", stdin=b"e\n"))[1] == "sent message 3 to q\n"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
 async def test_send_file_reads_other_scripts_without_a_byte_order_mark(node, trimaran, encoding):
     texts = ["Привет\r\nмир\r\n", "你好\n晚上好\n", "一个\n", "上海\n", "ਪੰਜਾਬ\nਪੰਜਾਬ", "Привет"]

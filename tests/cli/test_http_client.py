@@ -17,6 +17,8 @@ from trimaran.cli.terminal.output import UsageError
 from trimaran.cli.terminal.saved_key import save
 from trimaran.cluster.runtime.process import python
 
+pytestmark = pytest.mark.slow
+
 Request = tuple[str, str, str | None]
 
 

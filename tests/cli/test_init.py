@@ -13,6 +13,8 @@ from trimaran.node.config import ConfigError, shard_ports
 from trimaran.node.config_loading import load
 from trimaran.storage.base.key_file import read_keys
 
+pytestmark = pytest.mark.slow
+
 NODES = ("n1=A.example.", "n2=10.0.0.2", "n3=[2001:DB8:0::3]")
 PEERS = {"n1": "a.example:7800", "n2": "10.0.0.2:7800", "n3": "[2001:db8::3]:7800"}
 OUT = Path("trimaran-certs")

@@ -19,6 +19,8 @@ from trimaran.client.nodes import Nodes
 from trimaran.node.config import ConfigError
 from trimaran.node.config_loading import load
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["node", "trimaran"]
 
 SAVED_AS = {
@@ -63,6 +65,7 @@ def path_arguments(app):
             yield from path_arguments(app[name])
 
 
+@pytest.mark.extended
 def test_every_path_argument_expands_the_home_directory(monkeypatch):
     monkeypatch.setenv("HOME", "/home/someone")
     found, token = dict(path_arguments(main._app(False))), Token(value="~/x")

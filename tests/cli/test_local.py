@@ -116,6 +116,7 @@ async def all_gone(groups: list[int]) -> None:
     await eventually(gone, "no process is left")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("local", [3], indirect=True)
 async def test_local_restarts_a_killed_node_and_stops_all_on_sigterm(local: Local) -> None:
     groups = await local.started()
@@ -172,12 +173,14 @@ async def test_local_forks_processes_that_have_their_own_names_logs_and_signals(
     assert [(line["process"], line["code"]) for line in lines if "exited" in line["event"]] == [("pusher", -9)]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("local", [1], indirect=True)
 async def test_local_imports_nothing_from_the_current_directory(local: Local) -> None:
     await local.started()
     assert not (local.folder / "ran").exists()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("local", [1], indirect=True)
 async def test_local_leaves_no_node_running_when_killed(local: Local) -> None:
     groups = await local.started()
@@ -186,6 +189,7 @@ async def test_local_leaves_no_node_running_when_killed(local: Local) -> None:
     await all_gone(groups)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("local", [1], indirect=True)
 async def test_local_exits_with_an_error_if_a_port_is_in_use(local: Local, tmp_path: Path) -> None:
     await local.started()
@@ -216,6 +220,7 @@ async def test_local_suggests_a_remedy_for_the_data_of_another_number_of_nodes(l
     assert "choose another --data, or add --fresh" in local.output.read_text()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("local", [1], indirect=True)
 async def test_local_keeps_data_between_runs_unless_started_fresh(local: Local) -> None:
     def queues() -> object:

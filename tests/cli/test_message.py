@@ -18,6 +18,8 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask, receipts, send
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 Trimaran = Callable[..., Awaitable[tuple[int, str, str]]]
 
 

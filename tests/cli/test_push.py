@@ -14,6 +14,8 @@ from tests.api.validated_requests import ask
 from trimaran.api.openapi.examples import PUSH_SECRET
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def trimaran(monkeypatch, capsys):

@@ -11,6 +11,8 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask
 from tests.cli.test_message import Trimaran, trimaran
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["trimaran"]
 
 

@@ -106,6 +106,7 @@ def test_recover_names_damage_that_only_indexing_the_keys_would_reach(data, caps
     assert "restore a backup" in errors
 
 
+@pytest.mark.slow
 def test_recover_shows_the_state_and_changes_nothing(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +122,7 @@ def test_recover_shows_the_state_and_changes_nothing(
     assert memberships(data) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("typed", ["", "yes\n", "n1\n"], ids=["there is no terminal", "yes", "the node's name"])
 def test_recover_does_nothing_without_the_cluster_name(
     typed: str, data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -165,6 +167,7 @@ def test_recover_warns_of_data_loss_before_the_prompt(
         assert words in before
 
 
+@pytest.mark.slow
 def test_recover_moves_the_node_to_a_new_cluster(
     data: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -216,6 +219,7 @@ def test_recover_rejects_unrecoverable_data_with_a_reason(
     assert (code, "has no store" in output) == (1, True)
 
 
+@pytest.mark.slow
 def test_recover_of_a_data_shard_changes_only_that_shard_and_keeps_the_cluster(
     sharded: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -229,6 +233,7 @@ def test_recover_of_a_data_shard_changes_only_that_shard_and_keeps_the_cluster(
     assert memberships(sharded) == [directory, first, alone]
 
 
+@pytest.mark.slow
 def test_recover_of_shard_0_keeps_the_remaining_nodes_and_the_shards_with_a_majority(
     sharded: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -243,6 +248,7 @@ def test_recover_of_shard_0_keeps_the_remaining_nodes_and_the_shards_with_a_majo
     ]
 
 
+@pytest.mark.slow
 def test_recover_refuses_what_it_cannot_do_with_shards_before_it_changes_anything(
     sharded: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

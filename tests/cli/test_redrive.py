@@ -11,6 +11,8 @@ from tests.api.fake_client import Gateway, gateway
 from tests.api.test_redrive import fail
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 
 class Shell:
     """Runs commands outside the gateway's event loop."""

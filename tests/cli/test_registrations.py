@@ -10,6 +10,8 @@ import pytest
 from tests.api.fake_client import gateway
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("kind", ["producer", "consumer"])
 async def test_registrations_are_created_listed_and_deleted(

@@ -10,6 +10,8 @@ import pytest
 from tests.api.fake_client import gateway
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 
 async def test_schedule_is_created_shown_paused_resumed_and_deleted(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -118,6 +118,7 @@ def outcome_of_load(*arguments) -> str:
         return str(error)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", FIELDS)
 def test_setting_neither_accepts_nor_quotes_a_secret(kinds, name):
     file = Path("node.toml")
@@ -219,6 +220,7 @@ def leaks(kinds, monkeypatch, capsys):
     return run
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", sorted(main.NAMES))
 def test_command_neither_prints_a_secret_nor_names_a_file_after_it(kinds, leaks, name):
     """Each argument gets the next kind in turn. `None` stands for a surplus argument."""
@@ -232,6 +234,7 @@ def test_command_neither_prints_a_secret_nor_names_a_file_after_it(kinds, leaks,
     assert not found
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "line",
     [
@@ -254,6 +257,7 @@ def test_every_kind_of_secret_is_hidden_in_the_likeliest_places(kinds, leaks, li
         assert not leaks([token.format(value) for token in line.split()], secret)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("variable", "line"),
     [
@@ -272,6 +276,7 @@ def test_secret_in_the_wrong_variable_is_hidden(kinds, leaks, variable, line):
         assert not leaks(line.split(), secret)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("line", ["serve --config", "apply", "transaction", "shards apply"])
 def test_secret_in_the_wrong_file_is_hidden(kinds, leaks, line):
     for value, secret in kinds.values():
@@ -287,6 +292,7 @@ def test_key_in_place_of_its_path_is_explained(kinds, capsys):
         load({}, os.environ)
 
 
+@pytest.mark.slow
 def test_traceback_hides_secrets(kinds):
     program = "from trimaran.cli import main; main.run = lambda tokens: open(tokens[0]); main.main()"
     errors = subprocess.run([sys.executable, "-c", program, HEX], capture_output=True, text=True).stderr
@@ -318,6 +324,7 @@ def test_client_does_not_quote_a_secret_in_place_of_its_token_file(kinds):
 # --- recognition ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [

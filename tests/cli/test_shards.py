@@ -20,6 +20,8 @@ from trimaran.cluster.raft.membership import VOTERS_MAX
 from trimaran.cluster.shards.families import Family
 from trimaran.storage.subscription_queues import subscription_queue
 
+pytestmark = pytest.mark.slow
+
 PLAN, START, WATCH, CANCEL = "POST /v1/shards/plan", *(f"{each} /v1/shards/change" for each in ("PUT", "GET", "DELETE"))
 SHARDS, CLUSTER = "GET /v1/shards", "GET /v1/cluster"
 DOWN = Unavailable("http://127.0.0.1:1: connection refused")

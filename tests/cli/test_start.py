@@ -15,6 +15,8 @@ from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import CommandError
 from trimaran.cli.terminal.readiness import report_if_ready
 
+pytestmark = pytest.mark.slow
+
 BODY = b'{"messages": [{"message_id": 7}], "problems": [], "troubles": ["no leader"]}'
 SIZED = b"Content-Length: %d\r\n\r\n%s" % (len(BODY), BODY)
 RESPONSES = {

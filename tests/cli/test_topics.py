@@ -10,7 +10,10 @@ import pytest
 from tests.api.fake_client import gateway
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.extended
 async def test_topics_are_created_subscribed_tested_published_to_and_shown(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -10,6 +10,8 @@ from trimaran.cli.main import run
 from trimaran.cli.terminal import polling
 from trimaran.cli.terminal.client import Refused, Unavailable
 
+pytestmark = pytest.mark.slow
+
 
 def member(name, **fields):
     healthy = {"reachable": True, "role": "voter", "held_index": 100, "copy_percent": None, "trouble": None}

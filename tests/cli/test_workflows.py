@@ -11,6 +11,8 @@ from tests.api.fake_client import gateway
 from tests.console.test_workflows import STEP, start, start_failing
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 
 async def test_workflows_are_listed_shown_and_cancelled(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

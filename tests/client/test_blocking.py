@@ -76,6 +76,7 @@ def use(url: str) -> list[object]:
         return sorted(item["state"] for item in orders.peek())
 
 
+@pytest.mark.slow
 async def test_threads_share_a_client(node: Gateway) -> None:
     states = await asyncio.to_thread(use, f"http://127.0.0.1:{node.port}")
     assert set(states) == {"ready"}, "what was fetched ahead was handed back"
@@ -155,6 +156,7 @@ asyncio.run(main())
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("end", EXITS.values(), ids=EXITS.keys())
 async def test_program_exit_silently_releases_messages(node: Gateway, end: str) -> None:
     program = f"import sys, trimaran\nqueue = trimaran.Client().queue('q', int).create()\nqueue.send_all([1, 2])\n{end}"
@@ -199,5 +201,6 @@ def _is_waiting(client: Client) -> bool:
     return http is not None and http.connector is not None and bool(http.connector._acquired)  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 async def test_fork_does_not_close_the_parents_pending_request(node: Gateway) -> None:
     assert await asyncio.to_thread(wait_while_a_child_lives, f"http://127.0.0.1:{node.port}") == 0

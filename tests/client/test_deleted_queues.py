@@ -6,6 +6,8 @@ from tests.client.consumers import CONSUMERS, QUEUE
 from tests.waiting import eventually_blocking
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.extended
+
 WORKERS = ("task worker", "celery", "django", "dramatiq", "taskiq")
 
 

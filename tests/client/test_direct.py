@@ -16,6 +16,7 @@ def send(urls, body="x", **arguments):
         return client.queue("q").send(body)
 
 
+@pytest.mark.slow
 async def test_direct_send_and_publish_do_not_use_the_background_loop(node, client, monkeypatch):
     queue = await client.queue("q", str).create()
     await (await client.topic("t").create()).subscribe(queue)
@@ -29,6 +30,7 @@ async def test_direct_send_and_publish_do_not_use_the_background_loop(node, clie
     assert [item["body"] for item in await queue.peek()] == ["keyed", "published"]
 
 
+@pytest.mark.slow
 async def test_direct_send_of_an_oversized_request_raises_too_large(node, client):
     await client.queue("q").create()
     with pytest.raises(TooLarge):

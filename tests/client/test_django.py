@@ -14,6 +14,8 @@ import pytest
 from tests.client.pages import NODES, read_page
 from trimaran.testing import InMemoryCluster, TestClient
 
+pytestmark = pytest.mark.slow
+
 SCENARIO = """
 import django
 django.setup()
@@ -121,6 +123,7 @@ def odd():
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("option", ["QUEUE_SETTINGS", "SETTINGS"], ids=["current option", "legacy option"])
 def test_django_docs_samples_run(tmp_path: Path, option: str) -> None:
     with InMemoryCluster() as client:

@@ -7,6 +7,8 @@ import pytest
 from tests.client.pages import NODES, programs
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_python_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     with InMemoryCluster() as client:

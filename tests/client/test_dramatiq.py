@@ -40,6 +40,7 @@ def client() -> Iterator[TestClient]:
         yield client
 
 
+@pytest.mark.slow
 def test_dramatiq_docs_samples_run(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     shop, others = open_shop("dramatiq.md", client.url, monkeypatch)
     variables: dict[str, Any] = {}
@@ -57,6 +58,7 @@ def test_dramatiq_docs_samples_run(client: TestClient, monkeypatch: pytest.Monke
     shop.broker.close()
 
 
+@pytest.mark.slow
 def test_dramatiq_failure_is_retried_and_then_dead_lettered(
     client: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +198,7 @@ def test_dramatiq_prefetch_grows_with_short_tasks_and_shrinks_behind_long_ones(b
     assert queue.info()["ready"] == 138
 
 
+@pytest.mark.slow
 def test_dramatiq_worker_that_stops_mid_backlog_repeats_and_holds_nothing(broker):
     runs, enough = [], threading.Event()
 
@@ -218,6 +221,7 @@ def test_dramatiq_worker_that_stops_mid_backlog_repeats_and_holds_nothing(broker
     assert (info["leased"], info["ready"], len(set(runs))) == (0, 1000 - len(runs), len(runs))
 
 
+@pytest.mark.slow
 def test_dramatiq_worker_continues_after_its_queue_is_deleted(broker):
     greet = broker.get_actor("greet")
     with worker(broker):

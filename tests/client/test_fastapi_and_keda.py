@@ -37,6 +37,7 @@ async def ask(web: Any, method: str, path: str, content: Any = None) -> tuple[in
     return answers[0]["status"], json.loads(b"".join(answer.get("body", b"") for answer in answers))
 
 
+@pytest.mark.slow
 async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async with InMemoryCluster() as client:
         shop, other = open_shop("fastapi.md", client.url, monkeypatch)

@@ -68,6 +68,7 @@ assert event.wait()
 """
 
 
+@pytest.mark.extended
 async def test_gevent_process_does_not_look_asynchronous_and_greenlets_wait_independently(node, client):
     await run(node, GEVENT)
     assert sorted(map(int, await bodies(client, "q"))) == list(range(1, 51))
@@ -114,6 +115,7 @@ queue.send_batch(["parent's batch"])
 """
 
 
+@pytest.mark.slow
 async def test_fork_from_c_keeps_the_client_usable_in_both_processes(node, client):
     await run(node, C_FORK)
     assert await bodies(client, "q") == ["before", "child", "child's batch", "parent", "parent's batch"]
@@ -142,6 +144,7 @@ ENDINGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ENDINGS.values(), ids=ENDINGS.keys())
 async def test_client_works_while_python_exits(node, client, ending):
     await run(node, LATE + ending)
@@ -160,6 +163,7 @@ del cycle
 """
 
 
+@pytest.mark.slow
 async def test_client_that_is_garbage_collected_at_exit_leaves_no_open_session(node):
     await run(node, COLLECTED_AT_EXIT)
 
@@ -206,6 +210,7 @@ async def check_round_trips(get, client, query=""):
 GUNICORN = [sys.executable, "-m", "gunicorn", "--bind=fd://FD", "--no-control-socket", "tests.client.hosted_app"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "options",
     [
@@ -317,6 +322,7 @@ PATCH = "from gevent import monkey; monkey.patch_all()\n"
 PRELOAD = "import warnings, trimaran.client.blocking; warnings.simplefilter('ignore')\n"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "start",
     ["", pytest.param(PATCH, marks=extended), pytest.param(PRELOAD + PATCH, marks=extended)],

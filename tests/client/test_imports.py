@@ -2,7 +2,11 @@
 
 from graphlib import TopologicalSorter
 
+import pytest
+
 from tests.test_layout import ROOT, imports
+
+pytestmark = pytest.mark.extended
 
 
 def test_client_and_tasks_have_no_import_cycles():

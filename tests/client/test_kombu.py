@@ -90,6 +90,7 @@ def test_sanitize_name_keeps_valid_names_and_avoids_collisions() -> None:
     assert all(len(name) <= 80 and sanitize_name(name) == name for name in changed)
 
 
+@pytest.mark.slow
 async def test_prefetch_polls_busy_queues_round_robin_within_the_limit(run: Any) -> None:
     def check(scenario: Scenario) -> None:
         scenario.send("a", 1, 2)
@@ -146,6 +147,7 @@ async def test_close_releases_unsettled_messages(run: Any) -> None:
     await run(check)
 
 
+@pytest.mark.slow
 async def test_close_flushes_pending_acks(run: Any) -> None:
     def check(scenario: Scenario) -> None:
         scenario.send("q", *range(50))
@@ -234,6 +236,7 @@ async def test_consumer_gets_an_error_when_its_queue_is_deleted(run: Any) -> Non
     await run(check)
 
 
+@pytest.mark.slow
 async def test_closing_in_a_forked_child_does_not_affect_the_parent(run: Any) -> None:
     def check(scenario: Scenario) -> None:
         scenario.send("q", "x")
@@ -294,6 +297,7 @@ def advance(cluster: TestClient, seconds: int) -> None:
         cluster.advance_time(10)
 
 
+@pytest.mark.slow
 def test_kombu_expires_deletes_an_unused_queue_and_a_declaration_is_a_use(scenario, cluster):
     Queue("q", expires=300)(scenario.connection.channel()).declare()
     assert cluster.queue("q").info()["settings"]["retention_ms"] == 14 * 86_400_000
@@ -341,6 +345,7 @@ def test_kombu_exclusive_queue_is_deleted_with_its_connection_but_an_unconsumed_
     assert queue_names(scenario.client) == ["ours"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "waiting",
     [pytest.param("", marks=pytest.mark.extended), "with suppress(Exception): result.get(timeout=0.2)"],
@@ -413,6 +418,7 @@ def test_kombu_warns_once_if_an_existing_queue_lacks_its_arguments(scenario, cap
     assert scenario.client.queue("q").info()["settings"]["attempts_max"] == 0
 
 
+@pytest.mark.slow
 def test_kombu_consumer_uses_the_lease_of_each_queue(scenario, cluster):
     cluster.queue("long").create(lease=600)
     scenario.send("long", 1, 2)
@@ -425,6 +431,7 @@ def test_kombu_consumer_uses_the_lease_of_each_queue(scenario, cluster):
     held.ack()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dead_letters", [{}, {"dead_letter_queue": "dead"}])
 def test_kombu_rejected_messages_do_not_use_up_max_length(scenario, dead_letters):
     scenario.client.queue("dead").create()
@@ -436,6 +443,7 @@ def test_kombu_rejected_messages_do_not_use_up_max_length(scenario, dead_letters
     assert (scenario.states("q"), len(scenario.states("dead"))) == ([], 3 if dead_letters else 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "kept"),
     [({}, [3, 4]), ({"x-overflow": "reject-publish", "count_only_ready": True}, [2, 3])],

@@ -27,6 +27,7 @@ async def state(queue: AsyncQueue[str]) -> list[tuple[str, str]]:
     return [(item["body"], item["state"]) for item in await queue.peek()]
 
 
+@pytest.mark.slow
 async def test_message_block_acks_on_success_and_nacks_on_exception(
     queue: AsyncQueue[str], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -163,6 +164,7 @@ async def is_extended(queue: AsyncQueue[str], position: int, due: object) -> boo
     return (await queue.peek())[position]["due"] != due
 
 
+@pytest.mark.slow
 async def test_lease_is_extended_for_the_duration_of_the_block(
     queue: AsyncQueue[str], node: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -191,6 +193,7 @@ async def test_short_lease_is_extended_alongside_a_long_one(queue: AsyncQueue[st
     assert len(long) == 1
 
 
+@pytest.mark.slow
 async def test_lease_that_cannot_be_extended_cancels_the_block(
     queue: AsyncQueue[str], node: Gateway, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -164,6 +164,7 @@ async def test_retry_after_beyond_the_retry_timeout_raises_too_many_requests() -
             await client.queue("q").send("x")
 
 
+@pytest.mark.slow
 async def test_rate_limit_is_not_logged_as_an_outage(caplog, monkeypatch) -> None:
     monkeypatch.setattr("trimaran.client.nodes.LOG_OUTAGE_AFTER_S", -1.0)
     responses = [web.json_response({}), web.Response(status=429, headers={"Retry-After": "a while"})]

@@ -10,6 +10,8 @@ import pytest
 from tests import programs
 from tests.client import oldest_celery as oldest
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[2]
 TESTS = (
     "tests/client/test_kombu.py",
@@ -21,7 +23,6 @@ LEFT_OUT = ("50000", "amqp_url", "gevent", "dead_worker", "key_cannot_cancel", "
 """Slow cases that depend little on the version."""
 
 
-@pytest.mark.extended
 @pytest.mark.processes
 @pytest.mark.needs("redis-server")
 def test_kombu_transport_works_with_the_oldest_celery():

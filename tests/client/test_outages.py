@@ -11,6 +11,8 @@ from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 from trimaran import AsyncClient, LeaseLost
 
+pytestmark = pytest.mark.extended
+
 TOGETHER, CONSUMERS = 200, 4
 
 

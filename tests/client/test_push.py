@@ -12,6 +12,7 @@ from trimaran import Client, Conflict, NotFound
 from trimaran.api.openapi.examples import PUSH_SECRET
 
 
+@pytest.mark.slow
 async def test_push_target_is_set_tested_rotated_and_deleted():
     def use():
         with Client(f"http://127.0.0.1:{node.port}") as client:

@@ -88,6 +88,7 @@ def scene(request):
         yield Scene(client, CONSUMERS[request.param], stack)
 
 
+@pytest.mark.slow
 def test_fifo_group_is_handled_in_order(scene, caplog):
     if not scene.consumer.keeps_fifo:
         scene.queue.create(fifo=True)
@@ -102,6 +103,7 @@ def test_fifo_group_is_handled_in_order(scene, caplog):
     assert not [pair for pair in scene.overlaps if group_of(pair[0]) == group_of(pair[1])]
 
 
+@pytest.mark.extended
 def test_group_concurrency_limits_the_running_attempts_of_a_group(scene):
     scene.fill(lambda number: {"group": group_of(number)}, fair=True, group_concurrency_max=1)
     scene.start()
@@ -110,6 +112,7 @@ def test_group_concurrency_limits_the_running_attempts_of_a_group(scene):
     assert not [pair for pair in scene.overlaps if len(set(map(group_of, pair))) == 1 and not {*pair} & {*ungrouped}]
 
 
+@pytest.mark.extended
 def test_concurrency_limits_the_running_attempts(scene):
     scene.fill(concurrency_max=1)
     scene.start()
@@ -117,6 +120,7 @@ def test_concurrency_limits_the_running_attempts(scene):
     assert not scene.overlaps
 
 
+@pytest.mark.extended
 def test_single_active_queue_is_handled_by_one_of_two_consumers(scene):
     scene.fill(single_active=True, paused=True)  # or the first consumer could finish before the second has started
     for name in ("main", "standby"):
@@ -136,6 +140,7 @@ def test_worker_process_has_started_before_a_test_times_its_work(tmp_path, monke
         assert started.exists()
 
 
+@pytest.mark.extended
 def test_higher_priorities_start_first(scene):
     scene.fill(lambda number: {"priority": 9 if number >= 4 else 0})
     scene.start(concurrency=1)
@@ -143,6 +148,7 @@ def test_higher_priorities_start_first(scene):
     assert sorted(scene.started[:3]) == sorted(set(scene.started[:3]) & {4, 5, 6, 7})
 
 
+@pytest.mark.extended
 def test_rate_limits_the_attempts(scene):
     scene.fill(rate={"messages": 4, "per_ms": 3_600_000, "burst": 4})
     scene.start()
@@ -153,6 +159,7 @@ def test_rate_limits_the_attempts(scene):
     scene.finish()
 
 
+@pytest.mark.extended
 def test_paused_queue_starts_nothing(scene):
     scene.fill(paused=True)
     scene.start()

@@ -53,6 +53,7 @@ async def busy_worker(node, client):
             await app.close()
 
 
+@pytest.mark.slow
 async def test_worker_without_free_slots_subscribes_again_and_keeps_its_job(node, client, monkeypatch):
     monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "60")
     async with busy_worker(node, client) as (link, worker, events):
@@ -152,6 +153,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
 async def test_forked_child_does_not_keep_its_dead_parent_subscribed(node, client):
     await client.queue("jobs", str).create()

@@ -30,6 +30,7 @@ def dead(client: TestClient) -> Queue[dict[str, int]]:
     return dead
 
 
+@pytest.mark.slow
 def test_schedule_sends_typed_messages_unless_paused(client: TestClient) -> None:
     queue = client.queue("q", list[int]).create()
     yearly = client.schedule("yearly").create(queue, [7], every=YEAR, priority=9)
@@ -62,6 +63,7 @@ def test_reschedule_works_unless_the_message_is_leased(client: TestClient) -> No
         queue.reschedule(message.id, delay=YEAR)
 
 
+@pytest.mark.slow
 def test_redrive_moves_only_matching_dead_letters(client: TestClient, dead: Queue[dict[str, int]]) -> None:
     assert next(iter(dead.dead_letter_counts().items())) == ("timeout", 2)
     assert dead.redrive(reason="timeout", where={"odd": [0]}) == 1

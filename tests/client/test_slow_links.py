@@ -51,6 +51,7 @@ class SlowLink(Link):
         await asyncio.sleep(0)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("direction", ["up", "down"])
 async def test_http_transfer_may_outlast_the_timeouts_of_client_and_node(node, client, clock, direction):
     await client.queue("jobs").create()
@@ -64,6 +65,7 @@ async def test_http_transfer_may_outlast_the_timeouts_of_client_and_node(node, c
             await asyncio.gather(*(message.ack() for message in done))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("direction", ["up", "down"])
 async def test_http_transfer_that_stops_times_out(node, client, clock, direction):
     await client.queue("jobs").create()
@@ -74,6 +76,7 @@ async def test_http_transfer_that_stops_times_out(node, client, clock, direction
             await (queue.send_batch([BODY] * COUNT) if direction == "up" else queue.receive_batch(COUNT, wait=0))
 
 
+@pytest.mark.extended
 async def test_polling_consumer_leases_only_a_piece_at_a_time(node, client):
     await client.queue("jobs").create()
     await send(node, "jobs", *[BODY] * COUNT)

@@ -68,6 +68,7 @@ async def states(queue):
     return [(item["state"], item["attempts"]) for item in await queue.peek()]
 
 
+@pytest.mark.slow
 async def test_stream_carries_sends_publishes_deliveries_and_settling(queue, link, client):
     await (await client.topic("t").create()).subscribe(queue)
     assert await queue.send(1, idempotency_key="é k") == await client.queue("q", int).send(1, idempotency_key="é k")
@@ -153,6 +154,7 @@ async def test_subscription_moves_to_another_node(queue, link, node, step, fault
     assert link.requests == []
 
 
+@pytest.mark.slow
 async def test_draining_node_is_left_without_failed_calls(node):
     async with gateway(node.client) as leaving:
         urls = f"http://127.0.0.1:{leaving.port},http://127.0.0.1:{node.port}"
@@ -184,6 +186,7 @@ async def test_subscription_reports_a_missing_queue_without_a_long_poll(uses_str
             await consume(client.queue("nowhere"), 1)
 
 
+@pytest.mark.slow
 async def test_consumer_with_long_work_gets_messages_only_while_it_waits(queue, client, monkeypatch):
     monkeypatch.setattr(receiver, "SHORT_WORK_S", 0)
     await queue.send_batch(range(COUNT + 1))
@@ -203,6 +206,7 @@ async def test_consumer_with_short_work_fetches_ahead_even_if_acks_are_slow(queu
         await eventually(lambda: queue.client.leases._held, "the next message has arrived")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefetch", [1, 10])
 async def test_consumer_with_short_work_fetches_ahead_and_releases_at_close(queue, link, prefetch):
     await queue.send_batch(range(COUNT + 20))
@@ -217,6 +221,7 @@ async def test_consumer_with_short_work_fetches_ahead_and_releases_at_close(queu
     assert "receive" not in link.requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uses_stream", [True, False])
 async def test_consumer_that_stays_away_after_an_ack_holds_no_message(node, monkeypatch, uses_stream):
     monkeypatch.setattr(receiver, "AWAY_S", 0.2)
@@ -274,6 +279,7 @@ async def test_prefetcher_holds_no_more_than_its_limit(queue, link):
     assert link.requests.count("receive") == 1
 
 
+@pytest.mark.slow
 async def test_idle_stream_is_closed(queue, step):
     opened = await queue.client.nodes.stream()
 
@@ -296,6 +302,7 @@ def forbid_upgrade(request):
     return web.Response(status=403 if "Upgrade" in request.headers else 426)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("respond", "knows_ack", "carried"),
     [
@@ -377,6 +384,7 @@ async def test_stream_is_authenticated_and_a_revoked_key_raises_access_denied():
                 await queue.send(2)
 
 
+@pytest.mark.slow
 async def test_stream_moves_to_a_later_event_loop_and_closes_with_a_garbage_collected_client(node):
     clients, streams = [AsyncClient(f"http://127.0.0.1:{node.port}")], []
 

@@ -40,6 +40,7 @@ async def worker(broker: Any) -> AsyncIterator[None]:
         await broker.shutdown()
 
 
+@pytest.mark.slow
 async def test_taskiq_docs_samples_run(client: AsyncTestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     shop, others = open_shop("taskiq.md", client.url, monkeypatch)
     variables: dict[str, Any] = {}
@@ -64,6 +65,7 @@ async def test_taskiq_docs_samples_run(client: AsyncTestClient, monkeypatch: pyt
             failed.raise_for_error()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ack_type", ["when_received", "when_executed", "when_saved", "manual"])
 async def test_taskiq_result_is_stored_with_every_ack_type(client, ack_type):
     broker = TrimaranBroker(client.url)
@@ -131,6 +133,7 @@ async def test_taskiq_pickle_serializer_and_retries_work(client):
         assert (await (await stumble.kiq("Jörg")).wait_result(POLL_S, timeout=10)).return_value == ["Jörg"] * 3
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("prefetch", "grows"), [(20, True), (1, False)])
 async def test_taskiq_prefetch_grows_unless_it_is_one_and_is_released_at_shutdown(client, monkeypatch, prefetch, grows):
     monkeypatch.setattr("trimaran.adapters.intake.WINDOW_S", 3600)

@@ -77,6 +77,7 @@ async def outlive_keys(site, count, streams):
     assert streams_of(site.node).open == opened
 
 
+@pytest.mark.slow
 async def test_concurrent_requests_share_one_exchange_on_the_first_node_that_works(site, closed_url):
     async with AsyncClient(f"{closed_url},{site.url}", retry_timeout=0) as client:
         await asyncio.gather(*(client.queue("jobs").info() for _ in range(20)))
@@ -185,6 +186,7 @@ async def test_long_poll_that_ends_with_its_key_continues_for_the_remaining_wait
     assert (waits_ms, len(set(keys)), len(set(idempotency_keys))) == ((20_000, 12_999, 5998), 3, 1)
 
 
+@pytest.mark.slow
 @short_lived
 async def test_stream_is_renewed_while_its_consumer_works(site):
     async with AsyncClient() as client:
@@ -328,6 +330,7 @@ async def test_command_prefers_the_token_to_a_saved_key(site):
     assert await counts(site.node) == (1, 0)
 
 
+@pytest.mark.slow
 async def test_benchmark_uses_a_temporary_key(site, monkeypatch):
     monkeypatch.setenv("TRIMARAN_KEY", "")  # the command sets it, and the fixture restores it
     assert await asyncio.to_thread(run, ["bench", "--messages", "10", "--connections", "1", "--json"]) == 0

@@ -13,6 +13,7 @@ from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD
 from trimaran.testing import InMemoryCluster
 
 
+@pytest.mark.slow
 async def test_advance_time_ends_a_delay() -> None:
     async with InMemoryCluster() as client:
         reminders = await client.queue("reminders", str).create()

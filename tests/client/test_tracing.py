@@ -42,6 +42,7 @@ async def parents(queue):
     return [message["attributes"].get("traceparent") for message in await queue.peek()]
 
 
+@pytest.mark.slow
 async def test_combined_sends_keep_their_own_spans(queue, spans):
     async def traced():
         with span() as current:
@@ -157,6 +158,7 @@ async def test_span_of_a_block_records_only_failures(queue, spans, error, error_
     assert [item["state"] for item in await queue.peek()] == ["ready"]
 
 
+@pytest.mark.slow
 async def test_client_does_not_load_opentelemetry(node, queue):
     program = f"""if True:
         import sys, trimaran

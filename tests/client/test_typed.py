@@ -4,6 +4,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.extended
+
 
 def test_typed_api_is_checked_by_mypy():
     argv = [sys.executable, "-m", "mypy", "--strict", "--module", "tests.client.typed"]

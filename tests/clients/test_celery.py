@@ -25,7 +25,7 @@ from tests.clients.conftest import Key
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 COUNTED, STUMBLING, LATE = 60, 4, 4
 LATE_S = 3.0
 STOP_S = 60.0
@@ -153,7 +153,6 @@ async def test_celery_worker_runs_every_task_when_its_node_is_killed(
     assert set(once.values()) == {1}, "with a leader killed, no task need run twice"
 
 
-@pytest.mark.extended
 @pytest.mark.needs("haproxy")
 async def test_celery_worker_polls_again_when_its_node_is_frozen(
     cluster: Cluster, admin: Key, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -20,7 +20,7 @@ from tests.clients.test_celery import worker
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 
 PATIENCE_S = 20
 COUNTDOWN_S = 1.0

@@ -15,6 +15,8 @@ from tests.clients import suites
 from trimaran.dramatiq import TrimaranBroker, TrimaranResults
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.extended
+
 LEFT_OUT = re.compile(r"time\.sleep|timeout=\d00|backoff|redis|\._store\(")
 """Tests that depend on timing, need Redis, or write to a backend's internals."""
 

@@ -11,6 +11,8 @@ import pytest
 from tests.api.fake_client import gateway
 from tests.aws.callers import Aws, Caller
 
+pytestmark = pytest.mark.extended
+
 OPTIONS = {
     "is_secure": False,
     "region": "us-east-1",

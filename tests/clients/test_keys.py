@@ -10,7 +10,7 @@ from tests.clients.conftest import Key
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 
 
 async def test_access_key_creation_and_revocation_apply_on_all_nodes(cluster: Cluster, admin: Key) -> None:

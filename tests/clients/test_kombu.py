@@ -13,7 +13,7 @@ from tests.clients import suites
 from tests.clients.conftest import Key
 from tests.processes.nodes import Cluster, free_ports
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 suite = suites.load("kombu", "common.py")
 
 

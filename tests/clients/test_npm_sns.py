@@ -12,7 +12,7 @@ from tests.clients import npm
 from tests.clients.conftest import Key
 from tests.processes.nodes import Cluster
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="package")]
 PATIENCE_S = 20
 
 

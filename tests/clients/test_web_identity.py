@@ -25,7 +25,7 @@ from tests.manual.pages import ROOT, code_blocks
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 BLOCKS = {
     block.language: block.text
     for block in code_blocks((ROOT / "docs/use/sqs.md").read_text())
@@ -165,7 +165,6 @@ async def test_web_identity_javascript_sdk_renews_its_key_with_the_newest_token(
         await node.communicate(b"")
 
 
-@pytest.mark.extended
 async def test_web_identity_celery_worker_and_sender_outlast_their_keys(site: Site, tmp_path: Path) -> None:
     broker = f"sqs://{urlsplit(site.url).netloc}"
     app = Celery("sender", broker=broker)

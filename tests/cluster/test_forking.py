@@ -4,6 +4,10 @@ import os
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.slow
+
 CHILD = """
 import asyncio, atexit, os, random, signal, stat, sys
 IMPORTER = os.getpid()

@@ -32,6 +32,7 @@ async def leased(node):
     return (await ask(node, "GET", "/v1/queues/jobs"))["leased"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("verb", "count", "stride"), [("nacks", 101, 1), ("nacks", 420, 1), ("acks", 790, 2)])
 async def test_transaction_settles_many_receipts_with_nearby_ids(node, verb, count, stride):
     receipts = await lease(node, count * stride)
@@ -39,6 +40,7 @@ async def test_transaction_settles_many_receipts_with_nearby_ids(node, verb, cou
     assert await leased(node) == len(receipts) - count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("nacks", "acks", "limit"),
     [(450, 0, TRANSACTION_NACKS_MAX), (0, 850, TRANSACTION_CLAIMS_MAX), (300, 400, TRANSACTION_NACKS_MAX)],

@@ -16,6 +16,8 @@ from trimaran.cli.terminal.legacy_flags import LEGACY_FLAGS, translate
 from trimaran.node.config import LEGACY_SETTINGS, ConfigError, flag
 from trimaran.node.config_loading import RENAMED_SETTINGS, load
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["node", "trimaran"]
 
 

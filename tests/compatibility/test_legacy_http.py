@@ -15,6 +15,8 @@ from trimaran.api.monitoring import health
 from trimaran.cluster.diagnosis.status import NodeStatus, Status
 from trimaran.storage.limits import FILTER_INDEXES_MAX
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["node", "trimaran"]
 
 KEY_ID, SECRET = "TRIPRODUCERPRODUCER2", "s" * 40

@@ -39,6 +39,7 @@ async def signed_in(visitor: Visitor, key_id: str, secret: str = SECRET, to: str
     return str(page.headers.get("Set-Cookie", "")).partition(";")[0]
 
 
+@pytest.mark.slow
 async def test_sign_in_returns_to_the_requested_page(visitor: Visitor) -> None:
     page = await visitor.get("/queues?name=shop")
     assert "Sign in" in page.text
@@ -56,6 +57,7 @@ async def test_sign_in_refuses_a_wrong_secret(visitor: Visitor) -> None:
     assert await signed_in(visitor, "TRINOBODYNOBODYNOBOD", SECRET) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "to", ["//evil.example", "https://evil.example", "/console\\@evil", "/v1/queues", "/consoles", "/console\n"]
 )
@@ -64,6 +66,7 @@ async def test_sign_in_never_redirects_to_another_site(visitor: Visitor, to: str
     assert page.headers["Location"] == "/console"
 
 
+@pytest.mark.slow
 async def test_session_cookie_works_only_for_the_console_and_ends_with_its_key(
     visitor: Visitor, monkeypatch: pytest.MonkeyPatch
 ) -> None:

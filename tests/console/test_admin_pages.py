@@ -25,6 +25,7 @@ from trimaran.storage.operations.queues import ListQueues, QueueList
 from trimaran.storage.operations.refusals import Refused
 
 
+@pytest.mark.slow
 async def test_charts_render_without_javascript_and_show_gaps(recorded: Recorded) -> None:
     visitor = Visitor(recorded.node)
     assert "No samples in this time range" in (await visitor.get("/queues/jobs/flow")).text
@@ -45,6 +46,7 @@ async def test_charts_render_without_javascript_and_show_gaps(recorded: Recorded
     assert page.source.count('class="spark"') == 1
 
 
+@pytest.mark.extended
 async def test_full_pages_stay_within_the_size_budget(recorded: Recorded) -> None:
     node = recorded.node
     for number in range(120):
@@ -127,6 +129,7 @@ async def test_membership_changes_work_and_are_audited() -> None:
         assert "remove member n2 done" in (await visitor.get("/changes")).text
 
 
+@pytest.mark.slow
 async def test_keys_are_created_shown_once_and_revoked_without_a_lockout() -> None:
     async with keyed_gateway() as node:
         first = await Visitor(node).send("/access", (await Visitor(node).get("/access")).form(do="create"))

@@ -24,6 +24,8 @@ from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.records import RedriveFilter
 
+pytestmark = pytest.mark.slow
+
 JOBS = "/v1/queues/jobs"
 
 

@@ -28,6 +28,7 @@ from trimaran.storage.records.backup import NO_BACKUP_MS
 MIB = 2**20
 
 
+@pytest.mark.slow
 async def test_node_cards_add_up_all_replicas_and_name_those_that_are_missing() -> None:
     async with sharded_gateway() as (node, router):
         for shard, names in REPLICAS.items():

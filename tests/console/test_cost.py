@@ -50,6 +50,7 @@ def reads(node: Gateway, query: Any) -> int:
     return store.reads.total() - placement_reads
 
 
+@pytest.mark.slow
 async def test_search_skips_queues_without_candidates(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     await ask(node, "POST", "/v1/queues/q07/messages", {"body": "x", "key": "k"})
     await ask(node, "POST", "/v1/queues/q07/receive", {})
@@ -66,6 +67,7 @@ async def test_search_skips_queues_without_candidates(node: Gateway, monkeypatch
         assert reads(node, SearchMessages("x", "id", message_id, patterns=["none"])) <= 11, "one look is short"
 
 
+@pytest.mark.slow
 async def test_search_that_skips_queues_misses_nothing(node: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     chance, texts, sent = random.Random(1), ["a", "b", "ab", "zz"], []
     for number in chance.sample(range(QUEUES), QUEUES // 2):
@@ -84,6 +86,7 @@ async def test_search_that_skips_queues_misses_nothing(node: Gateway, monkeypatc
             assert [(each["queue"], each["message_id"]) for each in found] == wanted
 
 
+@pytest.mark.slow
 async def test_pages_do_not_iterate_over_all_queues(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
     count, touched = queue_table.MANY_QUEUES, list[str]()
 

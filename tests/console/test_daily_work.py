@@ -51,6 +51,7 @@ async def select(visitor: Visitor, path: str, action: str, *ids: int) -> Page:
     return await visitor.send(path, {"do": action} | {f"m.{each}": "on" for each in ids})
 
 
+@pytest.mark.slow
 async def test_message_list_is_newest_first_paged_and_filtered_by_its_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.api.console.queue.PAGE", 3)
     async with visited() as visitor:
@@ -130,6 +131,7 @@ async def test_dead_letters_count_as_dead_on_every_page(recorded: Recorded) -> N
         assert not re.search(r"\b(ready|stalled)\b", (await visitor.get(path)).text, re.IGNORECASE), path
 
 
+@pytest.mark.slow
 async def test_reasons_are_grouped_by_exception_type_listed_and_redriven() -> None:
     async with visited() as visitor:
         await with_dead_letter_queue(visitor, "TimeoutError('order 1')", "KeyError: 7", "TimeoutError: order 2")
@@ -145,6 +147,7 @@ async def test_reasons_are_grouped_by_exception_type_listed_and_redriven() -> No
         assert await listed(visitor.node, "", "dead") == [2]
 
 
+@pytest.mark.slow
 async def test_repeated_problems_and_events_are_folded() -> None:
     async with visited() as visitor:
         for number in range(12):
@@ -198,6 +201,7 @@ async def test_settings_take_units_and_separate_fields_for_backoff_and_rates() -
         assert (await settings(visitor))["backoff"] is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("typed", "error"),
     [
@@ -214,6 +218,7 @@ async def test_settings_errors_use_units_and_mark_the_field(typed: dict[str, str
         assert page.form(**dict([next(iter(typed.items()))])), "the input is kept"
 
 
+@pytest.mark.slow
 async def test_actions_that_would_be_refused_are_not_offered() -> None:
     admin, support, viewer = "TRIADMINADMINADMIN01", "TRISUPPORTSUPPORT001", "TRIVIEWERVIEWERVIEW1"
     async with keyed_gateway() as node:
@@ -235,6 +240,7 @@ async def test_actions_that_would_be_refused_are_not_offered() -> None:
             assert (page.status, [each for each in absent if each in page.text]) == (200, []), path
 
 
+@pytest.mark.slow
 async def test_console_needs_nothing_from_the_leader_that_level_7_lacks() -> None:
     client = FakeClient()
     client.store = at_level(MemoryStore(), 7)

@@ -14,6 +14,8 @@ from trimaran.api.console.display import formatting
 from trimaran.client import messages
 from trimaran.storage.queries.reason_types import reason_type
 
+pytestmark = pytest.mark.slow
+
 HEADER = "Traceback (most recent call last):\n"
 FRAME = '  File "/app/pay.py", line 41, in <module>\n    gateway.charge(order)\n'
 EXCEPTION = "GatewayTimeout: order <img src=x> timed out"

@@ -13,6 +13,8 @@ from tests.console.browser import Browser, Tab
 from tests.monitoring import incidents
 from tests.monitoring.incidents import Stage
 
+pytestmark = pytest.mark.extended
+
 THIS_PROCESS = f"{socket.gethostname()}, pid {os.getpid()}"
 
 
@@ -110,7 +112,6 @@ async def everything_expires(tab: Tab, stage: Stage) -> None:
     stage.wait_for("billing", backlog=0)
 
 
-@pytest.mark.extended
 async def test_each_problem_leads_to_its_cause_and_ends_with_its_repair(chromium: Browser) -> None:
     with incidents.staging() as stage:
         walks = {

@@ -14,6 +14,8 @@ from tests.console.visitor import Visitor, visited
 from trimaran.api.console.pages import PAGES
 from trimaran.api.native.overview import queue_table
 
+pytestmark = pytest.mark.slow
+
 ADMIN, SHOP = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1"
 AS_ADMIN, AS_SHOP = basic(ADMIN, "secret"), basic(SHOP, "secret")
 
@@ -48,6 +50,7 @@ def pages_of(name: str) -> list[str]:
     ]
 
 
+@pytest.mark.extended
 async def test_caches_do_not_leak_other_tenants_queues(recorded: Recorded, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_table, "MANY_QUEUES", 1)
     monkeypatch.setattr(queue_table, "REUSE_FACTOR", 1_000_000)

@@ -9,6 +9,8 @@ from tests.console.browser import Browser
 from tests.console.test_browser import OFF_SCREEN
 from tests.console.visitor import visited
 
+pytestmark = pytest.mark.extended
+
 SCHEDULE = {"every_ms": 3_600_000, "queue": "jobs", "message": {"body": "x"}}
 
 

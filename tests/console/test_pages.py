@@ -47,6 +47,7 @@ async def populate(visitor: Visitor) -> None:
     await ask(node, "PUT", "/v1/topics/t/subscriptions/s", {"queue": "jobs", "filter": {HOSTILE: [HOSTILE]}})
 
 
+@pytest.mark.extended
 async def test_every_page_renders_changes_nothing_and_escapes_text() -> None:
     async with visited() as visitor:
         await populate(visitor)
@@ -86,6 +87,7 @@ async def test_overview_lists_problems_first() -> None:
         assert page.text.index("n2, n3 do not answer") < page.text.index("Start them.") < page.text.index("Messages in")
 
 
+@pytest.mark.slow
 async def test_pages_show_local_state_without_a_leader() -> None:
     async with visited() as visitor:
         await send(visitor.node, "jobs", "the body")
@@ -178,6 +180,7 @@ async def test_resubmitted_form_takes_effect_once() -> None:
         assert (await ask(visitor.node, "GET", "/v1/queues/jobs"))["ready"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body", ["a\nb\n", "\n\nfirst", "a\r\nb", '{"n": 12345678901234567890}', "<b>&amp;</b>", "\u202e"]
 )
@@ -357,6 +360,7 @@ async def test_search_redirects_to_a_single_result() -> None:
         assert (await visitor.get("/search")).status == 200
 
 
+@pytest.mark.extended
 async def test_malformed_input_is_refused_with_400() -> None:
     async with visited() as visitor:
         for path in ("/queues/jobs/messages/a%2Fb", "/queues/jobs/messages/1%3Fx", "/queues/jobs/send?like=..%2F.."):

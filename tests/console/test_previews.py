@@ -13,6 +13,8 @@ from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 JOBS, SETTINGS = "/v1/queues/jobs", "/queues/jobs/settings"
 
 

@@ -34,6 +34,7 @@ def secrets(page):
     return re.findall(r"whsec_\S+", page.text)
 
 
+@pytest.mark.slow
 async def test_push_target_is_set_tested_rotated_and_deleted(visitor):
     endpoint = visitor.endpoint
     created = await press(visitor, "save", url=endpoint.url.replace("//", "//ada:hush@"), headers="X-Key: hush\r\n")
@@ -123,6 +124,7 @@ async def test_push_that_is_throttled_at_once_is_not_attributed_to_another_consu
     assert "Nacked: HTTP 429" in (await visitor.get(f"{JOBS}/messages/1")).text
 
 
+@pytest.mark.extended
 async def test_push_queue_of_an_sns_subscription_offers_only_what_works(visitor):
     await subscribe(visitor.node, visitor.endpoint)
     for path in links(await visitor.get(SNS)) | links(push := await visitor.get(f"{SNS}/push")):

@@ -16,10 +16,9 @@ from tests.console.visitor import Page
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 
-@pytest.mark.extended
 async def test_live_page_follows_a_failover_and_the_loss_of_the_majority(chromium: Browser, tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster, chromium.tab() as tab:
 
@@ -48,7 +47,6 @@ async def test_live_page_follows_a_failover_and_the_loss_of_the_majority(chromiu
         tab.errors[:] = [each for each in tab.errors if "Failed to load resource" not in each]
 
 
-@pytest.mark.extended
 async def test_waiting_consumers_resources_and_key_usage_cover_all_nodes(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         leader = await cluster.leader()

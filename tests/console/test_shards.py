@@ -21,6 +21,8 @@ from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.storage.placement import Routes
 from trimaran.storage.records.shards import Step
 
+pytestmark = pytest.mark.slow
+
 
 def status(leaders=("n1", "n2", "n4"), down="") -> Status:
     """Return nine nodes, with shard 1 on the first three and shard 2 on the next three."""

@@ -124,6 +124,7 @@ def is_refused(page: Page, cause: str, status: int = 401) -> bool:
     return cause in page.text
 
 
+@pytest.mark.slow
 async def test_sign_in_page_offers_only_issuers_with_a_client(site: Site) -> None:
     page = await site.get("/sign-in?to=/console/topics")
     assert "Sign in with corp Sign in with partner Or use an access key" in page.text
@@ -163,6 +164,7 @@ async def test_redirect_uri_is_the_url_that_browsers_use(gateway: dict[str, Any]
     assert location.query["redirect_uri"] == f"{root}/console/sign-in/corp/callback"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("to", "expected"),
     [
@@ -219,6 +221,7 @@ async def test_session_from_a_temporary_id_and_secret_ends_with_them(
     assert is_refused(await Visitor(site.node).send("/sign-in", form, follow=False), "has expired")
 
 
+@pytest.mark.slow
 async def test_audit_log_names_the_person(site: Site) -> None:
     admin = Visitor(site.node, Cookie=cookie_of(await site.sign_in(groups=["operators"], email="<i>ada</i>")))
     await admin.send("/queues", {"queue": "jobs"})
@@ -228,6 +231,7 @@ async def test_audit_log_names_the_person(site: Site) -> None:
     assert f"corp:<i>ada</i> {OPERATORS}" in page.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("claims", "cause"),
     [
@@ -256,6 +260,7 @@ async def test_callback_verifies_the_signature(site: Site) -> None:
     assert is_refused(await site.call_back(begun), "not signed by any current key")
 
 
+@pytest.mark.slow
 async def test_callback_redeems_no_code_for_another_browser_or_issuer(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -393,6 +398,7 @@ async def test_groups_overage_is_explained_and_its_link_is_not_fetched(site: Sit
     assert "/groups" not in dict(site.issuer.requests)
 
 
+@pytest.mark.slow
 async def test_choice_is_bound_to_the_browser_and_the_sign_in(site: Site) -> None:
     offer, other = [await site.sign_in(groups=["support", "operators"]) for _ in range(2)]
     assert not cookie_of(offer)

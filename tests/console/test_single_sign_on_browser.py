@@ -26,6 +26,8 @@ from tests.console.people import ADMIN, MANY_GROUPS, SECRET, add_keys
 from tests.console.test_browser import faults
 from trimaran.api.input.issuers import IssuerSettings
 
+pytestmark = pytest.mark.extended
+
 ACCOUNTS = {
     "support": {"email": "support@example.org", "email_verified": True, "groups": [*MANY_GROUPS, "support"]},
     "both": {"email": f"{'w' * 60}@example.org", "email_verified": True, "groups": ["support", "operators"]},

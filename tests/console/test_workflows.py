@@ -41,6 +41,7 @@ async def start_failing(node: Gateway, dead: int = 2, *, text: str = HOSTILE, al
     node.client.pass_time(1)
 
 
+@pytest.mark.slow
 async def test_workflow_page_shows_progress_and_retries_each_dead_step() -> None:
     async with visited() as visitor:
         await start_failing(visitor.node)
@@ -84,6 +85,7 @@ async def test_workflow_page_names_the_queue_that_blocks_it() -> None:
         assert "full, over a quota or missing: gone" in (await visitor.get("/queues/jobs/workflows/w")).text
 
 
+@pytest.mark.slow
 async def test_workflow_list_keeps_its_filter_across_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.api.console.workflows.PAGE", 2)
     async with visited() as visitor:
@@ -98,6 +100,7 @@ async def test_workflow_list_keeps_its_filter_across_pages(monkeypatch: pytest.M
         assert (await visitor.get(f"{path}?status=odd")).status == 400
 
 
+@pytest.mark.slow
 async def test_workflow_is_reached_from_its_steps_and_the_search_only_if_it_has_a_record() -> None:
     async with visited() as visitor:
         await start_failing(visitor.node)

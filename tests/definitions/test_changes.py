@@ -10,7 +10,10 @@ from tests.api.push_endpoint import subscribe
 from trimaran.cli.definitions import command, losses
 from trimaran.storage.operations.topics import DeleteSubscription, PutSubscription
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.extended
 async def test_apply_restores_defaults_but_ends_a_pause_only_on_request(operator):
     text = "[queues.a]\n{}\n[topics.t]\nfifo = true\n{}\n"
     await operator.apply(
@@ -83,6 +86,7 @@ async def test_apply_accepts_changes_that_another_run_of_the_same_file_has_just_
     await operator.diff(text)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("settings", "count"),
     [
@@ -152,6 +156,7 @@ async def test_apply_says_where_it_stopped_and_continues(operator, monkeypatch):
     assert "1 to create, 0 to update, 1 to delete" in await operator.apply(text, "--prune")
 
 
+@pytest.mark.extended
 async def test_resources_of_running_programs_are_neither_exported_nor_pruned(operator):
     await subscribe(operator.node, operator.endpoint)
     await operator.http("PUT", "queues/reply", {"delete_unused_after_ms": 60_000})

@@ -11,6 +11,8 @@ from trimaran.api.push.webhooks import new_secret
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 URL = "http://any/123456789012/{}"
 
 
@@ -118,6 +120,7 @@ async def test_values_without_effect_are_applied_with_a_warning(operator):
     assert re.findall(r"warning: .*toml:(\d)", operator.err) == ["1", "2", "6", "8"]
 
 
+@pytest.mark.extended
 async def test_diff_refuses_a_rotation_while_too_many_secrets_sign(operator):
     text = f'[queues.a.push]\nurl = "{operator.endpoint.url}"\nsecret = "{{}}"'
     for _ in range(5):
@@ -144,6 +147,7 @@ async def test_diff_warns_of_a_placeholder_and_of_a_fifo_name_without_order(oper
     assert 'expect order from the name: queues."a.fifo"' in operator.err
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("role", ["viewer", "monitor"])
 async def test_diff_and_export_work_with_a_read_only_key_and_reveal_no_credential(operator, monkeypatch, role):
     text = (

@@ -8,10 +8,13 @@ from tests.api.keys import make_key
 from trimaran.cli.definitions import command
 from trimaran.storage.operations.search import ListWaiting, WaitingConsumer, WaitingList
 
+pytestmark = pytest.mark.slow
+
 CHAIN = {"nodes": [{"chain": 2}, {"queue": "resize", "message": {"body": "1"}}, {"message": {"body": "2"}}]}
 BOTH = "[queues.resize]\n[queues.publish]\n"
 
 
+@pytest.mark.extended
 async def test_prune_counts_the_waiting_steps_of_unfinished_workflows(operator):
     await operator.apply(BOTH)
     for number in range(204):

@@ -3,6 +3,7 @@
 import asyncio
 import json
 
+import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
@@ -10,6 +11,8 @@ from tests.aws.callers import Caller
 from tests.storage.harness import at_level
 from trimaran import AsyncClient
 from trimaran.storage.database.memory_store import MemoryStore
+
+pytestmark = pytest.mark.slow
 
 ARN = "arn:aws:{}:us-east-1:000000000000:{}"
 INCIDENTAL = {"created", "filter_text"}  # the text of a filter may differ in its white space and escapes
@@ -81,6 +84,7 @@ async def configuration(operator):
     return found
 
 
+@pytest.mark.extended
 async def test_export_applied_to_an_empty_cluster_gives_the_same_configuration(operator):
     loop = asyncio.get_running_loop()
 

@@ -16,6 +16,8 @@ from trimaran.cli.definitions.lines import KeyLines
 from trimaran.cli.definitions.resources import DEFAULTS, NESTED_DEFAULTS
 from trimaran.cli.definitions.writer import assignment
 
+pytestmark = pytest.mark.slow
+
 MANUAL = re.search(r"```toml\n(.*?)```", (Path(__file__).parents[2] / "docs/operate/definitions.md").read_text(), re.S)[
     1
 ]
@@ -68,6 +70,7 @@ queues = 1
 """  # noqa: E501
 
 
+@pytest.mark.extended
 async def test_export_returns_the_applied_file_and_a_second_apply_writes_nothing(operator):
     assert "8 to create, 0 to update, 0 to delete." in await operator.diff(CANONICAL, code=5)
     assert await operator.export() == ""
@@ -104,6 +107,7 @@ async def test_definitions_in_other_spellings_converge_and_keep_their_digits(ope
     ] == '{"price":19.90,"exact":1234567890.123456789}'
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("text", "error"),
     [

@@ -17,6 +17,8 @@ from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.tasks import App
 from trimaran.tasks.retries import allow_attempts
 
+pytestmark = pytest.mark.slow
+
 SHOP = 'scope = ["shop-*"]\n[topics.shop-events]\nfifo = true\ntags.team = "shop"\n'
 BILLING = 'scope = ["billing-*"]\n[queues.billing-in]\n'
 SUBSCRIPTION = '[topics.shop-events.subscriptions.billing]\nqueue = "billing-in"\n'
@@ -44,6 +46,7 @@ async def test_subscription_belongs_to_the_team_of_its_queue(operator):
     assert await subscriptions(operator) == []
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("level", [9, 10])
 @pytest.mark.parametrize("way", ["by hand", "in the topic's file", "with the topic in both scopes"])
 async def test_subscription_between_teams_as_in_release_0_3_outlasts_both_prunes(operator, monkeypatch, way, level):
@@ -157,6 +160,7 @@ async def test_resources_of_the_python_client_and_those_that_they_need_are_prune
     assert "1 to update, 8 to delete" in await operator.apply("[queues.kept]", "--prune", "--all", "--yes")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("scope", "queue", "is_same_file"),
     [
@@ -309,6 +313,7 @@ async def resources(operator):
     return found
 
 
+@pytest.mark.extended
 async def test_no_team_changes_the_resources_of_another_and_a_second_run_changes_nothing(operator):
     loop, outcomes = asyncio.get_running_loop(), set()
 

@@ -10,6 +10,8 @@ from trimaran.cli.definitions.push import exported_target
 from trimaran.storage.operations.push.commands import PutPushTarget
 from trimaran.storage.records.push import PushSettings
 
+pytestmark = pytest.mark.slow
+
 FILE = """[queues.mails.push]
 url = { env = "HOOK_URL" }
 secret = { env = "HOOK_SECRET" }

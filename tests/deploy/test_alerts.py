@@ -15,6 +15,8 @@ from tests import programs
 from tests.deploy.alert_scenarios import SCENARIOS, Scenario
 from trimaran.cli.main import _app
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "api" / "monitoring" / "trimaran-alerts.yml"
 RUNBOOKS = "docs/operate/runbooks.md"

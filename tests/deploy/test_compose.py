@@ -16,6 +16,8 @@ from tests.deploy.image import DOCKERFILE, VARIABLES
 from trimaran.node.config import FIELDS
 from trimaran.node.config_loading import load
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy" / "compose"
 COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text())

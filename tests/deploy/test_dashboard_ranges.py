@@ -10,6 +10,8 @@ from tests import programs
 from trimaran.api.monitoring.dashboards import DASHBOARDS
 from trimaran.api.monitoring.grafana import GRID_WIDTH, to_json
 
+pytestmark = pytest.mark.extended
+
 MINUTE, HOUR, DAY = 60, 3600, 86400
 RANGES_S = (5 * MINUTE, HOUR, 6 * HOUR, DAY, 7 * DAY, 30 * DAY)
 SCREENS_PX = (1280, 2560)

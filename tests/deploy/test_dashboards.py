@@ -25,6 +25,8 @@ from trimaran.api.native.overview.stuck import FAILURES_MIN
 from trimaran.cli.main import run
 from trimaran.storage.operations.backup import RecordBackup
 
+pytestmark = pytest.mark.slow
+
 CHOSEN = {"$job": "trimaran", "$namespace": "", "$queue": "orders", "$__rate_interval": "4m", "$__interval": "1m"}
 QUERIES = [each for board in DASHBOARDS for row in board.rows for panel in row for each in panel.queries.items()]
 

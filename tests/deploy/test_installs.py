@@ -10,7 +10,7 @@ import pytest
 
 from tests.deploy.installing import FOLDERS, ROOT, build, copy_sources, install, node, packages
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 needs_git = pytest.mark.needs("git")
 
 NEW_FILES = ("api/new/__init__.py", "storage/log/new/deeper/module.py", "trimaran/new/__init__.py")
@@ -108,7 +108,6 @@ def test_install_is_complete_and_sends_and_receives(way, source, tmp_path, monke
 
 
 @needs_git
-@pytest.mark.extended
 async def test_editable_install_works_in_a_clone_without_symlinks(source, tmp_path):
     """This is how `make run` installs."""
     git(tmp_path, "clone", "--quiet", "--config", "core.symlinks=false", committed(source), "clone")

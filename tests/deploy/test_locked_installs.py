@@ -18,6 +18,8 @@ import pytest
 from tests.containers.trees import pins
 from tests.deploy.installing import ROOT
 
+pytestmark = pytest.mark.slow
+
 BUILD_TOOL = """
 import pathlib, shutil
 
@@ -55,6 +57,7 @@ def make_commands(uv: str) -> str:
     return subprocess.check_output(argv, cwd=ROOT, text=True)
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "place", ["Makefile", "deploy/compose/Dockerfile", "docs/operate/deploy.md", "docs/operate/install.md"]

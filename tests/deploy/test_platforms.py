@@ -19,6 +19,8 @@ from tests.waiting import eventually
 from trimaran.cli.main import run
 from trimaran.cluster.runtime.process import python
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 COMPOSE = "deploy/compose/compose.yaml"
 TRIMARAN = python("trimaran.cli.main")
@@ -70,6 +72,7 @@ async def url(tmp_path_factory):
         yield cluster.nodes["n1"].url
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("platform", ["darwin", "win32"])
 @pytest.mark.parametrize("line", ["serve", "local", "recover --help", "bench failover", "--ca ca.crt serve"])
 def test_node_commands_say_that_they_need_linux(platform, line, tmp_path):
@@ -129,6 +132,7 @@ def test_server_extra_leaves_out_uvloop_on_windows():
     assert [marker.evaluate({"sys_platform": name}) for name in ("linux", "darwin", "win32")] == [True, True, False]
 
 
+@pytest.mark.extended
 def test_testing_module_works_on_macos():
     done = call(simulated("darwin"), sys.executable, "-c", TEST_CLUSTER)
     assert (done.stdout.splitlines(), done.stderr) == (["one sloop", "201", "200"], "")
@@ -139,6 +143,7 @@ def test_testing_module_says_why_it_does_not_work_on_windows():
     assert "needs Linux or macOS" in done.stderr.splitlines()[-1]
 
 
+@pytest.mark.extended
 def test_every_other_command_can_be_imported_on_windows():
     program = """
 from importlib import import_module
@@ -187,6 +192,7 @@ async def test_work_on_windows_finishes_running_tasks_after_ctrl_c(url, processe
             os.killpg(worker.pid, signal.SIGKILL)
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_client_commands_work_on_windows(tmp_path):
     async with Cluster(tmp_path, count=1) as cluster:

@@ -25,7 +25,7 @@ from trimaran.cli.main import run
 from trimaran.node.certificates import create_ca, issue
 
 PROXIES = ("nginx", "haproxy")
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs(*PROXIES)]
+pytestmark = [pytest.mark.processes, pytest.mark.needs(*PROXIES), pytest.mark.asyncio(loop_scope="module")]
 each_proxy = pytest.mark.parametrize("proxy", PROXIES)
 START_S = 90.0
 NGINX_MAIN = """daemon off; master_process off; pid nginx.pid; error_log stderr; events {}

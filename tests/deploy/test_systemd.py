@@ -22,6 +22,8 @@ from trimaran.node.serve import STOP_MARGIN_S
 from trimaran.tasks.runtime.supervisor import EXIT_TIMEOUT_S
 from trimaran.tasks.worker import GRACE_S
 
+pytestmark = pytest.mark.slow
+
 needs_systemd = pytest.mark.needs("systemd-analyze")
 UNITS = Path(__file__).parents[2] / "deploy" / "systemd"
 NAMES = sorted(path.name for path in UNITS.iterdir())
@@ -111,6 +113,7 @@ async def test_notify_waits_for_every_gateway_and_keeps_the_status_on_one_line()
         assert manager.lines[1:] == ["READY=1", "STATUS=two MAINPID=1", "STATUS=last"]
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_notify_reports_a_node_without_a_quorum_as_started_but_not_ready(tmp_path):
     cluster = Cluster(tmp_path, 2)

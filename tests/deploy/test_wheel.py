@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 from tests.client.pages import programs
 from tests.deploy.installing import build, call, copy_sources, install, link, needed, node, packages
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 
 @pytest.fixture(scope="module")

@@ -49,6 +49,7 @@ def test_examples_page_links_to_every_example():
     assert [name for name in names if f"](../../examples/{name}" not in page] == []
 
 
+@pytest.mark.slow
 def test_mentioned_manual_pages_exist():
     files = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*") if "node_modules" not in path.parts]
     mentions = {

@@ -15,6 +15,8 @@ from trimaran.cli.terminal.legacy_flags import RENAMED_FLAGS
 from trimaran.node.config import LEGACY_SETTINGS
 from trimaran.node.config_loading import RENAMED_SETTINGS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("name", PAGES)
 def test_reference_page_is_current(name):

@@ -35,6 +35,8 @@ from tests.waiting import eventually
 from trimaran.cli.main import run as trimaran
 from trimaran.node.certificates import CA_CERT, NODE_CERT, NODE_KEY, create_ca, issue
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 ADMIN_KEY = "EXAMPLESADMINISTRATOR:secret-of-the-examples"
 
@@ -121,6 +123,7 @@ async def test_readme_sample_runs(capsys: pytest.CaptureFixture[str], monkeypatc
     assert capsys.readouterr().out == "{'item': 'sloop', 'oars': 2}\n"
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_notifications_are_sent_once_when_the_leader_and_the_worker_are_killed(
     secured: Cluster, start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -244,6 +247,7 @@ async def test_saga_and_fair_tenants_complete_when_the_leader_is_killed(cluster:
         assert served.index(tenant) <= 8 * others + 2 * fair_tenants.BATCH_SIZE  # Plus the messages already in flight.
 
 
+@pytest.mark.extended
 def test_corpus_is_large_varied_and_deterministic() -> None:
     made = list(notifications(2000))
     assert made == list(notifications(2000))

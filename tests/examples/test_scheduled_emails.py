@@ -13,6 +13,8 @@ from tests.api.fake_client import gateway
 from tests.api.validated_requests import ask
 from trimaran import APIError, Client
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 
 

@@ -17,6 +17,8 @@ from tests.clients import npm
 from tests.waiting import eventually
 from trimaran import AsyncClient
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[2]
 SPANS = {("Python", "checkout"), ("Node.js", "process warehouse-orders"), ("Python", "process shipments")}
 GRANTS = {
@@ -42,7 +44,6 @@ def launcher(tmp_path):
 
 
 @pytest.mark.processes
-@pytest.mark.extended
 async def test_shipping_handles_each_order_in_one_trace_when_the_services_node_is_killed(launcher, tmp_path):
     output = tmp_path / "output"
     traces, spans = defaultdict(set), defaultdict(set)

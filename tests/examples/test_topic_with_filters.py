@@ -9,6 +9,8 @@ import pytest
 from examples import topic_with_filters
 from tests.api.fake_client import gateway
 
+pytestmark = pytest.mark.slow
+
 
 async def test_topic_example_routes_each_order_to_the_matching_queues(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

@@ -14,6 +14,8 @@ from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.queues import PurgeQueue
 from trimaran.storage.work import unit_of_work
 
+pytestmark = pytest.mark.extended
+
 LEVEL = 7
 
 

@@ -14,6 +14,8 @@ import pytest
 from tests.golden import logs, mutation
 from tests.releases.checkout import RELEASES, checkout
 
+pytestmark = pytest.mark.extended
+
 ENTRIES = int(os.environ.get("TRIMARAN_TEST_ENTRIES", "1000"))
 SEED_VARIABLE = "TRIMARAN_TEST_SEED"
 

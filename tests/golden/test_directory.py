@@ -13,6 +13,8 @@ import pytest
 from tests.golden import archive, directory, symbols
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 RELEASED = [*range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1), directory.ENCRYPTED]
 
 
@@ -25,7 +27,10 @@ def test_golden_directory_has_a_checkpoint_and_entries_after_it(level, tmp_path)
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("level", RELEASED)
+@pytest.mark.parametrize(
+    "level",
+    [each if each == symbols.RELEASED_LEVEL else pytest.param(each, marks=pytest.mark.extended) for each in RELEASED],
+)
 async def test_golden_directory_delivers_every_message_once(level, tmp_path):
     environment = archive.extract(directory.path_of(level), tmp_path)
     cluster = directory.node_in(tmp_path)

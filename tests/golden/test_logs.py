@@ -33,7 +33,7 @@ def reachable_at(level):
     return found | {("refusal", code) for code in known["constants"]["refusal codes"] if code not in NOT_FROM_RULES}
 
 
-@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("level", [*(pytest.param(level, marks=pytest.mark.slow) for level in LEVELS[:-1]), LEVELS[-1]])
 def test_golden_logs_replay_with_the_recorded_outcomes_states_and_answers(level):
     """The same replay shows that the logs cross the raise, and reach everything that the level has added."""
     wanted = reachable_at(level) - reachable_at(level - 1)
@@ -51,6 +51,7 @@ def test_golden_logs_replay_with_the_recorded_outcomes_states_and_answers(level)
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
 def test_level_of_admits_every_request_in_the_logs_of_a_level(level):
     requests = (request for log in logs.read(level) for request in logs.requests_in(log.script))

@@ -6,6 +6,8 @@ import pytest
 
 from tests.golden import gates, schema, symbols
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("level", range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1))
 def test_schema_of_a_released_level_is_unchanged(level):

@@ -53,6 +53,7 @@ async def test_golden_cluster_with_data_shards_opens_whole_and_finishes_its_upgr
                 assert read_level(store) == LEVEL_MAX, replica
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_golden_backup_with_data_shards_restores_whole(release, tmp_path):
     clock = archive.extract(sharded.path_of(release), tmp_path)

@@ -17,6 +17,7 @@ from trimaran.storage.operations.entry import Query
 HOUR_MS = 3_600_000
 
 
+@pytest.mark.slow
 async def test_exchange_gives_a_key_with_the_rights_of_the_stored_one(site):
     key = await site.temporary_key()
     assert key["holder"] == f"k8s:{SUBJECT}"
@@ -31,6 +32,7 @@ async def test_exchange_matches_its_openapi_description(site):
     assert (await site.send(key))[0] == 201
 
 
+@pytest.mark.slow
 async def test_exchange_submits_no_command(site):
     index = site.node.client.store.last_index
     site.node.client.asked.clear()
@@ -130,6 +132,7 @@ async def test_largest_token_and_usual_variations_are_accepted(site):
         await site.temporary_key(token)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "size", "algorithms"),
     [("RSA", 2048, ["RS256", "PS512"]), ("EC", "P-384", ["ES384"]), ("OKP", "Ed25519", ["EdDSA", "Ed25519"])],
@@ -176,6 +179,7 @@ TRUSTS = [
 ]
 
 
+@pytest.mark.slow
 async def test_trust_needs_an_exact_match(site):
     for claim, value, claims, is_trusted in TRUSTS:
         status, response = await site.exchange(site.issuer.token(**claims), key=await site.trusting_key(claim, value))

@@ -20,6 +20,7 @@ from trimaran.storage.records import ExtendedAccessKey, Trust
 DISCOVERY = "/.well-known/openid-configuration"
 
 
+@pytest.mark.slow
 async def test_new_signing_key_is_fetched_at_its_first_use(site):
     old = site.issuer.token()
     site.issuer.rotate()
@@ -28,6 +29,7 @@ async def test_new_signing_key_is_fetched_at_its_first_use(site):
     assert site.issuer.key_fetches == 2
 
 
+@pytest.mark.slow
 async def test_unknown_signing_keys_cause_one_fetch_in_ten_seconds(site, step):
     for fetches in (2, 3):
         # Only a node that has just fetched the keys can refuse a token for good.
@@ -64,6 +66,7 @@ FAILURES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", FAILURES)
 async def test_failed_fetch_keeps_the_last_keys_for_a_day(site, step, failure):
     path, response, cause = FAILURES[failure]

@@ -28,6 +28,7 @@ async def assume(site, **parameters):
     return await asyncio.to_thread(client(site).assume_role_with_web_identity, **given)
 
 
+@pytest.mark.slow
 async def test_assumed_role_can_use_sqs(site):
     role = await assume(site, DurationSeconds=900)
     key = role["Credentials"]

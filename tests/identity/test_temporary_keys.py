@@ -18,6 +18,8 @@ from trimaran.api.input.grants import read_grant, read_trust
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["still_clock"]
 
 STORED = AccessKey("TRI" + "A" * 17, "secret", ())

@@ -9,6 +9,8 @@ from tests.lifetime.procedures.bad_disks import WRITE_BYTES, cut_size
 from trimaran.storage.log.files import Folder
 from trimaran.storage.log.log import DiskLog
 
+pytestmark = pytest.mark.slow
+
 SEGMENT_BYTES = 8 * WRITE_BYTES
 
 

@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from msgspec.structs import replace
 
 from tests.lifetime.campaign import CAMPAIGN_SEEDS, EXTRA_SEEDS_MAX, completed, unperformed, untriggered
@@ -10,6 +11,8 @@ from tests.lifetime.procedures import PROCEDURES
 from tests.lifetime.run import OPENINGS, Plan, Verdict
 from tests.lifetime.safeguards import SAFEGUARDS
 from tests.releases.checkout import RELEASES
+
+pytestmark = pytest.mark.slow
 
 
 def test_lifetime_campaign_begins_a_run_with_the_trigger_of_each_safeguard():

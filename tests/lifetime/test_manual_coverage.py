@@ -7,6 +7,8 @@ import pytest
 
 from tests.lifetime import manual, procedures
 
+pytestmark = pytest.mark.slow
+
 NOT_PERFORMED = {
     ("containers.md", None): "needs a container engine; `make test-containers` runs it",
     ("kubernetes.md", None): "needs Kubernetes; tests/deploy/kubernetes/test_manual.py runs it",

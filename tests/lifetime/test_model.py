@@ -13,6 +13,8 @@ from tests.lifetime.model import Message, Observed, QueueModel, ScheduleModel
 from tests.lifetime.push import Receiver
 from tests.lifetime.violation import Violation
 
+pytestmark = pytest.mark.slow
+
 EMPTY, BYTE = Content("", {}), Content(b"\0", {})
 SENT_S, EXPIRES_S = 1000, 5000
 

@@ -22,6 +22,8 @@ from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.summary import find_idempotency_record
 
+pytestmark = pytest.mark.slow
+
 HISTORY = History(0.001)
 
 

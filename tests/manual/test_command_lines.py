@@ -10,6 +10,8 @@ from cyclopts import CycloptsError
 from tests.manual.pages import ROOT, code_blocks
 from trimaran.cli.main import _app
 
+pytestmark = pytest.mark.slow
+
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SHELL_LANGUAGES = {"", "sh", "bash", "shell", "console", "text", "ini"}
 _COMMAND = re.compile(
@@ -52,6 +54,7 @@ def parse(arguments: list[str]) -> None:
     app.parse_args(list(bound.args), exit_on_error=False, print_error=False)
 
 
+@pytest.mark.extended
 def test_manual_command_lines_parse() -> None:
     found = [(page, arguments) for page in PAGES for arguments in command_lines(page.read_text())]
     assert len(found) > 50

@@ -23,6 +23,8 @@ from tests.waiting import eventually
 from trimaran import AsyncClient, Client, NotFound
 from trimaran.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 CATALOGUES = {"cli.md", "errors.md", "http-api.md"}
 """These list every command and route, including those whose purpose is to replace or delete."""
 _CURL = re.compile(r"curl\b.*(?:-X|--request) ?(PUT|PATCH)\b(?:'[^']*'|.)*")

@@ -9,6 +9,8 @@ from tests.manual.pages import ROOT
 from tests.manual.test_command_lines import PAGES
 from trimaran.cli.main import NAMES, _app
 
+pytestmark = pytest.mark.slow
+
 GLOBAL_FLAGS = {"--help", "--version", "--ca", "--tsv"}
 FOREIGN_FLAGS = {"--cacert", "--no-block", "--preload", "--enable-threads", "--default-non-nullable"}
 FOREIGN_FLAGS |= {"--accept-content", "--without-mingle"}

@@ -19,6 +19,8 @@ from tests.manual.pages import ROOT, code_blocks
 from tests.manual.site import NODES, WORKSTATION, Site
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 CONFIG, UNIT = "/etc/trimaran/trimaran.toml", "/etc/systemd/system/trimaran.service"
 KEY_ID = "TRIABCDEFGHIJKLMNOPQ"
 START_S = 90.0
@@ -47,7 +49,6 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 @pytest.mark.processes
 @pytest.mark.needs("curl")
-@pytest.mark.extended
 async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -> None:
     await deploy(site)
     await renew_certificate(site)

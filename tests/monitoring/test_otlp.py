@@ -14,7 +14,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from tests.processes.nodes import Cluster
 from tests.waiting import WAIT_TIMEOUT_S, eventually
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 TRACE = "ab" * 16
 
 

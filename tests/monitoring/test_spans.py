@@ -55,6 +55,7 @@ def batch(*parents: object) -> dict[str, Any]:
     return {"messages": [{"body": "x", "attributes": {"traceparent": each}} for each in parents]}
 
 
+@pytest.mark.slow
 async def test_wait_span_is_in_the_senders_trace_and_links_to_the_receive() -> None:
     async with traced() as (node, recorded):
         await ask(node, "POST", SEND, {"body": "secret"}, traceparent=parent(1))
@@ -120,6 +121,7 @@ async def test_span_status_is_error_only_for_cluster_failures() -> None:
     assert (failed.status.is_ok, failed.attributes["http.response.status_code"]) == (False, 503)
 
 
+@pytest.mark.slow
 async def test_span_rate_limit_applies_to_client_sampling() -> None:
     async with traced() as (node, recorded):
         await ask(node, "POST", SEND, batch(*map(parent, range(1, 1001))))

@@ -21,6 +21,8 @@ from trimaran.cli.top.screen import View, draw
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.runtime.process import python
 
+pytestmark = pytest.mark.slow
+
 
 class Node:
     """A fake node with a simulated clock. Each response takes `answer_s`."""

@@ -162,6 +162,7 @@ async def receive_by_sqs(node, *names):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "producer", [name if name in SAMPLE else pytest.param(name, marks=pytest.mark.extended) for name in PRODUCERS]
 )
@@ -263,6 +264,7 @@ async def test_trace_attributes_can_be_forwarded_with_ten_others(node, url):
     assert await receive_by_sqs(node, "All", *W3C) == (forwarded, X_RAY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra_bytes", [0, 1])
 async def test_trace_is_left_out_if_the_attributes_would_be_too_large(node, url, extra_bytes):
     overhead = len(encode_properties(Properties(attributes={"a": "b" * 1000} | W3C))) - 1000
@@ -271,6 +273,7 @@ async def test_trace_is_left_out_if_the_attributes_would_be_too_large(node, url,
     assert (await node.ok("GET", SEND + "/1"))["attributes"] == attributes | ({} if extra_bytes else W3C)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "is_traced"), [(63, True), (64, False)])
 async def test_trace_from_sqs_is_left_out_if_a_changed_message_has_too_many_attributes(node, url, count, is_traced):
     await sqs(BY_X_RAY)(node, url)

@@ -16,9 +16,8 @@ import pytest
 
 from tests.mutation.bugs import AREAS, CATALOGUES, Bug, read_catalogue, sample
 from tests.mutation.campaign import Campaign, say
-from tests.mutation.pinning import pin
 from tests.mutation.source import ROOT, files_in
-from tests.tiers.selection import TIERS
+from tests.tiers.markers import TIERS
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -36,7 +35,6 @@ def _parser() -> argparse.ArgumentParser:
     add("--jobs", type=int, default=os.cpu_count())
     add("--cache", type=Path, default=ROOT / ".pytest_cache/reach", help="the file that keeps the tests' reach")
     add("--refresh", action="store_true", help="record the reach again, as is needed after the product has changed")
-    add("--pin", action="store_true", help="plant nothing, but choose the tests of tests/tiers/pinned.txt again")
     return parser
 
 
@@ -55,11 +53,9 @@ def main() -> int:
     parser = _parser()
     arguments = parser.parse_args()
     try:
-        bugs = [] if arguments.pin else _bugs(arguments)
+        bugs = _bugs(arguments)
     except (ValueError, OSError) as error:
         parser.error(str(error))
-    if arguments.pin and arguments.tests:
-        parser.error("--pin chooses among all tests: name none")
     if arguments.refresh:
         arguments.cache.unlink(missing_ok=True)
     campaign = Campaign(bugs, arguments.cache, arguments.jobs, arguments.seconds)
@@ -67,9 +63,6 @@ def main() -> int:
     options += [] if arguments.tier == TIERS[-1] else [f"--tier={arguments.tier}"]
     if code := pytest.main([*options, *arguments.tests], plugins=[campaign]):
         return code
-    if arguments.pin:
-        say(f"pinned {pin(campaign.items, campaign.reach)} tests")
-        return 0
     tiers = [verdict.tier for _, verdict in campaign.verdicts]
     for position, tier in enumerate(TIERS[: TIERS.index(arguments.tier) + 1], 1):
         say(f"caught up to the tier {tier}: {sum(each in TIERS[:position] for each in tiers)} of {len(tiers)}")

@@ -17,7 +17,7 @@ from tests.mutation.bugs import Bug
 from tests.mutation.reach import Measurement, Reach, block_at
 from tests.mutation.runs import in_parallel, run_tests
 from tests.mutation.source import loaded_functions
-from tests.tiers.selection import TIER, TIERS, markers_of
+from tests.tiers.markers import TIERS, markers_of, tier_of
 
 MEASUREMENT_TIMEOUT_S = 600
 HANG_S, HANG_FACTOR = 15, 5
@@ -48,8 +48,8 @@ def _stems(text: str) -> set[str]:
 class Campaign:
     def __init__(self, bugs: list[Bug], cache_file: Path, jobs: int, seconds: float) -> None:
         self._bugs, self._cache_file, self._jobs, self._seconds = bugs, cache_file, jobs, seconds
-        self.reach = Reach.load(cache_file)
-        self.items: list[pytest.Item] = []
+        self._reach = Reach.load(cache_file)
+        self._items: list[pytest.Item] = []
         self.verdicts: list[tuple[Bug, Verdict]] = []
 
     @pytest.hookimpl(tryfirst=True)
@@ -57,9 +57,8 @@ class Campaign:
         if session.testsfailed:
             return None  # pytest reports the collection errors
         loaded_functions()
-        markers = markers_of(session.items)
-        self.items = [item for item in session.items if not markers[item.nodeid] & {"needs", "processes"}]
-        self._measure(self.items)
+        self._items = [item for item in session.items if not markers_of(item) & {"needs", "processes"}]
+        self._measure(self._items)
         for bug, verdict in in_parallel(self._judge, self._bugs, self._jobs):
             self.verdicts.append((bug, verdict))
             say(f"{self._bugs.index(bug) + 1}. {bug}\n    {verdict.tier or 'SURVIVED'}: {verdict.detail}")
@@ -67,12 +66,12 @@ class Campaign:
 
     def _measure(self, items: list[pytest.Item]) -> None:
         """Record the reach of the tests that are new, or whose file has changed."""
-        known = self.reach.tests
+        known = self._reach.tests
         new = [item for item in items if _version(item.path) != getattr(known.get(item.nodeid), "version", None)]
         if not new:
             return
         say(f"finding the code that {len(new):,} tests reach")
-        self.reach.insert_probes()
+        self._reach.insert_probes()
         files = [list(tests) for _, tests in groupby(new, lambda item: item.path)]
         try:
             for tests, measured in in_parallel(self._measure_file, files, self._jobs):
@@ -81,7 +80,7 @@ class Campaign:
                     known.pop(name, None)
                     say(f"left out, because it fails without a bug: {name}")
         finally:
-            self.reach.save(self._cache_file)
+            self._reach.save(self._cache_file)
 
     def _measure_file(self, items: list[pytest.Item]) -> dict[str, Measurement]:
         results = []
@@ -94,12 +93,12 @@ class Campaign:
         }
 
     def _judge(self, bug: Bug) -> Verdict:
-        if block_at(bug.file, bug.line) not in self.reach.bits:
+        if block_at(bug.file, bug.line) not in self._reach.bits:
             return Verdict(None, "no test ran, because this code is newer than the recorded reach: add --refresh")
-        names = self.reach.tests_at(bug.file, bug.line)
-        reaching, passed = [item for item in self.items if item.nodeid in names], 0
+        names = self._reach.tests_at(bug.file, bug.line)
+        reaching, passed = [item for item in self._items if item.nodeid in names], 0
         for tier in TIERS:
-            tests = self._most_promising(bug, [item for item in reaching if item.stash[TIER] == tier])
+            tests = self._most_promising(bug, [item for item in reaching if tier_of(item) == tier])
             while tests:
                 results = run_tests(tests, self._timeout_s, bug)
                 if not results[-1].passed and self._fails_only_with(bug, results[-1].item):
@@ -113,12 +112,12 @@ class Campaign:
         return all(run_tests([item], self._timeout_s, each)[0].passed == (each is None) for each in (bug, None))
 
     def _timeout_s(self, item: pytest.Item) -> float:
-        return HANG_S + HANG_FACTOR * self.reach.tests[item.nodeid].seconds
+        return HANG_S + HANG_FACTOR * self._reach.tests[item.nodeid].seconds
 
     def _most_promising(self, bug: Bug, items: list[pytest.Item]) -> list[pytest.Item]:
         """Return the tests that fit the time limit. Files take turns, and cheap tests with related names come first."""
         place, words = _stems(bug.file), _stems(" ".join(block_at(bug.file, bug.line)[:3]))
-        cost = {item: self.reach.tests[item.nodeid].cpu_s for item in items}
+        cost = {item: self._reach.tests[item.nodeid].cpu_s for item in items}
         cases, weight = Counter[str](), {}
         for item in items:
             cases[function := item.nodeid.partition("[")[0]] += 1

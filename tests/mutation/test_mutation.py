@@ -14,6 +14,7 @@ from tests.mutation.source import ROOT, text_of
 FILE = "storage/work/rates.py"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("catalogue", CATALOGUES, ids=lambda path: path.stem)
 def test_directed_bugs_still_match_the_source(catalogue):
     for bug in read_catalogue(catalogue):

@@ -22,6 +22,8 @@ from trimaran.cli.main import run
 from trimaran.outbox import AsyncOutboxJob, Relay
 from trimaran.outbox.sqlalchemy import outbox_table
 
+pytestmark = pytest.mark.slow
+
 MODULE, USE, WEB = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[2:]
 ALEMBIC_ENV = """
 from alembic import context
@@ -36,6 +38,7 @@ def get(port, path):
     return ""
 
 
+@pytest.mark.extended
 async def test_outbox_commands_show_retry_and_discard_parked_rows(shop, client, capsys):
     async def outbox(line):
         code = await asyncio.to_thread(run, ["outbox", *line.split(), "--database", shop.url])
@@ -144,6 +147,7 @@ def project(tmp_path, client, monkeypatch):
     module.engine.dispose()
 
 
+@pytest.mark.extended
 @pytest.mark.processes
 async def test_outbox_docs_samples_run_with_the_relay_of_a_worker(project, client, capsys):
     (port,) = free_ports(1)
@@ -161,6 +165,7 @@ async def test_outbox_docs_samples_run_with_the_relay_of_a_worker(project, clien
     await project.app.close()
 
 
+@pytest.mark.extended
 @only_sqlite
 @pytest.mark.processes
 async def test_outbox_is_left_alone_by_a_worker_with_no_relay(project, shop):
@@ -173,6 +178,7 @@ async def test_outbox_is_left_alone_by_a_worker_with_no_relay(project, shop):
     await project.app.close()
 
 
+@pytest.mark.extended
 async def test_outbox_tables_from_alembic_work_and_never_reuse_an_id(database_url, client, tmp_path):
     config, engine = Config(tmp_path / "alembic.ini", stdout=io.StringIO()), create_engine(database_url)
     alembic.init(config, str(tmp_path / "migrations"))

@@ -22,6 +22,8 @@ from trimaran.outbox import DatabaseError, Relay, connection, store
 from trimaran.outbox.relay import open_database
 from trimaran.outbox.sqlalchemy import AsyncOutbox, Outbox, outbox_table
 
+pytestmark = pytest.mark.slow
+
 DEFAULTS = {
     "default_transaction_isolation": "serializable",
     "default_transaction_read_only": "on",

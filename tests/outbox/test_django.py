@@ -16,6 +16,8 @@ from tests.outbox.test_commands import get
 from tests.processes.nodes import free_ports
 from trimaran.outbox.sqlalchemy import outbox_table
 
+pytestmark = pytest.mark.extended
+
 SETTINGS, USE = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[:2]
 MIGRATE = "import django.core.management; django.setup(); django.core.management.call_command('migrate', verbosity=0)\n"
 

@@ -23,6 +23,8 @@ from trimaran.outbox.relay import open_database
 from trimaran.outbox.sqlalchemy import Outbox
 from trimaran.outbox.store import ClaimLost, Store
 
+pytestmark = pytest.mark.slow
+
 
 @only_postgres
 @pytest.mark.processes

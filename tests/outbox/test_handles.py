@@ -12,7 +12,7 @@ from trimaran.tasks import App, TaskFailed
 from trimaran.tasks.workflows import jobs
 from trimaran.testing import InMemoryCluster
 
-pytestmark = only_sqlite
+pytestmark = [pytest.mark.slow, only_sqlite]
 app = App()
 echo = app.task(name="echo")(lambda value: value)
 

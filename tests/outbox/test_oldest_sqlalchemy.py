@@ -10,10 +10,11 @@ import pytest
 from tests import programs
 from tests.outbox import oldest
 
+pytestmark = pytest.mark.extended
+
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(
     sys.version_info >= (3, 13), reason=f"SQLAlchemy {oldest.VERSION} cannot be imported in Python 3.13"
 )

@@ -6,6 +6,8 @@ from tests.outbox.shop import only_postgres
 from trimaran.outbox.relay import open_database
 from trimaran.outbox.store import Store
 
+pytestmark = pytest.mark.extended
+
 BACKLOG = 20_000
 
 

@@ -17,6 +17,8 @@ from trimaran.outbox.relay import _Destination, open_database
 from trimaran.outbox.store import Store
 from trimaran.tasks import App
 
+pytestmark = pytest.mark.slow
+
 
 def numbers(count):
     return [str(number) for number in range(count)]
@@ -62,6 +64,7 @@ async def test_outbox_parked_row_blocks_only_its_group(shop, client):
     assert shop.count() == 3
 
 
+@pytest.mark.extended
 async def test_outbox_parks_malformed_rows_with_their_causes(shop, client):
     cases = [
         ({"message": ""}, "must be JSON objects"),
@@ -87,6 +90,7 @@ async def test_outbox_parks_malformed_rows_with_their_causes(shop, client):
     assert (message["body"], message["attributes"]) == ("0.10000000000000000001", {"outbox-id": "last"})
 
 
+@pytest.mark.extended
 async def test_outbox_fills_a_queue_that_is_smaller_than_a_batch(shop, client):
     await client.queue("orders").create(messages_max=7)
     shop.send(numbers(10))
@@ -254,6 +258,7 @@ async def test_outbox_discards_all_parts_of_a_workflow_but_not_the_rest_of_a_gro
     assert shop.count() == 6 - len(discarded)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("limit", ["queues/videos", "quotas/videos"])
 async def test_outbox_full_queue_holds_back_only_the_workflows_that_use_it(shop, client, monkeypatch, limit):
     monkeypatch.setattr(sender, "TURN_BATCHES", 2)

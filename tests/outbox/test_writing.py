@@ -18,6 +18,8 @@ from trimaran.storage import limits
 from trimaran.tasks import App
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 MIB = 1024 * 1024
 app = App("http://127.0.0.1:1", queues={"tasks": {"attempts_max": 7}})
 
@@ -50,6 +52,7 @@ class Survey(Base):
     boat: Mapped[Boat] = relationship(backref="surveys")
 
 
+@pytest.mark.extended
 async def test_outbox_sends_only_what_commits(shop, client):
     with Session(shop.engine) as session:
         outbox = Outbox(session)
@@ -83,6 +86,7 @@ async def test_outbox_message_carries_the_span_of_its_insert(shop, client):
     assert parents == [None, f"00-{1:032x}-{7:016x}-00", None]
 
 
+@pytest.mark.extended
 async def test_outbox_messages_arrive_like_those_of_the_client(shop, client):
     attributes = {"text": "\0é:%s", "bytes": b"\xff", "none": b"", "int": 2**63 - 1, "float": 0.1, "bool": False}
     cases = [(body, {}) for body in ("", b"", "\0", b"\0", "\0" * MIB, b"\xff" * MIB, "⛵'\\", {"id": 7}, None)]

@@ -15,7 +15,7 @@ from trimaran.api.access import sealing
 from trimaran.cli.main import run
 from trimaran.node.certificates import create_ca, issue
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 
 def signed(key):

@@ -40,6 +40,7 @@ async def progress(load: Load, messages: int) -> None:
     await eventually(received, f"{messages} more messages are received")
 
 
+@pytest.mark.extended
 async def test_send_receive_and_ack_work_on_any_node(cluster: Cluster) -> None:
     sent = await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "wörld", "attributes": {"a": 1}})
     got = (await cluster.ok("n2", "POST", "/v1/queues/q/receive", {}))["messages"][0]
@@ -63,6 +64,7 @@ async def test_failover_under_load_fails_no_request_on_other_nodes(cluster: Clus
     assert not load.history.failures
 
 
+@pytest.mark.extended
 async def test_long_election_timeout_lets_requests_wait_for_stalled_followers(tmp_path: Path) -> None:
     async with Cluster(tmp_path, extra=LONG_TIMEOUTS) as cluster:
         leader = await cluster.leader()
@@ -89,6 +91,7 @@ async def test_crash_of_all_nodes_loses_no_message(cluster: Cluster) -> None:
     await load.finish()
 
 
+@pytest.mark.extended
 async def test_paused_leader_resumes_safely_after_its_leases_expire(cluster: Cluster) -> None:
     leader = await cluster.leader()
     others = [name for name in cluster.nodes if name != leader]
@@ -162,6 +165,7 @@ async def test_idempotent_retry_on_another_node_after_failover_takes_effect_once
     assert (status, problem["type"]) == (422, "urn:trimaran:idempotency-mismatch")
 
 
+@pytest.mark.extended
 async def test_receive_filter_delivers_all_matches_once_and_in_order_across_failover(
     cluster: Cluster,
 ) -> None:
@@ -188,6 +192,7 @@ async def test_receive_filter_delivers_all_matches_once_and_in_order_across_fail
     assert (await cluster.ok(left[0], "POST", "/v1/queues/q/receive", wanted)) == {"messages": []}
 
 
+@pytest.mark.extended
 async def test_quorum_loss_is_reported_and_writes_are_rejected(cluster: Cluster) -> None:
     async def n1_has_it() -> bool:
         return (await cluster.call("n1", "GET", "/v1/queues/q?consistency=local"))[0] == 200
@@ -220,6 +225,7 @@ async def check_diagnostics_without_quorum(cluster: Cluster) -> None:
             assert (page.status, "The cluster has no leader" in await page.text()) == (200, True)
 
 
+@pytest.mark.extended
 async def test_child_processes_exit_with_their_supervisor(cluster: Cluster) -> None:
     node = cluster.nodes["n1"]
     children = node.children()
@@ -234,6 +240,7 @@ async def test_child_processes_exit_with_their_supervisor(cluster: Cluster) -> N
     await eventually(gone, "the children are gone")
 
 
+@pytest.mark.extended
 async def test_raft_port_and_gateway_socket_reject_other_local_users(cluster: Cluster) -> None:
     """Without the seal key, neither the Raft port nor the gateway socket offers a way around access keys."""
     host, port = cluster.nodes["n1"].raft.split(":")
@@ -252,6 +259,7 @@ async def test_raft_port_and_gateway_socket_reject_other_local_users(cluster: Cl
         assert (place.stat().st_mode & 0o777, (place / "gateway.sock").stat().st_mode & 0o777) == (0o700, 0o600)
 
 
+@pytest.mark.extended
 async def test_node_exits_when_its_shard_process_dies(cluster: Cluster) -> None:
     node = cluster.nodes["n1"]
     os.kill(node.children()[0], signal.SIGKILL)
@@ -259,6 +267,7 @@ async def test_node_exits_when_its_shard_process_dies(cluster: Cluster) -> None:
     assert await asyncio.to_thread(node.process.wait, 10) != 0
 
 
+@pytest.mark.extended
 async def test_metrics_are_exported_by_each_node(cluster: Cluster) -> None:
     for _ in range(5):
         await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "x"})
@@ -314,6 +323,7 @@ async def without_n1(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[
         yield cluster
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("changed", "words"),
     [

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.processes
 MIB = 1024 * 1024
 
 
+@pytest.mark.extended
 async def test_full_disk_rejects_publishes_but_allows_receive_and_ack(tmp_path: Path) -> None:
     extra = ("--store-bytes-max", str(64 * MIB), "--room-reserve-bytes", str(16 * MIB))
     async with Cluster(tmp_path, 1, extra) as cluster:
@@ -68,6 +69,7 @@ async def test_full_disk_rejects_publishes_but_allows_receive_and_ack(tmp_path: 
         await eventually(takes_messages, "there is room again")
 
 
+@pytest.mark.extended
 async def test_full_disk_on_leader_causes_handover_and_no_send_fails(tmp_path: Path) -> None:
     extra = ("--store-bytes-max", str(64 * MIB), "--room-reserve-bytes", str(24 * MIB))
     async with Cluster(tmp_path, 3, extra) as cluster:
@@ -230,6 +232,7 @@ async def send_garbage(cluster: Cluster) -> None:
         assert not answer, (name, "the port speaks TLS only")
 
 
+@pytest.mark.extended
 async def test_raft_port_closes_unauthenticated_connections_unread(cluster: Cluster) -> None:
     await send_garbage(cluster)
     await cluster.ok("n1", "PUT", "/v1/queues/q", {})
@@ -251,6 +254,7 @@ async def test_concurrent_large_receives_all_succeed(cluster: Cluster) -> None:
     assert sum(await asyncio.gather(*(take() for _ in range(20)))) == 80
 
 
+@pytest.mark.extended
 async def test_connection_limit_rejects_excess_clients_and_serves_the_others(tmp_path: Path) -> None:
     limited = Cluster(tmp_path, 1)
     limited.nodes["n1"].prefix = ("prlimit", "--nofile=160:160")

@@ -16,7 +16,7 @@ from trimaran.api.access.sealing import make
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.key_file import read_keys, write_keys
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 SMALL = ("--store-bytes-max", "128MiB", "--disk-reserve-bytes", "16MiB")
 
 
@@ -57,7 +57,6 @@ async def until_complete(cluster, key_file):
     await eventually(is_complete, "all nodes use the current key")
 
 
-@pytest.mark.extended
 async def test_cluster_adopts_encryption_and_rotates_its_key_without_a_failed_request(tmp_path):
     key_file, sent = tmp_path / "keys", {}
     async with Cluster(tmp_path, extra=(*SMALL, *LONG_TIMEOUTS)) as cluster:
@@ -131,7 +130,6 @@ async def until_logged(node, text):
     await eventually(is_logged, f"{node.name} logs {text!r}")
 
 
-@pytest.mark.extended
 async def test_new_encrypted_cluster_refuses_a_node_without_a_key_in_every_shard_until_that_is_lifted(tmp_path):
     key_file = tmp_path / "keys"
     write_keys(key_file, [StorageKey()])
@@ -185,7 +183,6 @@ async def test_new_encrypted_cluster_refuses_a_node_without_a_key_in_every_shard
         assert holders_of(b"confidential", node.directory)
 
 
-@pytest.mark.extended
 async def test_empty_node_with_a_retired_storage_key_joins_after_the_remedy_that_the_others_show(tmp_path):
     key_file, own_file, old = tmp_path / "keys", tmp_path / "n3.keys", StorageKey()
     write_keys(key_file, [StorageKey(), old])
@@ -213,7 +210,6 @@ async def test_empty_node_with_a_retired_storage_key_joins_after_the_remedy_that
         await until_complete(cluster, key_file)
 
 
-@pytest.mark.extended
 async def test_seal_key_rotates_without_a_failed_request_and_the_old_one_then_admits_no_peer(tmp_path, monkeypatch):
     monkeypatch.setenv("TRIMARAN_ADMIN_KEY", key := f"TRIADMINADMINADMIN01:{'s' * 40}")
     monkeypatch.setenv("TRIMARAN_KEY", key)

@@ -113,6 +113,7 @@ async def test_failover_benchmark_removes_its_data_after_sigterm(tmp_path: Path)
     assert (code, os.listdir(tmp_path)) == (Exit.INTERRUPTED, [])
 
 
+@pytest.mark.extended
 async def test_rolling_restart_under_load_fails_no_request(run: Run) -> None:
     found = await run(["n1", "n2", "n3"], True)
     check(found)

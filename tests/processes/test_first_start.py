@@ -41,6 +41,7 @@ async def restart(cluster, *names):
     await cluster.ready(*names)
 
 
+@pytest.mark.extended
 async def test_first_key_is_required_from_the_first_request_on(tmp_path):
     """One node of three cannot store the key, and a caller on its own machine must need it nevertheless."""
     cluster = Cluster(tmp_path)
@@ -76,6 +77,7 @@ async def test_first_key_is_required_from_the_first_request_on(tmp_path):
                 node.kill()
 
 
+@pytest.mark.extended
 async def test_first_key_stays_revoked_while_another_key_exists(tmp_path):
     async with Cluster(tmp_path, count=1) as cluster:
         made = await cluster.ok("n1", "POST", "/v1/keys", {"roles": ["admin"]}, Authorization=ADMIN)
@@ -97,6 +99,7 @@ async def test_first_key_stays_revoked_while_another_key_exists(tmp_path):
         await eventually(has_first_key, "the first key is created again")
 
 
+@pytest.mark.extended
 async def test_first_key_does_not_hide_that_a_new_node_has_the_wrong_seal_key(tmp_path):
     cluster = Cluster(tmp_path)
     make(tmp_path / "wrong.key")
@@ -124,6 +127,7 @@ async def test_nodes_are_ready_only_when_they_have_applied_their_definitions(tmp
         assert not [code for code in await problems(cluster) if code.startswith("definitions")]
 
 
+@pytest.mark.extended
 async def test_node_serves_and_keeps_its_messages_if_its_definitions_would_drop_them(tmp_path):
     (file := tmp_path / "queues.toml").write_text("[queues.orders]\n")
     async with Cluster(tmp_path, count=1, extra=("--apply", str(file))) as cluster:

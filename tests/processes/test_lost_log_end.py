@@ -14,7 +14,7 @@ from tests.processes.test_resync import command
 from tests.waiting import eventually
 from trimaran.storage.log.format import PAGE_BYTES
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 BODIES = [f"acknowledged send {number}" for number in range(5)]
 
@@ -82,7 +82,6 @@ async def test_cut_log_loses_no_send_while_another_node_is_behind(tmp_path):
         await cluster.same_digest()
 
 
-@pytest.mark.extended
 async def test_cut_log_of_a_single_node_is_reported_until_the_operator_accepts_it(tmp_path):
     async with Cluster(tmp_path, count=1) as cluster:
         node = cluster.nodes["n1"]
@@ -104,7 +103,6 @@ async def test_cut_log_of_a_single_node_is_reported_until_the_operator_accepts_i
         await eventually(lambda: doctor_reports(False), "the warning ends")
 
 
-@pytest.mark.extended
 async def test_conflicting_histories_keep_the_sends_in_a_copy_of_the_node(tmp_path):
     async with Cluster(tmp_path, extra=LONG_TIMEOUTS) as cluster:
         leader, rolled_back, behind = await stop_one_follower(cluster)

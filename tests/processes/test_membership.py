@@ -15,7 +15,7 @@ from tests.processes.test_cluster import progress
 from tests.waiting import eventually
 from trimaran.cli.main import run
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 
 async def trimaran(cluster: Cluster, at: str, *tokens: str) -> int:
@@ -57,7 +57,6 @@ async def check_removed(cluster: Cluster, name: str) -> None:
     assert f"{name} was removed" in problem["detail"]
 
 
-@pytest.mark.extended
 async def test_membership_grows_to_five_and_shrinks_to_three_under_load(tmp_path: Path) -> None:
     async with Cluster(tmp_path) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
@@ -97,7 +96,6 @@ async def test_membership_grows_to_five_and_shrinks_to_three_under_load(tmp_path
         assert (await cluster.ok("n5", "GET", "/v1/cluster"))["shards"][0]["term"] <= term + 1, "nobody disturbed them"
 
 
-@pytest.mark.extended
 async def test_node_replacement_works_and_non_members_log_why_they_are_rejected(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 1) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})

@@ -14,7 +14,7 @@ import pytest
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster
 from tests.tcp_proxy import Link
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 BYTES_PER_S = 6e6
 MIB = 1 << 20
@@ -74,7 +74,6 @@ async def send_12_mib(cluster: Cluster) -> int:
     return small
 
 
-@pytest.mark.extended
 @pytest.mark.alone  # the links are proxies in this process, and look dead to the nodes if it is starved of CPU
 async def test_large_request_on_narrow_links_fails_no_other_request(tmp_path: Path) -> None:
     async with narrow_cluster(tmp_path, LONG_TIMEOUTS) as cluster:

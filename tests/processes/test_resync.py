@@ -14,7 +14,7 @@ from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 QUICK_SCRUB = ("--store-bytes-max", str(128 << 20), "--scrub-bytes-per-s", str(1 << 30), "--scrub-interval-ms", "0")
 
@@ -64,7 +64,6 @@ async def command(node, *arguments):
     return process.returncode, output.decode()
 
 
-@pytest.mark.extended
 async def test_resync_resolves_three_different_states_with_the_command_that_doctor_names(tmp_path):
     async with Cluster(tmp_path, extra=QUICK_SCRUB) as cluster:
         n1 = cluster.nodes["n1"]

@@ -18,7 +18,7 @@ from tests.waiting import eventually
 from trimaran.storage.database.checksums import add_checksum, check_value
 from trimaran.storage.database.lmdb_tables import open_tables
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 MIB = 1024 * 1024
 SENT = 400
@@ -84,7 +84,6 @@ async def repaired(cluster: Cluster, by: str, name: str, before: int = 0) -> Non
     await cluster.ready(name)
 
 
-@pytest.mark.extended
 async def test_scrub_finds_and_repairs_disk_corruption_without_loss(tmp_path: Path) -> None:
     async with Cluster(tmp_path, 3, ("--scrub-interval-ms", "0")) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})

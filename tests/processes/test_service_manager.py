@@ -71,10 +71,12 @@ def test_start_with_the_data_of_another_node_exits_with_2(serve, tmp_path):
     assert_exit(serve(), 2, "holds the data of node n2")
 
 
+@pytest.mark.extended
 def test_start_without_the_address_space_for_the_store_exits_with_2(serve):
     assert_exit(serve(prefix=("prlimit", f"--as={16 * 2**30}")), 2, "--store-bytes-max")
 
 
+@pytest.mark.extended
 async def test_start_with_other_peers_exits_with_2_and_without_the_seal_key_with_1(tmp_path):
     async with Cluster(tmp_path, 2) as cluster:
         node = cluster.nodes["n1"]
@@ -90,6 +92,7 @@ async def test_start_with_other_peers_exits_with_2_and_without_the_seal_key_with
             node.kill()
 
 
+@pytest.mark.extended
 def test_start_exits_with_1_if_a_restart_may_help(serve, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert_exit(serve(f"--http=127.0.0.1:{taken.getsockname()[1]}"), 1, "in use")
@@ -109,6 +112,7 @@ def test_start_exits_with_1_outside_the_validity_of_the_certificate(serve, tmp_p
     assert_exit(serve(), 1, text)
 
 
+@pytest.mark.extended
 async def test_sighup_ends_no_process_of_a_node(tmp_path):
     async with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes["n1"]
@@ -118,6 +122,7 @@ async def test_sighup_ends_no_process_of_a_node(tmp_path):
         assert await asyncio.to_thread(node.process.wait, WAIT_TIMEOUT_S) == 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("log_format", ["json", "console"])
 def test_log_lines_have_a_priority_only_in_the_journal(log_format, tmp_path):
     def logged(inode_offset: int) -> list[str]:

@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.extended
+
 
 def test_supervisor_does_not_load_the_code_of_its_children() -> None:
     program = "import sys, trimaran.cli.serve, trimaran.node.serve; print(*sys.modules)"

@@ -86,6 +86,7 @@ async def test_tls_failover_fails_no_request_on_other_nodes(cluster: TlsCluster)
     assert not load.history.failures
 
 
+@pytest.mark.extended
 async def test_tls_new_member_needs_a_certificate(cluster: TlsCluster) -> None:
     node = cluster.join("n4")
     await cluster.told("n4", "cannot reach replica")
@@ -238,6 +239,7 @@ async def test_tls_hostile_connections_are_closed_unread_while_the_cluster_serve
                 await attack_wave(cluster, leader, kinds)
 
 
+@pytest.mark.extended
 async def test_tls_connection_flood_cannot_exhaust_file_descriptors(cluster: TlsCluster) -> None:
     leader = await cluster.leader()
     shard, port = cluster.nodes[leader].children()[0], cluster.port(leader)

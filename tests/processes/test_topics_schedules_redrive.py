@@ -16,7 +16,7 @@ import pytest
 from tests.processes.nodes import Cluster
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 TOPIC = {
     "all": {},

@@ -98,6 +98,7 @@ def test_invalid_url_is_rejected(url):
         parse_url(url)
 
 
+@pytest.mark.slow
 @given(st.text("ab1:/@[]%?#.-äß℀", max_size=14))
 @example("[]@")
 def test_accepted_url_can_be_used_and_shown(rest):

@@ -15,6 +15,8 @@ from trimaran.api.push.allow_list import Refusal
 from trimaran.api.push.capacity import Capacity
 from trimaran.api.push.stored_targets import UNREADABLE
 
+pytestmark = pytest.mark.slow
+
 TEXT = "text/plain; charset=utf-8"
 TRACE = f"00-{'a' * 32}-{'b' * 16}-01"
 

@@ -14,7 +14,7 @@ from tests.manual.pages import ROOT
 from tests.processes.nodes import free_ports
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 MODULE = "tests.push.job_handlers"
 SERVERS = {
     "fastapi": f"{sys.executable} -m uvicorn {MODULE}:fastapi_app --port {{port}} --no-access-log",

@@ -28,12 +28,11 @@ from tests.shards.cluster import ShardedCluster
 from tests.waiting import eventually
 from trimaran.node.certificates import CA_CERT
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 ALLOW = ("--push-allow", "loopback")
 QUEUES, GROUPS = ("mail", "shop"), 8
 
 
-@pytest.mark.extended
 async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, hook):
     accepted, sent, secrets, stopping = defaultdict(list), {}, {}, asyncio.Event()
     responses = itertools.count(1)
@@ -108,7 +107,6 @@ async def test_kills_and_splits_lose_nothing_and_keep_groups_in_order(tmp_path, 
     )
 
 
-@pytest.mark.extended
 async def test_frozen_pusher_is_replaced_and_the_others_are_not(tmp_path, hook):
     async with Cluster(tmp_path, extra=(*ALLOW, *LONG_TIMEOUTS)) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/jobs", {})

@@ -11,6 +11,8 @@ from tests.api.validated_requests import ask
 from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.webhooks import new_secret, signature_headers
 
+pytestmark = pytest.mark.slow
+
 PATH = "/v1/queues/jobs/push"
 
 

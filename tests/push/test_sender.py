@@ -75,6 +75,7 @@ async def test_url_is_sent_unchanged_with_its_credentials_as_a_header(hook):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("head", "repeated", "reason"),
     [
@@ -151,6 +152,7 @@ async def test_network_failures_are_named(hook, tmp_path):
     assert (await post(hook.url, timeout_s=2)).reason == "no response within 2 s"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1, 3 * 2**20])
 async def test_request_lasts_until_its_response_has_ended(hook, size):
     ended = []

@@ -19,7 +19,7 @@ from trimaran.storage.settings import Backoff, QueueSettings
 FAILURES = [404, 429, 500, 502, 503]
 
 
-pytestmark = pytest.mark.seeds(3)
+pytestmark = [pytest.mark.slow, pytest.mark.seeds(3)]
 
 
 @pytest.fixture
@@ -69,6 +69,7 @@ def test_hundreds_of_bad_messages_delay_good_ones_once(run):
     run(story)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("status", [*FAILURES, HANG])
 def test_bad_messages_among_good_ones_use_their_attempts_and_slow_nothing(run, status):
     async def story(world):
@@ -82,6 +83,7 @@ def test_bad_messages_among_good_ones_use_their_attempts_and_slow_nothing(run, s
     run(story)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("status", [NO_CONNECTION, 429, 500, 503])
 @pytest.mark.parametrize(("count", "outage_s"), [(1, 90), (30, 300), (1000, 30)])
 def test_outage_keeps_the_attempts_and_ends_within_seconds(run, status, count, outage_s):
@@ -98,6 +100,7 @@ def test_outage_keeps_the_attempts_and_ends_within_seconds(run, status, count, o
     run(story)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("outage_s", [1, 200])
 @pytest.mark.parametrize("status", [NO_CONNECTION, 429, 503])
 def test_long_requests_neither_stop_nor_slow_a_recovery(run, status, outage_s):
@@ -115,6 +118,7 @@ def test_long_requests_neither_stop_nor_slow_a_recovery(run, status, outage_s):
     run(story)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("per_s", "status"), [(5, 429), (20, 503), (200, 429)])
 def test_rate_adapts_to_an_endpoint_with_a_rate_limit(run, per_s, status):
     async def story(world):
@@ -148,6 +152,7 @@ def test_message_that_always_gets_retry_after_pauses_the_others_at_most_twice(ru
     run(story)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("mixture", "wait_s", "refusals"),
     [
@@ -178,6 +183,7 @@ def test_mixture_with_bad_messages_delays_good_ones_little_and_respects_a_limit(
     run(story)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("interval_s", [0.5, 7])
 @pytest.mark.parametrize("limit", [("rate", 5, 429), ("slots", 0, 500)], ids=["limited customer", "bad messages"])
 def test_new_messages_pass_retries(run, limit, interval_s):
@@ -205,6 +211,7 @@ def test_new_messages_pass_retries(run, limit, interval_s):
     run(story)
 
 
+@pytest.mark.extended
 def test_slowed_target_says_so_until_its_limit_ends(run):
     async def story(world):
         async def shown():
@@ -249,6 +256,7 @@ def test_stopping_pusher_returns_the_messages_of_its_receive_in_flight(run):
     run(story)
 
 
+@pytest.mark.extended
 def test_rejected_messages_do_not_end_an_outage(run):
     async def validates_only(body):
         return 422 if body.endswith("0") else 500
@@ -263,6 +271,7 @@ def test_rejected_messages_do_not_end_an_outage(run):
     run(story)
 
 
+@pytest.mark.extended
 def test_target_reaches_its_concurrency_beside_many_busy_ones(run):
     async def story(world):
         world.commit_s = 0.1
@@ -279,6 +288,7 @@ def test_target_reaches_its_concurrency_beside_many_busy_ones(run):
     run(story)
 
 
+@pytest.mark.extended
 def test_many_dead_endpoints_share_one_rate_of_probes(run, monkeypatch):
     monkeypatch.setattr("trimaran.api.push.window.PROBES_PER_S_MAX", 2)
 
@@ -326,6 +336,7 @@ def test_long_request_is_not_repeated_when_its_lease_ends_in_an_outage_of_the_cl
     run(story)
 
 
+@pytest.mark.extended
 def test_fast_endpoint_does_not_wait_for_commits_and_a_stall_returns_the_messages_leased_ahead(run):
     async def story(world):
         world.commit_s = 0.01
@@ -342,6 +353,7 @@ def test_fast_endpoint_does_not_wait_for_commits_and_a_stall_returns_the_message
     run(story)
 
 
+@pytest.mark.extended
 def test_random_endpoints_restarts_and_changes_lose_nothing_and_keep_groups_in_order(run):
     async def story(world):
         rng, queues = world.rng, {f"q{number}": number % 2 == 0 for number in range(4)}

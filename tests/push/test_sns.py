@@ -17,6 +17,8 @@ from trimaran.api.aws.sns.delivery_policies import effective_policy
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.storage.operations.topics import PutTopic
 
+pytestmark = pytest.mark.slow
+
 TOPIC, DEAD = "arn:aws:sns:us-east-1:000000000000:news", "arn:aws:sqs:us-east-1:000000000000:dead"
 ONE_ATTEMPT = {
     "DeliveryPolicy": '{"healthyRetryPolicy": {"numRetries": 0}}',
@@ -210,6 +212,7 @@ async def test_dotnet_consumers_can_keep_the_field_of_the_last_release(node):
     assert "SigningCertURL" in json.loads(received["Messages"][0]["Body"])
 
 
+@pytest.mark.extended
 async def test_only_managers_see_the_path_of_a_subscribed_endpoint(node, hook):
     await confirmed(node, hook, "/hush")
     headers = {}
@@ -252,6 +255,7 @@ async def test_requests_have_the_user_agent_of_sns_and_only_notifications_the_co
     assert {each.headers["User-Agent"] for each in hook.posts} == {"Amazon Simple Notification Service Agent"}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("raw", ["true", "false"])
 @pytest.mark.parametrize(
     ("entries", "posted", "queued"),

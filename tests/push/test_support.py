@@ -23,6 +23,7 @@ async def found(node, webhook_id, queue=""):
     return [(each["queue"], each["message_id"], each["state"]) for each in messages]
 
 
+@pytest.mark.slow
 async def test_webhook_id_outlasts_dead_letter_queues_redrives_and_edits(node, hook):
     hook.respond = lambda *_: 422
     for name in ("dead", "other"):
@@ -70,6 +71,7 @@ async def test_message_is_found_by_its_webhook_id(node, hook, history_ms):
         assert [each["queue"] for each in seen["messages"]] == expected
 
 
+@pytest.mark.slow
 async def test_message_deep_in_a_backlog_is_found_by_its_webhook_id(node, hook):
     await node.target(hook.url, settings={"paused": True})
     for _ in range(3):
@@ -107,6 +109,7 @@ async def test_failed_response_is_shown_only_if_allowed_and_stays_encrypted_text
     assert "failed_response" not in await node.ok("GET", history, Authorization=basic(key["id"], key["secret"]))
 
 
+@pytest.mark.extended
 async def test_retry_now_retries_each_waiting_message_once_and_no_delayed_send(node, hook):
     hook.respond = lambda *_: 422
     await node.target(hook.url, settings={"backoff": HOUR}, concurrency=50)

@@ -10,6 +10,8 @@ import pytest
 from tests.processes.nodes import Cluster
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, missing_history, sample
 
+pytestmark = pytest.mark.extended
+
 PRODUCT_FILE = re.compile(r"# code object from '?(/[^\s'#]*/(?:api|cluster|storage)/[^\s'#]*)")
 """Python writes the line break separately, so the lines of a node's processes can run together."""
 """How Python reports, under PYTHONVERBOSE, that it has loaded a module of the server."""
@@ -17,7 +19,6 @@ PRODUCT_FILE = re.compile(r"# code object from '?(/[^\s'#]*/(?:api|cluster|stora
 
 @pytest.mark.processes
 @pytest.mark.parametrize("name", sample([*RELEASES], 0, -1))
-@pytest.mark.extended
 async def test_checkout_supplies_the_code_of_every_process_of_a_node(name, tmp_path):
     old = checkout(name)
     cluster = Cluster(tmp_path, count=1)

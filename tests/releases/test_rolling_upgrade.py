@@ -21,7 +21,7 @@ from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.storage.levels import LEVEL_MAX
 
 ROLLING = [name for name, release in RELEASES.items() if release.rolling_upgrade]
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 HABITS = LoadProfile(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
 HOLD_SNAPSHOT = """
@@ -203,7 +203,6 @@ async def local_cluster(code, directory, port):
         await asyncio.to_thread(process.wait, WAIT_TIMEOUT_S)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("release", sample(ROLLING, 0))
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):
     async with local_cluster(checkout(release), tmp_path, port := first_port(3)) as request:

@@ -9,6 +9,8 @@ from tests.releases.surface import recorded
 from tests.releases.surface.check import differences_in
 from tests.releases.surface.intended import complaint
 
+pytestmark = pytest.mark.slow
+
 # The paths and texts are those of release 1ee666e. Do not update them when the working tree changes.
 BREAKS = {
     # part: file, text, its replacement, and the differences that this must cause

@@ -18,6 +18,8 @@ from trimaran.storage.operations.refusals import WORKFLOW_INVALID, Refused, Work
 from trimaran.tasks.runtime.suspects import POSTPONED, PROCESS_ENDED
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 _FIELDS = "detail|remedy|title|trouble|not_ready_reason"
 _TEXT = rf"""(?:str\()?(?:[\w.]*\b(?:{_FIELDS})\b|[\w.]+(?:\[|\.get\()"(?:detail|remedy|title)")"""

@@ -1,7 +1,11 @@
 import re
 
+import pytest
+
 from tests.client.pages import read_page
 from tests.scenarios import test_network, test_nodes, test_slow, test_values
+
+pytestmark = pytest.mark.extended
 
 
 def test_every_rule_of_the_manual_has_a_scenario() -> None:

@@ -57,6 +57,7 @@ def starts_within_an_hour(sharded: Sharded) -> bool:
     return found.is_started
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", [None, "empty", "partial", "behind", "damaged", "unusable"])
 async def test_no_signal_shows_a_node_as_ready_while_a_replica_lacks_data(sharded: Sharded, state: str | None) -> None:
     node, router = sharded

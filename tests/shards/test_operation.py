@@ -69,6 +69,7 @@ async def problems(node: Gateway) -> dict[str, dict[str, Any]]:
     return {each["code"]: each for each in (await ask(node, "GET", "/v1/problems"))["problems"]}
 
 
+@pytest.mark.slow
 async def test_cluster_without_shards_has_no_new_series_or_fields() -> None:
     async with gateway() as node:
         samples = await scrape(node)
@@ -179,6 +180,7 @@ async def test_list_waits_until_a_new_shard_has_taken_on_its_names(sharded: Shar
     assert [each["queue"] for each in (await ask(node, "GET", "/v1/queues"))["queues"]] == ["billing", "mail", "shop"]
 
 
+@pytest.mark.slow
 async def test_failed_plan_is_a_metric_and_a_note_but_no_warning(sharded: Sharded) -> None:
     node, router = sharded
     assert (await scrape(node)).by("trimaran_shard_plan_failed") == {"": 0}
@@ -248,6 +250,7 @@ async def test_scrub_waits_for_an_election(sharded: Sharded) -> None:
     assert await router.client_of(2).scrub(timeout_ms=60_000) == 1002
 
 
+@pytest.mark.slow
 async def test_scrub_starts_in_every_shard_that_has_a_leader(sharded: Sharded) -> None:
     node, router = sharded
     router.lose_majority(2, "n1.2.2")

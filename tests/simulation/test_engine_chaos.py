@@ -7,6 +7,8 @@ import pytest
 from tests.simulation.broken_engines import BROKEN
 from tests.simulation.engine_chaos import Chaos, failure_of
 
+pytestmark = pytest.mark.slow
+
 NOTICED = [
     "truncates-matching-entries",
     "reads-without-quorum",
@@ -16,7 +18,9 @@ NOTICED = [
 ]
 
 
-@pytest.mark.parametrize("first", range(0, 60, 10))
+@pytest.mark.parametrize(
+    "first", [0, *(pytest.param(first, marks=pytest.mark.extended) for first in range(10, 60, 10))]
+)
 def test_engines_lose_nothing_and_recover_after_faults(first: int) -> None:
     assert [failure for seed in range(first, first + 10) if (failure := failure_of(seed))] == []
 

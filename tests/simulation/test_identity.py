@@ -9,6 +9,8 @@ from tests.simulation.disk import Disk, StepFault
 from tests.simulation.event_loop import Killed
 from tests.simulation.manual_cluster import ManualCluster
 
+pytestmark = pytest.mark.slow
+
 
 def earlier_disk(restarts: int) -> Disk:
     """Return the disk of n3 from a cluster that was restarted `restarts` times.

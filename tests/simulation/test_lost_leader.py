@@ -10,6 +10,8 @@ import pytest
 from tests.simulation.manual_cluster import ManualCluster
 from trimaran.cluster.election_log import LEADER_UNREACHABLE
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=range(4))
 def cluster(request: pytest.FixtureRequest) -> Iterator[ManualCluster]:

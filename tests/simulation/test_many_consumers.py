@@ -15,6 +15,8 @@ from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 
+pytestmark = pytest.mark.extended
+
 CONSUMERS = 64
 MESSAGES = 1500
 STALL_S = 1.0

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.manual_cluster import ManualCluster
+
+pytestmark = pytest.mark.slow
 
 
 def test_pre_vote_is_logged_once_a_minute_without_quorum() -> None:

@@ -14,6 +14,8 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 WAIT_MS = 20_000
 
 

@@ -6,6 +6,8 @@ from tests.simulation.plan import Event
 from tests.simulation.run import run_plan
 from tests.simulation.test_simulation import describe, quiet
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("scenario", "level", "heard"),

@@ -38,7 +38,19 @@ def plan_for(safeguard):
     return plan
 
 
-@pytest.mark.parametrize("safeguard", SCENARIOS, ids=lambda name: name.replace(" ", "-"))
+IN_MAKE_CHECK = (
+    "downtimes not counted",
+    "extended leases kept",
+    "handovers for a slow disk",
+    "elections with slow syncs",
+)
+
+
+@pytest.mark.parametrize(
+    "safeguard",
+    [name if name in IN_MAKE_CHECK else pytest.param(name, marks=pytest.mark.slow) for name in SCENARIOS],
+    ids=lambda name: name.replace(" ", "-"),
+)
 def test_safeguard_is_triggered_and_the_cluster_recovers(safeguard):
     outcome = run_plan(plan_for(safeguard))
     assert outcome.check is None, describe(run_plan(plan_for(safeguard), transcript=True))

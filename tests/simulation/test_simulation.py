@@ -45,6 +45,7 @@ def describe(result: RunResult) -> str:
     return "\n".join([*result.transcript[-40:], result.check or "", result.detail])
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(5))
 def test_invariants_hold_under_random_faults(seed: int) -> None:
     outcome = run_plan(short(seed))
@@ -52,6 +53,7 @@ def test_invariants_hold_under_random_faults(seed: int) -> None:
     assert outcome.totals["operations"] > 10
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("rule", "faults"),
     [
@@ -73,16 +75,19 @@ def test_broken_variant_is_detected(rule: str, faults: list[str]) -> None:
     assert is_detected(rule, faults, range(first, first + 20))
 
 
+@pytest.mark.extended
 def test_entry_mixed_from_two_leaders_parts_is_detected() -> None:
     """About four seeds in ten put another large entry at exactly the index of the first."""
     assert is_detected("mixes-parts", ["interrupted_large_entry"], range(900000, 900012))
 
 
+@pytest.mark.slow
 def test_stale_filter_result_for_edited_message_is_detected() -> None:
     """Few seeds edit a message while it is being indexed."""
     assert is_detected("keeps-stale-filter-results", ["slow_disk"], (900015, 900029))
 
 
+@pytest.mark.extended
 def test_plan_is_deterministic_across_processes(tmp_path: Path) -> None:
     plan = short(7)
     here, again = run_plan(plan, transcript=True), run_plan(plan, transcript=True)
@@ -95,6 +100,7 @@ def test_plan_is_deterministic_across_processes(tmp_path: Path) -> None:
     assert digest(here) in there.stdout
 
 
+@pytest.mark.extended
 def test_seed_is_deterministic_whatever_the_addresses_of_its_tasks_and_connections() -> None:
     results = [run_plan(make(250), transcript=True) for _ in range(4)]
     assert len({digest(result) for result in results}) == 1
@@ -160,6 +166,7 @@ def first_failure_s(outcome: RunResult) -> float:
     return failed_s - cut_s
 
 
+@pytest.mark.slow
 def test_healthy_cluster_has_one_election() -> None:
     outcome = run_plan(quiet(), transcript=True)
     assert outcome.check is None
@@ -180,6 +187,7 @@ CLOCK_HISTORIES = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("variant", CLOCK_HISTORIES)
 def test_clock_faults_end_nothing_early_and_dates_follow(variant: str) -> None:
     plan = quiet(*CLOCK_HISTORIES[variant])
@@ -204,6 +212,7 @@ CHECKED_BY_S = {"slow_syncs": 34.0, "slow_leader": 24.0, "truncated_log": 17.0, 
 """When each scenario's own checks have ended in an otherwise healthy cluster."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("scenario", "value", "safeguard", "variant", "check"),
     [
@@ -222,12 +231,14 @@ def test_scenario_triggers_its_safeguard_and_fails_without_it(scenario, value, s
     assert run_plan(plan, BROKEN[variant]).check == check
 
 
+@pytest.mark.slow
 def test_membership_changes_include_removal_of_leader() -> None:
     outcome = run_plan(quiet(Event(2.0, "join", ["n1"]), Event(5.0, "leave", ["leader"]), Event(7.0, "join", ["n1"])))
     assert outcome.check is None, describe(outcome)
     assert (outcome.totals["done add"], outcome.totals["done remove"]) == (2, 1)
 
 
+@pytest.mark.slow
 def test_leader_with_full_disk_hands_over_and_refuses_no_send() -> None:
     outcome = run_plan(quiet(Event(2.0, "full_disk", ["leader"], 6.0)), transcript=True)
     assert outcome.check is None, describe(outcome)
@@ -238,6 +249,7 @@ def test_leader_with_full_disk_hands_over_and_refuses_no_send() -> None:
     assert "low on disk space" in line
 
 
+@pytest.mark.slow
 def test_two_full_disks_refuse_sends_without_handover() -> None:
     outcome = run_plan(quiet(Event(2.125, "full_disk", ["leader", "follower"], 6.0)))
     assert outcome.check is None, describe(outcome)
@@ -245,6 +257,7 @@ def test_two_full_disks_refuse_sends_without_handover() -> None:
     assert outcome.totals["refused store_full"] > 5
 
 
+@pytest.mark.slow
 def test_large_request_on_slow_links_causes_no_election() -> None:
     outcome = run_plan(quiet(Event(2.0, "large_send", ["leader", "follower"], value=6e6)), transcript=True)
     assert outcome.check is None, describe(outcome)
@@ -253,6 +266,7 @@ def test_large_request_on_slow_links_causes_no_election() -> None:
     assert first_failure_s(outcome) > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "damaged"), [("all_logs_damaged", 3), ("two_states_damaged", 2)])
 def test_simultaneously_damaged_replicas_all_recover(scenario: str, damaged: int) -> None:
     outcome = run_plan(quiet(Event(2.0, scenario, ["leader", "follower"])), transcript=True)
@@ -261,6 +275,7 @@ def test_simultaneously_damaged_replicas_all_recover(scenario: str, damaged: int
     assert not any("moving the store aside" in line for line in outcome.transcript)
 
 
+@pytest.mark.slow
 def test_planned_stops_break_no_invariant() -> None:
     outcome = run_plan(quiet(*(Event(2.0 * n, "stop", [who]) for n, who in enumerate(("leader", "n1", "n2", "n3"), 1))))
     assert outcome.check is None, describe(outcome)

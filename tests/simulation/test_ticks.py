@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections import Counter
 
+import pytest
+
 from tests.simulation.broken import Variant
 from tests.simulation.oracle import ObservedReplica
 from tests.simulation.plan import Plan
@@ -14,6 +16,8 @@ from trimaran.cluster.gateways import REPORT_S, SAME_REPORT_S
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import PING_S
 from trimaran.cluster.network.wire import PING, REPORT
+
+pytestmark = pytest.mark.slow
 
 LINE = re.compile(r".* gateway +answers (\w+) \w+ after ([\d.]+) s")
 

@@ -10,6 +10,8 @@ from tests.simulation.test_simulation import describe, quiet
 from tests.simulation.upgrades import try_to_finish
 from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
 
+pytestmark = pytest.mark.slow
+
 ALL = ["n1", "n2", "n3"]
 
 
@@ -37,11 +39,15 @@ def finished(plan):
 
 
 @pytest.mark.parametrize("auto_finish", [False, True])
-@pytest.mark.parametrize("level", range(LEVEL_MIN, LEVEL_MAX))
+@pytest.mark.parametrize(
+    "level",
+    [*(pytest.param(level, marks=pytest.mark.extended) for level in range(LEVEL_MIN, LEVEL_MAX - 1)), LEVEL_MAX - 1],
+)
 def test_upgrade_turns_on_a_new_feature_only_when_it_is_finished(level, auto_finish):
     assert ("finish done" in finished(upgrade(auto_finish=auto_finish, level=level))) != auto_finish
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("fault", "delay_s"), [("kill_leader_at_raise", 0.0), ("kill_all_at_raise", 0.0), ("kill_all_at_raise", 0.02)]
 )
@@ -97,6 +103,7 @@ def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
         cluster.check_recovery()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("variant", "check"),
     [

@@ -18,6 +18,8 @@ from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.workflows.commands import CompleteStep, WorkflowUploaded
 from trimaran.storage.operations.workflows.queries import GetWorkflow, ReadWorkflowResult
 
+pytestmark = pytest.mark.slow
+
 WIDTH, WAIT_MS = 8, 20_000
 
 

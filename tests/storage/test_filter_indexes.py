@@ -102,6 +102,7 @@ def cost_behind(skipped: int, batch: int) -> Counter[str]:
     return shard.store.reads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batch", [10, 1000])
 def test_filtered_receive_cost_does_not_depend_on_skipped_messages(batch: int) -> None:
     costs = [cost_behind(skipped, min(batch, skipped)) for skipped in (10, 1000, 100_000 if batch > 10 else 10_000)]

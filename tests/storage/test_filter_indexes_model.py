@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
@@ -19,6 +20,8 @@ from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
 from trimaran.storage.options import Options
 from trimaran.storage.settings import QueueSettings, Rate
+
+pytestmark = pytest.mark.slow
 
 X, PLAIN = b"\x81\xa1a\x81\xa1x\x01", b""
 BODIES = st.tuples(st.sampled_from([b'{"k":1}', b'{"k":2}', b"no JSON"]), st.sampled_from([PLAIN, X]))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import msgspec
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
@@ -18,6 +19,8 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack, Claim, Extend, Nack
 from trimaran.storage.options import Options, Run
 from trimaran.storage.settings import MINUTE_MS, Backoff, QueueSettings, contradiction
+
+pytestmark = pytest.mark.slow
 
 SETTINGS = st.builds(
     QueueSettings,

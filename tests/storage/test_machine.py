@@ -444,6 +444,7 @@ def test_sends_of_one_entry_share_a_chunk(shard: Shard) -> None:
     assert shard.browse() == [(1, "leased"), (3, "leased"), (4, "ready"), (5, "ready")]
 
 
+@pytest.mark.slow
 def test_same_log_gives_the_same_state(shard: Shard) -> None:
     twin = Shard()
     twin.do(PutQueue("q", QueueSettings()))

@@ -90,6 +90,7 @@ class Owners(ModelComparison):
 
 
 TestOwners = Owners.TestCase
+TestOwners.pytestmark = [pytest.mark.slow]
 TestOwners.settings = settings(max_examples=40, stateful_step_count=30, deadline=None)
 
 

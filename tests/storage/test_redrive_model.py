@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
@@ -16,6 +17,8 @@ from trimaran.storage.operations.redrive import CancelRedrive, RetryDeadLetter, 
 from trimaran.storage.operations.settle import Ack, Claim, Nack
 from trimaran.storage.options import Options
 from trimaran.storage.settings import QueueSettings, Rate
+
+pytestmark = pytest.mark.slow
 
 FAILING = {
     "a": {"dead_letter_queue": "dead"},

@@ -72,6 +72,7 @@ def test_dead_letter_reason_is_not_rewritten_with_neighbouring_messages(shard: S
     assert max(len(value) for _, value in shard.store.scan(keys.history_prefix(1))) < 4000
 
 
+@pytest.mark.slow
 def test_dead_messages_add_little_cost_to_unique_sends_with_their_key(shard: Shard) -> None:
     bodies = encode_block([(b"x", b"")] * 100)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant, rule
@@ -20,6 +21,8 @@ from trimaran.storage.operations.settle import Ack
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import QueueSettings
+
+pytestmark = pytest.mark.slow
 
 QUEUES = st.sampled_from(["a", "a", "b"])
 

@@ -1,5 +1,6 @@
 """Random failures, retries and moves of batches, compared with the naive model, which also compares their origins."""
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
@@ -13,6 +14,8 @@ from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Nack
 from trimaran.storage.settings import QueueSettings
+
+pytestmark = pytest.mark.slow
 
 QUEUES = st.sampled_from(["a", "dead"])
 IDS = st.integers(1, 6)

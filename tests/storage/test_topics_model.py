@@ -181,6 +181,7 @@ class Topics(ModelComparison):
 
 
 TestTopics = Topics.TestCase
+TestTopics.pytestmark = [pytest.mark.slow]
 TestTopics.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
 
 

@@ -84,6 +84,7 @@ def test_scope_that_does_not_fit_the_fields_is_rejected(scope, message):
         check_traits(GetPin, Traits)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [each for each in get_args(Query) if each.traits.scope.spans_shards])
 async def test_query_that_spans_the_shards_has_a_merge(kind):
     async def refuse(shard, query):

@@ -49,6 +49,7 @@ async def upgrade_status(node: Gateway, **options: object) -> int:
         return error.status
 
 
+@pytest.mark.slow
 async def test_upgrade_checks_the_key_and_the_origin(keyed: Gateway) -> None:
     own = f"http://127.0.0.1:{keyed.port}"
     assert await upgrade_status(keyed, headers=AS_WORKER, origin=own) == 101
@@ -58,6 +59,7 @@ async def test_upgrade_checks_the_key_and_the_origin(keyed: Gateway) -> None:
         assert await upgrade_status(keyed, origin=origin) == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("site", [None, "none", "same-origin", "same-site", "cross-site"])
 async def test_origin_decides_on_an_upgrade_whatever_sec_fetch_site_says(site: str | None) -> None:
     headers = {} if site is None else {"Sec-Fetch-Site": site}
@@ -109,6 +111,7 @@ async def test_stream_ignores_the_console_cookie_and_must_authenticate_in_time(k
         assert (await peer.closed())[0] == 4401
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [{"receipts": ["malformed"], "lease_ms": 5000}, {"receipts": ["malformed"]}, {"a": 1}])
 @pytest.mark.parametrize("kind", ["send", "publish", "ack", "nack", "extend", "subscribe"])
 async def test_forbidden_frame_gets_403_whatever_its_body(keyed: Gateway, kind: str, body: dict) -> None:
@@ -131,6 +134,7 @@ async def test_stream_operations_need_the_keys_rights(keyed: Gateway) -> None:
         assert (await producer.refusal("subscribe", "jobs", {"credit": 0}))["status"] == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noticed_by", ["request", "ack", "delivery", "check"])
 async def test_revoked_key_closes_its_streams_and_gets_nothing_more(keyed: Gateway, noticed_by: str) -> None:
     await add(keyed, "a")

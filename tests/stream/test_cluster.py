@@ -13,7 +13,7 @@ from tests.storage.harness import quick_directory
 from tests.stream.peer import MSGPACK, Peer, bodies, connect, receipts
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.extended, pytest.mark.processes]
 TIMEOUTS = ("--election-min-ms", "2000", "--election-max-ms", "3000", "--request-timeout-ms", "25000")
 
 

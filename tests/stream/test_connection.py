@@ -71,6 +71,7 @@ async def test_handshake_defaults_to_json_and_refuses_other_requests(node: Gatew
     assert (plain.status, (await plain.json())["type"]) == (426, "urn:trimaran:upgrade-required")
 
 
+@pytest.mark.slow
 def test_stream_works_over_https_on_the_nodes_event_loop(place: Place) -> None:
     async def run() -> None:
         client, body = FakeClient(), "a" * 200_000
@@ -121,6 +122,7 @@ def test_unsent_output_over_https_stays_counted_after_a_partial_read(
     uvloop.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "code"),
     [
@@ -216,6 +218,7 @@ async def test_client_that_does_not_read_is_closed_and_others_get_the_messages(m
             await eventually(lambda: node.budget.held == 0, timeout_s=TIMEOUT_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stalls", [False, True])
 async def test_slow_reader_gets_all_messages_in_order(
     node: Gateway, monkeypatch: pytest.MonkeyPatch, stalls: bool
@@ -236,6 +239,7 @@ async def test_slow_reader_gets_all_messages_in_order(
         assert stalls or not node.client.cancelled.is_set(), "a brief congestion cancels no receive"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flood", [masked(PING, b"p" * 125) * 1000, packed(*[["send", 1, "?", {}]] * 500)], ids=len)
 async def test_flood_from_a_client_that_does_not_read_stops_being_read(node: Gateway, flood: bytes) -> None:
     async with raw(node) as (_, writer):

@@ -21,6 +21,8 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.search import FindAbandonedLeases
 
+pytestmark = pytest.mark.slow
+
 LARGE = "a" * 200_000
 
 
@@ -110,6 +112,7 @@ async def test_leased_messages_of_a_fifo_group_arrive_in_one_frame(node):
         assert (len(await peer.messages(1, 1)), await counts(node, "line")) == (2, (3, 2))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("end", ["reads on", "disconnects"])
 async def test_messages_that_a_slow_link_has_not_taken_are_released_without_an_attempt(node, end):
     await send(node, "jobs", *[LARGE] * 30)

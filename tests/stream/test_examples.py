@@ -27,6 +27,8 @@ from trimaran.api.stream.stream import Stream
 from trimaran.storage.operations.access_keys import RevokeAccessKey
 from trimaran.storage.operations.settle import Ack, Nack
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["chromium"]
 
 CLIENT, SCRIPT, PAGE = (
@@ -92,7 +94,6 @@ async def test_node_example_sends_receives_and_acks(node: Gateway, tmp_path: Pat
     assert await counts(node, "orders") == (0, 0)
 
 
-@pytest.mark.extended
 @pytest.mark.needs("node")
 @pytest.mark.parametrize(("features", "heartbeat"), [(frames.FEATURES, frames.Ping), ([], frames.Credit)])
 async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_idle(
@@ -116,7 +117,6 @@ async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_id
         assert await process.wait() == 0
 
 
-@pytest.mark.extended
 @pytest.mark.processes
 @pytest.mark.needs("node")
 async def test_node_example_rejects_calls_when_its_node_is_frozen_or_killed(tmp_path: Path) -> None:

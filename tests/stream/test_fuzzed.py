@@ -5,6 +5,7 @@ from contextlib import suppress
 from itertools import pairwise
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, connect, streams_of
 from tests.waiting import eventually
 from trimaran.api.stream.frames import SUBPROTOCOLS
 from trimaran.api.stream.websocket import BINARY, CONTINUATION, PING, TEXT, Reader, StreamError
+
+pytestmark = pytest.mark.slow
 
 
 def client_frame(opcode: int, payload: bytes, mask: bytes, is_final: bool = True) -> bytes:

@@ -66,6 +66,7 @@ async def two_messages(node):
     await send(node, "jobs", "first", "second")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("receive", [by_http, by_stream, by_sqs])
 @pytest.mark.parametrize("meanwhile", [lease_to_another, ack_by_another])
 async def test_late_delivery_is_replaced_by_the_next_message(node, monkeypatch, receive, meanwhile):

@@ -1,11 +1,14 @@
 """Streams in metrics, traces and the console."""
 
+import pytest
+
 from tests.api.fake_client import Gateway
 from tests.monitoring.test_spans import WAITED, parent, traced
 from tests.stream.peer import TIMEOUT_S, connect, receipts, streams_of
 from tests.waiting import eventually
 
 
+@pytest.mark.slow
 async def test_metrics_show_streams_subscriptions_requests_and_closes(node: Gateway) -> None:
     async with connect(node):
         pass
@@ -46,6 +49,7 @@ async def test_traces_show_stream_requests_and_the_wait_of_pushed_messages() -> 
     assert refused.attributes["error.type"] == "queue-not-found"
 
 
+@pytest.mark.slow
 async def test_console_shows_open_streams_and_subscriptions(node: Gateway) -> None:
     async with connect(node) as peer:
         await peer.subscribe(1, "jobs")

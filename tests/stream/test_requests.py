@@ -19,6 +19,7 @@ from trimaran.storage.operations.settle import Ack
 both = pytest.mark.parametrize("subprotocol", [JSON, MSGPACK])
 
 
+@pytest.mark.slow
 @both
 async def test_stream_sends_delivers_and_settles(node: Gateway, subprotocol: str) -> None:
     async with connect(node, subprotocol) as peer:
@@ -50,6 +51,7 @@ async def test_stream_carries_bytes_in_both_encodings(node: Gateway) -> None:
         assert (await text.messages(1, 1))[0]["body_base64"] == "/wA="
 
 
+@pytest.mark.slow
 @both
 async def test_stream_publishes_to_a_topic(node: Gateway, subprotocol: str) -> None:
     await ask(node, "PUT", "/v1/topics/news", {})
@@ -59,6 +61,7 @@ async def test_stream_publishes_to_a_topic(node: Gateway, subprotocol: str) -> N
     assert routed["queues"] == [{"queue": "jobs", "subscription": "all", "message_id": 1}]
 
 
+@pytest.mark.slow
 async def test_stream_answers_every_pipelined_send_beyond_the_limit_in_flight(node: Gateway) -> None:
     async with connect(node, MSGPACK) as peer:
         for first in (1, 601, 1201):
@@ -67,6 +70,7 @@ async def test_stream_answers_every_pipelined_send_beyond_the_limit_in_flight(no
     assert ids == set(range(1, 1801))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "path", "body"),
     [

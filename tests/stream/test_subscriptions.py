@@ -17,6 +17,7 @@ def pools(node: Gateway) -> list:
     return [pool for each in streams_of(node)._callers.values() for pool in each.pools.by_key.values()]
 
 
+@pytest.mark.slow
 async def test_credit_limits_deliveries_and_only_credit_frames_raise_it(node: Gateway) -> None:
     await send(node, "jobs", *"abcdef")
     async with connect(node) as peer:

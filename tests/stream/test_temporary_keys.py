@@ -35,6 +35,7 @@ async def is_open(site: TrustingNode, peer: Peer) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noticed_by", ["send", "ack", "auth", "delivery", "check"])
 async def test_expired_stream_closes_and_gets_nothing_more(site: TrustingNode, noticed_by: str) -> None:
     await site.send("a")

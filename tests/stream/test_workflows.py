@@ -17,6 +17,8 @@ from trimaran.client.transport.http import HttpTransport
 from trimaran.client.transport.stream import Stream
 from trimaran.tasks import PREVIOUS, App, Worker
 
+pytestmark = pytest.mark.slow
+
 STEP = {"message": {"body": ""}}
 CHAIN = {"nodes": [{"chain": 2}, STEP, STEP]}
 WORKFLOW = "/v1/queues/jobs/workflows/w"

@@ -9,6 +9,8 @@ from trimaran.client.nodes import Nodes
 from trimaran.tasks import App
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 def unique(app, name, key="user 7"):
     return app.task(name=name)(lambda: name).using(key=key, unique=True)

@@ -12,7 +12,10 @@ import pytest
 from tests.client.pages import read_page
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.extended
 def test_tasks_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     programs = re.findall(r"```python\n(.*?)```", read_page("tasks.md"), re.DOTALL)
     module = [program for program in programs if "@app.task" in program or "app.middleware" in program]

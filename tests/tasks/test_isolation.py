@@ -14,6 +14,8 @@ from tests.waiting import eventually
 from trimaran.tasks import App, DeadLetter, RetryLater
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 async def test_context_of_each_job_is_a_copy_of_the_workers_and_reaches_its_failure_hooks():
     app, trail, seen = App(), ContextVar("trail", default=()), []

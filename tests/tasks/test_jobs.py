@@ -11,6 +11,8 @@ from trimaran import AsyncClient, NotFound, TooLarge, Unavailable
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 async def test_status_follows_the_job():
     app, started, release = App(), asyncio.Event(), asyncio.Event()

@@ -14,6 +14,8 @@ from trimaran.tasks.schedules import sync_schedules
 from trimaran.tasks.timing import schedule_times
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 TERMS = "* */5 0 1 7 12 31 60 1-5 22-2 22-2/2 5-1/0 7-0 SAT-SUN nov-feb MON L LW 5L L-3 1-L MON#1 ? 1,2 3-70 x"
 
 

@@ -10,6 +10,8 @@ from tests.waiting import eventually
 from trimaran.tasks import App, worker
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 async def test_prefetched_tasks_behind_long_ones_are_released(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker, "PREFETCH_WINDOW_S", 3600)  # Short tasks count as short even on a slow machine.

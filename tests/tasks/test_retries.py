@@ -10,6 +10,8 @@ from trimaran import AccessDenied
 from trimaran.tasks import App, RetryPolicy, TaskFailed, current_task
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 def failing(app, name, error=ValueError, **options):
     """Define a task that always fails. Returns it, and what `will_retry` said in each attempt."""
@@ -23,6 +25,7 @@ def failing(app, name, error=ValueError, **options):
     return fail, predictions
 
 
+@pytest.mark.extended
 async def test_attempts_of_each_task_are_honoured_on_a_shared_queue():
     app = App()
     tasks = {count: failing(app, f"t{count}", attempts=count) for count in (1, 2, 8, None)}

@@ -25,6 +25,8 @@ from trimaran.client import leases
 from trimaran.tasks import App, Call, TaskFailed, Worker, current_task, execution
 from trimaran.testing import AsyncTestClient, InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 MINUTES = 10 * 60
 
 

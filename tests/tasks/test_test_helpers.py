@@ -10,6 +10,8 @@ import pytest
 from trimaran.tasks import App, DeadLetter, RetryLater
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_run_until_idle_runs_jobs_only_on_request_and_lists_them():
     app, sent = App(queues={"tasks": {"dead_letter_queue": "dead"}}), []

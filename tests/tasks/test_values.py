@@ -24,6 +24,8 @@ from trimaran.tasks import App, TaskFailed
 from trimaran.tasks.signature import Signature, read_body
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 T = TypeVar("T")
 NOON, ID = datetime(2030, 1, 1, 12, tzinfo=UTC), uuid.UUID(int=7)
 

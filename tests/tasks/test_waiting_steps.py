@@ -14,6 +14,8 @@ from trimaran.client.nodes import Nodes
 from trimaran.tasks import App, Worker
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 10
 
 

@@ -148,6 +148,7 @@ async def test_task_that_breaks_the_event_loop_is_dead_lettered_alone(work, how)
     assert await result(healthy) == "end"
 
 
+@pytest.mark.extended
 async def test_leases_survive_a_task_that_holds_the_gil_for_longer(work):
     jobs = [await unruly.waits.aenqueue("go.ended"), await unruly.holds_the_gil.aenqueue("go", 5)]
     work.start("--lease", "4s")
@@ -190,6 +191,7 @@ async def test_timeout_that_another_task_caused_is_not_counted(work):
     assert len(work.runs("waits_briefly")) == 2
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "how", ["gil", *(pytest.param(how, marks=extended) for how in ("lock", "socket", "subprocess"))]
 )
@@ -252,6 +254,7 @@ async def test_task_process_is_reused_and_runs_hooks_and_stops_at_cancellation(w
     await result(await unruly.quick.aenqueue())
 
 
+@pytest.mark.extended
 async def test_forked_children_get_their_signals_and_logging_is_the_applications(work):
     work.start(WORK_LOG_FORMAT="<%(name)s> %(message)s")
     before = await result(await unruly.quick.aenqueue())
@@ -277,6 +280,7 @@ STOPS = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("how", "processes"),
     [
@@ -330,6 +334,7 @@ async def test_stop_kills_a_process_that_is_blocked_and_releases_its_tasks(work)
     assert [(each["state"], each["attempts"]) for each in await work.client.queue("tasks").peek()] == [("ready", 0)]
 
 
+@pytest.mark.extended
 async def test_max_tasks_replaces_the_process_and_metrics_cover_all_processes(work):
     (port,) = free_ports(1)
     slow = await unruly.waits.aenqueue("end")
@@ -485,6 +490,7 @@ async def test_waiting_step_in_a_task_process_frees_its_slot(work, without_recor
     assert await job.result(20) == await result(blocker)
 
 
+@pytest.mark.extended
 async def test_context_of_a_failure_hook_does_not_reach_the_next_job_of_a_task_process(work):
     work.start("--concurrency", "1")
     for _ in range(2):
@@ -521,6 +527,7 @@ def test_work_rejects_invalid_options(option, value, text, capsys):
     assert text in capsys.readouterr().err
 
 
+@pytest.mark.extended
 async def test_printed_lines_appear_at_once_and_survive_a_timeout(work):
     work.start(PYTHONUNBUFFERED="")
     await result(await unruly.prints.aenqueue())

@@ -17,6 +17,8 @@ from trimaran.tasks import App, DeadLetter, TaskFailed, Worker, current_task
 from trimaran.tasks.runtime import suspects
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30
 
 

@@ -18,7 +18,7 @@ from tests.tasks import shop
 from tests.waiting import eventually
 from trimaran.cluster.runtime.process import python
 
-pytestmark = [pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.asyncio(loop_scope="module")]
 TIMEOUT_S = 60
 
 
@@ -180,7 +180,6 @@ async def test_fork_after_enqueue_works_in_both_processes(cluster: Cluster, ledg
         assert await asyncio.to_thread(fork) == 0
 
 
-@pytest.mark.extended
 async def test_workflow_steps_are_enqueued_once_while_workers_and_leaders_are_killed(
     cluster: Cluster, ledger: Ledger, monkeypatch: pytest.MonkeyPatch, has_record: bool
 ) -> None:

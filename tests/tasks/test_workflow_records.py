@@ -23,6 +23,7 @@ async def counts(client, job):
     return {state: count for state, count in steps.items() if count and state != "total"}
 
 
+@pytest.mark.extended
 async def test_group_and_its_results_exceed_one_message():
     app, t = shop()
     lengths = app.task(name="lengths")(lambda texts: [len(each) for each in texts])
@@ -33,6 +34,7 @@ async def test_group_and_its_results_exceed_one_message():
         assert [len(each) for each in await (await group.aenqueue()).result(20)] == sizes
 
 
+@pytest.mark.slow
 async def test_nested_groups_cross_the_boundaries_of_uploads_and_pages(monkeypatch):
     monkeypatch.setattr(plan, "PART_NODES_MAX", 1)
     monkeypatch.setattr("trimaran.storage.queries.workflows.PAGE_NODES_MAX", 1)
@@ -43,6 +45,7 @@ async def test_nested_groups_cross_the_boundaries_of_uploads_and_pages(monkeypat
         assert await (await group.then(t.same).aenqueue()).result(20) == [[], [1, [[], 1]], 1]
 
 
+@pytest.mark.slow
 async def test_step_with_too_large_a_result_fails_only_if_that_is_needed():
     app, t = shop()
     large = t.text.bind(2**20)
@@ -55,6 +58,7 @@ async def test_step_with_too_large_a_result_fails_only_if_that_is_needed():
             assert await job.status() == status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dead_letter_queue", [None, "dead"])
 async def test_callback_receives_the_errors_of_failed_members_once(dead_letter_queue):
     app, t = shop(dead_letter_queue=dead_letter_queue)
@@ -78,6 +82,7 @@ async def test_callback_receives_the_errors_of_failed_members_once(dead_letter_q
         await assert_cleans_up(client)
 
 
+@pytest.mark.slow
 async def test_cancel_removes_a_step_from_its_dead_letter_queue():
     app, t = shop(dead_letter_queue="dead")
     t.broken.add(2)
@@ -91,6 +96,7 @@ async def test_cancel_removes_a_step_from_its_dead_letter_queue():
             await job.result(0)
 
 
+@pytest.mark.extended
 async def test_no_step_starts_after_cancel_even_if_it_is_not_removed_yet(monkeypatch):
     app, t = shop()
     async with InMemoryCluster(app, worker=False) as client:
@@ -106,6 +112,7 @@ async def test_no_step_starts_after_cancel_even_if_it_is_not_removed_yet(monkeyp
     assert t.runs == [("same", 21)]
 
 
+@pytest.mark.slow
 async def test_status_and_cancel_make_one_request_each(monkeypatch):
     app, t = shop()
     request, paths = Nodes.request, []
@@ -127,6 +134,7 @@ async def test_group_uses_nothing_of_the_queue_of_its_callback():
         ]
 
 
+@pytest.mark.slow
 async def test_steps_wait_in_the_cluster_while_their_queue_is_full():
     app, t = shop(messages_max=1)
     async with InMemoryCluster(app) as client:
@@ -141,6 +149,7 @@ async def test_steps_wait_in_the_cluster_while_their_queue_is_full():
         assert (await job.result(0), len(t.runs)) == (40, 22)
 
 
+@pytest.mark.slow
 async def test_copy_of_a_step_does_not_continue_the_workflow():
     app, t = shop()
     async with InMemoryCluster(app) as client:
@@ -156,6 +165,7 @@ async def test_copy_of_a_step_does_not_continue_the_workflow():
         assert ([each["state"] for each in await queue.peek()], len(t.runs)) == (["dead"], 1)
 
 
+@pytest.mark.extended
 async def test_workflow_above_its_quota_leaves_no_part_behind():
     app, t = shop()
     async with InMemoryCluster(app) as client:
@@ -165,6 +175,7 @@ async def test_workflow_above_its_quota_leaves_no_part_behind():
         assert (await client.request("GET", "/v1/queues/tasks/workflows"))["workflows"] == []
 
 
+@pytest.mark.extended
 async def test_workflow_that_needs_a_record_names_the_missing_upgrade(without_record, caplog):
     app, t = shop()
     upload._warn_once.cache_clear()
@@ -189,6 +200,7 @@ print(app.chain(same.bind(2), app.group([same] * 33), total).enqueue().id)
 """
 
 
+@pytest.mark.extended
 def test_workflow_of_release_0_2_0_finishes():
     app, _ = shop()
     with InMemoryCluster(app) as client:
@@ -222,6 +234,7 @@ async def test_late_step_that_can_never_fit_is_named_and_leaves_no_upload(monkey
         await eventually(is_abandoned, "the earlier parts are deleted", 20)
 
 
+@pytest.mark.slow
 async def test_callback_can_return_the_failures_of_its_group():
     app, t = shop()
     t.broken.add(2)

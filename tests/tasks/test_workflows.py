@@ -21,6 +21,8 @@ from trimaran.tasks.workflows.fallback import planner, steps
 from trimaran.tasks.workflows.fallback.messages import CONTINUATION, PARK_MIN_S
 from trimaran.testing import InMemoryCluster
 
+pytestmark = pytest.mark.slow
+
 
 def shop(**settings):
     """Return an application with a few tasks. `runs` lists every run, and `broken` the values that fail."""
@@ -199,6 +201,7 @@ async def test_group_completes_in_a_queue_with_special_settings(settings, has_re
         await assert_cleans_up(client)
 
 
+@pytest.mark.extended
 async def test_large_results_are_passed_on_or_end_the_workflow_once(without_record):
     app, t = shop()
     length = app.task(name="length")(lambda value: len(value))
@@ -239,6 +242,7 @@ async def test_cancel_removes_every_message_of_a_workflow(has_record):
     assert [name for name, _ in t.runs] == ["same"]
 
 
+@pytest.mark.extended
 def test_invalid_workflow_raises_and_enqueues_nothing():
     app, t = shop()
     with InMemoryCluster(app, worker=False) as client:
@@ -333,6 +337,7 @@ async def eventually_stuck(client):
 FAULTS = ["worker dies before", "worker dies after", "worker stalls", "request is lost", "outage after"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_each_step_is_enqueued_once_if_every_transition_fails_once(fault, monkeypatch, has_record):
     count = await run_with_faults(

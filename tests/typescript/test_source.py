@@ -9,13 +9,13 @@ from tests.typescript import wire
 from tests.typescript.package import lint
 from trimaran import __version__
 
+pytestmark = pytest.mark.extended
 
-@pytest.mark.extended
+
 def test_client_passes_prettier_tsc_and_eslint() -> None:
     assert "All matched files use Prettier code style" in lint()
 
 
-@pytest.mark.extended
 def test_wire_types_are_current() -> None:
     npm.need()
     assert wire.FILE.read_text() == wire.render(), "run `make typescript-types`"

@@ -15,6 +15,10 @@ import pytest
 from tests.client.release.__main__ import HERE, freeze
 from trimaran.testing import node
 
+pytestmark = pytest.mark.slow
+
+ARCHIVES = sorted(HERE.glob("*.pyz"))
+
 
 def tell_story(archive: Path) -> None:
     with node() as client:
@@ -23,7 +27,11 @@ def tell_story(archive: Path) -> None:
     assert Path(said.strip()).is_relative_to(archive), "it was the frozen client, and not the installed one"
 
 
-@pytest.mark.parametrize("archive", sorted(HERE.glob("*.pyz")), ids=lambda archive: archive.stem)
+@pytest.mark.parametrize(
+    "archive",
+    [*(pytest.param(archive, marks=pytest.mark.extended) for archive in ARCHIVES[:-1]), ARCHIVES[-1]],
+    ids=lambda archive: archive.stem,
+)
 def test_frozen_client_works_with_this_server(archive: Path) -> None:
     tell_story(archive)
 

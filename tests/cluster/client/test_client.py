@@ -103,6 +103,7 @@ async def test_isolated_follower_does_not_wait_for_a_silent_leader(
         own.server.close()
 
 
+@pytest.mark.slow
 async def test_silent_connection_is_redialled(
     shard: FakeShard, client: ShardClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -70,6 +70,7 @@ async def test_empty_nodes_point_to_the_stopped_one_and_not_to_a_recovery(router
     assert "recover" not in found.remedy
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("states", list(itertools.product(STATES, repeat=3)))
 async def test_advice_for_a_data_shard_protects_every_remaining_copy(router: OfflineRouter, states: tuple) -> None:
     router.stop(*REPLICAS[3])

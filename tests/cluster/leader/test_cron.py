@@ -309,6 +309,7 @@ def fields(highest: int, likely: int) -> st.SearchStrategy[tuple[str, set[int]]]
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     fields(59, 59),

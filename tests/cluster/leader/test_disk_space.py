@@ -113,6 +113,7 @@ def followers(cluster: MemoryCluster) -> list[str]:
     return [name for name in cluster.names if name != cluster.leader]
 
 
+@pytest.mark.slow
 def test_full_leader_hands_over_to_a_replica_with_space() -> None:
     cluster = serving()
     leader = cluster.leader
@@ -184,6 +185,7 @@ def test_space_returning_everywhere_causes_no_handover() -> None:
     assert cluster.leader == leader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crowd", [2, 3])
 def test_full_majority_causes_no_handover_and_refuses_only_new_data(crowd: int) -> None:
     cluster = serving()

@@ -97,6 +97,7 @@ def test_filter_finds_earlier_messages_without_waiting() -> None:
         assert ids(cluster.do(asked(2 + number))) == [4 + 2 * number]
 
 
+@pytest.mark.slow
 def test_empty_response_reports_incomplete_indexing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(indexer, "INDEXING_MESSAGES_MAX", 1)
     cluster = ready()
@@ -108,6 +109,7 @@ def test_empty_response_reports_incomplete_indexing(monkeypatch: pytest.MonkeyPa
     assert cluster.answer(seq) == Received(1, 0, [], indexing=True)
 
 
+@pytest.mark.extended
 def test_failover_during_indexing_loses_and_repeats_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -167,6 +169,7 @@ def test_filtered_poll_gets_messages_sent_after_a_purge() -> None:
     assert ids(cluster.answer(seq)) == [2]
 
 
+@pytest.mark.slow
 def test_filtered_and_unfiltered_consumers_share_a_queue() -> None:
     cluster = ready()
     assert ids(cluster.do(asked(1))) == []

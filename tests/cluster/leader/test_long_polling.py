@@ -321,6 +321,7 @@ def test_wait_beyond_the_limit_lasts_only_while_it_is_harmless(monkeypatch: pyte
     assert bool(outcome.deliveries) == (event == "send")
 
 
+@pytest.mark.slow
 def test_short_polls_keep_a_queue_and_few_of_them_are_logged() -> None:
     cluster = ready(QueueSettings(delete_unused_after_ms=5000), 0)
     entries = 0

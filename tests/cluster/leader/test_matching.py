@@ -116,6 +116,7 @@ def ready(cluster: MemoryCluster) -> int:
     return info.ready
 
 
+@pytest.mark.slow
 def test_publish_is_rerouted_when_a_subscription_changes() -> None:
     cluster = started()
     cluster.do(PutSubscription("t", "s", "q", "#"))
@@ -132,6 +133,7 @@ def test_publish_is_rerouted_when_a_subscription_changes() -> None:
     assert ready(cluster) == len(requested)
 
 
+@pytest.mark.slow
 def test_scheduled_publish_is_rerouted_when_a_subscription_changes() -> None:
     cluster = started()
     cluster.do(PutSubscription("t", "s", "q", "#"))
@@ -155,6 +157,7 @@ def heavy_preview(cluster: MemoryCluster) -> int:
     return cluster.ask(PreviewRedrive("q", "q", RedriveFilter(body=HEAVY)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ask", "response"), [(heavy_publish, Published), (heavy_dry_run, Verdicts)], ids=["publish", "dry run"]
 )
@@ -188,6 +191,7 @@ def test_matching_timeout_is_reported_to_the_client(monkeypatch: pytest.MonkeyPa
     assert {getattr(cluster.answer(seq), "code", None) for seq in requested} == {refusals.MATCHING_TOO_LONG}
 
 
+@pytest.mark.slow
 def test_redrive_dry_run_stops_at_the_end_of_its_turn() -> None:
     cluster = started()
     cluster.do(PutQueue("other", QueueSettings()))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.cluster.leader.test_long_polling import written
 from tests.cluster.memory_cluster import MemoryCluster
 from trimaran.storage.block import encode_block
@@ -12,6 +14,8 @@ from trimaran.storage.operations.redrive import GetRedrive, RedriveTask, StartRe
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.settings import QueueSettings, Rate
+
+pytestmark = pytest.mark.slow
 
 BATCH, BATCHES = 5, 40
 

@@ -70,6 +70,7 @@ def wait_for(cluster: MemoryCluster, seconds: float) -> None:
     cluster.run(1.5)
 
 
+@pytest.mark.slow
 def test_schedule_fires_once_per_occurrence_across_failovers() -> None:
     cluster = started()
     put(cluster)
@@ -111,6 +112,7 @@ def test_idle_schedules_write_nothing_to_the_log() -> None:
     assert engine.last_index == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("catch_up", "count"), [("none", 0), ("one", 1), ("all", 60)])
 def test_occurrences_missed_in_an_outage_follow_the_catch_up_policy(catch_up: str, count: int) -> None:
     cluster = started()
@@ -146,6 +148,7 @@ def test_catch_up_over_the_limit_sends_only_the_last_occurrence(monkeypatch: pyt
     assert standing(cluster).caught_up in (0, 6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("catch_up", "count"), [("none", 0), ("one", 1), ("all", 5)])
 def test_occurrences_during_a_pause_count_as_missed(catch_up: str, count: int) -> None:
     cluster = started()
@@ -235,6 +238,7 @@ def test_unparsable_schedule_is_reported_by_the_leader() -> None:
     assert standing(cluster).sent
 
 
+@pytest.mark.slow
 def test_many_due_schedules_are_spread_over_several_entries() -> None:
     cluster = started()
     for number in range(150):

@@ -66,6 +66,7 @@ def batch(count: int) -> bytes:
     return encode_block([(b"x", b"")] * count)
 
 
+@pytest.mark.slow
 def test_receives_woken_by_one_batch_are_spread_over_several_entries(
     cluster: MemoryCluster, entries: list[machine.EntryResult]
 ) -> None:
@@ -165,6 +166,7 @@ def test_large_notes_are_returned_over_several_ticks(cluster: MemoryCluster, mon
     assert max(sum(map(len, call.args[1])) for call in frames.call_args_list) < 1.1 * reads.TICK_BYTES_MAX
 
 
+@pytest.mark.slow
 def test_leases_that_expire_together_are_processed_in_steps(
     cluster: MemoryCluster, entries: list[machine.EntryResult]
 ) -> None:
@@ -240,6 +242,7 @@ def test_sends_in_one_entry_share_an_eviction_budget(cluster: MemoryCluster) -> 
     assert opened.call_count <= EVICTION_STEPS_MAX + len(seqs) * EVICTION_OWN_CHUNKS
 
 
+@pytest.mark.slow
 def test_large_evicting_sends_get_one_entry_each(cluster: MemoryCluster) -> None:
     for name in "ab":
         fill_ring(cluster, name, 1000)

@@ -350,6 +350,7 @@ def _serial(connection: Connection) -> str:
     return str(connection.transport.get_extra_info("peercert")["serialNumber"])
 
 
+@pytest.mark.slow
 async def test_large_frames_arrive_whole_over_tls(authority: Authority) -> None:
     async with host(authority.tls("n1")) as (served, port):
         member = await come_in(port, "n2", authority.tls("n2"))

@@ -88,7 +88,10 @@ def calendar_error_ms(cluster, name="a"):
     return send(cluster, "stamps").at_ms - wall_ms(cluster, name)
 
 
-@pytest.mark.parametrize("step_ms", STEPS_MS)
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "step_ms", [each if each == max(STEPS_MS) else pytest.param(each, marks=pytest.mark.extended) for each in STEPS_MS]
+)
 @pytest.mark.parametrize(("names", "level"), [("a", 10), ("abc", 10), ("abc", 9)])
 @pytest.mark.parametrize("restart_after_s", [0.2, WAIT_S + 1])
 def test_clock_step_and_reboot_end_nothing_early(names, level, step_ms, restart_after_s):
@@ -117,6 +120,7 @@ def test_clock_step_while_the_nodes_are_stopped_ends_nothing_if_the_machines_kee
     assert counts(cluster) == RUNNING
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_ms", STEPS_MS)
 @pytest.mark.parametrize("names", ["a", "abc"])
 def test_calendar_follows_a_step_back_at_once_and_one_forward_after_it_has_lasted(names, step_ms):
@@ -148,6 +152,7 @@ def test_calendar_ignores_clocks_that_are_corrected_in_time():
     assert not read_calendar(cluster.stores["a"]).steps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_ms", [DAY_MS, -DAY_MS])
 @pytest.mark.parametrize("is_leader", [True, False])
 @pytest.mark.parametrize("running", [2, 3])
@@ -187,6 +192,7 @@ def test_wrong_clock_is_not_counted_again_for_a_copy_on_the_same_machine():
     assert not read_calendar(cluster.stores[name]).steps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error_ms", [-10 * HOUR_MS, 10 * HOUR_MS])
 @pytest.mark.parametrize("wrong", "ab")
 def test_one_wrong_clock_at_a_start_with_two_nodes_ends_nothing_early(wrong, error_ms):
@@ -225,6 +231,7 @@ def test_suspend_counts_as_time():
     assert not read_calendar(cluster.stores["a"]).steps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("down_ms", "evidence", "expected"),
     [

@@ -19,6 +19,8 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.leader import LeaderRole, NotLeaderError
 from trimaran.cluster.raft.membership import ChangeRefusedError
 
+pytestmark = pytest.mark.extended
+
 FOUNDERS, JOINERS = "abc", "defghijk"
 FAULTS_S, RECOVERY_S = 10.0, 60.0
 

@@ -18,6 +18,8 @@ from trimaran.storage.operations.send import Send, Sent
 from trimaran.storage.operations.settle import Ack, Claim, Settled
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 SHORT = Tuning(
     log_retention_s=1.0,
     cache_bytes=1000,

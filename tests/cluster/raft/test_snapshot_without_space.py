@@ -20,6 +20,8 @@ from trimaran.storage.operations.queues import DeleteQueue, PutQueue
 from trimaran.storage.operations.send import Send
 from trimaran.storage.settings import QueueSettings
 
+pytestmark = pytest.mark.slow
+
 MIB = 1024 * 1024
 MESSAGES = 6
 

@@ -49,6 +49,7 @@ def test_intact_state_is_verified_once(cluster, tmp_path):
     assert not list(tmp_path.rglob(CRASH_MARKER))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_damaged_log", [False, True])
 @pytest.mark.parametrize(
     ("old", "new", "may_open"), [(b"last value", b"last valuE", True), (b"\xff the last", b"\x00 the last", False)]

@@ -65,6 +65,7 @@ def only_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Replica, "may_resync", False)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("damage", ["a flipped bit", "a silent difference"])
 @pytest.mark.parametrize("leads", [True, False])
 @pytest.mark.usefixtures("only_reset")
@@ -85,6 +86,7 @@ def test_damaged_replica_is_detected_and_repaired(cluster: DiskCluster, leads: b
     assert damages(cluster)[wrong] == (1, 1), "it is sound now"
 
 
+@pytest.mark.slow
 def test_flipped_bit_goes_unnoticed_without_a_scrub(cluster: DiskCluster) -> None:
     flip(cluster.path(follower(cluster)))
     cluster.run(20.0)

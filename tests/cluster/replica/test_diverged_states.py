@@ -71,6 +71,7 @@ def repairs(cluster):
     return {name: lifecycle.counters.repairs for name, lifecycle in cluster.lifecycles.items()}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("indexes", [(5, 4, 3), (3, 5, 4), (4, 3, 5), (4, 4, 5), (5, 5, 4), (5, 5, 5)])
 def test_migration_keeps_the_most_advanced_state_and_never_serves_another(cluster, indexes):
     migrate(cluster, **dict(zip(cluster.names, indexes, strict=True)))
@@ -99,6 +100,7 @@ def scrub_before_any_repair(cluster):
         cluster.run(1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("indexes", [(4, 4, 5), (5, 5, 4)])
 def test_first_scrub_after_a_migration_ignores_the_states_that_were_not_adopted(cluster, indexes):
     migrate(cluster, **dict(zip(cluster.names, indexes, strict=True)))
@@ -122,6 +124,7 @@ def test_scrub_during_a_resync_does_not_outvote_its_source(cluster):
     assert surviving_states(cluster) == {5}
 
 
+@pytest.mark.slow
 def test_migration_waits_briefly_for_a_member_that_starts_late(cluster):
     migrate(cluster, a=3, b=4, c=5)
     cluster.start("a", "b")
@@ -133,6 +136,7 @@ def test_migration_waits_briefly_for_a_member_that_starts_late(cluster):
     assert surviving_states(cluster) == {5}
 
 
+@pytest.mark.slow
 def test_migration_decision_holds_against_a_more_advanced_member_that_starts_after_it(cluster):
     migrate(cluster, a=3, b=4, c=5)
     cluster.start("a", "b")
@@ -176,6 +180,7 @@ def test_migration_loser_that_is_recovered_by_force_adopts_its_own_state(cluster
     assert find_migration(cluster.lifecycles["a"].store).adopted_index == 3
 
 
+@pytest.mark.slow
 def test_migration_reports_old_idempotency_keys_only_while_they_may_exist(cluster):
     migrate(cluster, a=5, b=5, c=5)
     start(cluster)
@@ -185,6 +190,7 @@ def test_migration_reports_old_idempotency_keys_only_while_they_may_exist(cluste
     assert not any(replica.report().has_old_idempotency_keys for replica in cluster.replicas.values())
 
 
+@pytest.mark.slow
 def test_resync_copies_the_chosen_state_with_bodies_that_the_others_have_dropped(cluster):
     diverge(cluster, "a", DeleteQueue("q"), RunTimers(100))
     diverge(cluster, "b", DeleteQueue("q"), RunTimers(100), PutQueue("only-on-b", QueueSettings()))

@@ -86,6 +86,7 @@ def file_with(cluster: DiskCluster, name: str, mark: bytes) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_entry_repair_recovers_three_replicas_damaged_in_different_places(cluster: DiskCluster) -> None:
     """Each of three messages has only one intact copy."""
     for number, name in enumerate(cluster.names):
@@ -158,6 +159,7 @@ def test_entry_repair_works_between_two_stubs_without_a_leader(cluster: DiskClus
     assert [bytes(message.body) for message in messages_in(cluster.last_block, len(BODIES) + 2)] == BODIES + marks
 
 
+@pytest.mark.slow
 def test_entry_damaged_on_every_replica_causes_no_reset(cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(entry_repair, "PASSES_MAX", 1)
     for name in cluster.names:
@@ -200,6 +202,7 @@ def test_state_resync_transfers_no_bodies_and_keeps_the_vote(cluster: DiskCluste
     check_all_messages_on(cluster, wrong)
 
 
+@pytest.mark.slow
 def test_state_resync_recovers_two_damaged_states_next_to_a_damaged_log(cluster: DiskCluster) -> None:
     flip(cluster.path("c"), MARKS[0])
     cluster.replicas["c"].scrub.verify_log()
@@ -211,6 +214,7 @@ def test_state_resync_recovers_two_damaged_states_next_to_a_damaged_log(cluster:
         check_all_messages_on(cluster, name)
 
 
+@pytest.mark.slow
 def test_state_resync_does_not_wait_forever_for_another_replica(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -231,6 +235,7 @@ def test_damaged_size_field_does_not_reach_the_state(cluster: DiskCluster) -> No
     wait_for_repairs(cluster, wrong)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("harm", "was_wiped"), [(truncate, False), (Path.unlink, False), (truncate, True)])
 def test_missing_state_marks_the_replica_lost_but_keeps_its_bodies(
     cluster: DiskCluster, harm: Callable[[Path], None], was_wiped: bool

@@ -154,6 +154,7 @@ def by_scrub(cluster: DiskCluster) -> None:
     cluster.replicas[cluster.leader].scrub.request_pass()
 
 
+@pytest.mark.extended
 @ANY_SIZE
 @pytest.mark.parametrize("detect", [by_receive, by_browse, by_compaction, by_scrub])
 def test_message_damaged_everywhere_is_dead_lettered_and_its_neighbours_are_delivered(
@@ -170,6 +171,7 @@ def test_message_damaged_everywhere_is_dead_lettered_and_its_neighbours_are_deli
     assert receive(cluster, "dead") == []
 
 
+@pytest.mark.slow
 @ANY_SIZE
 def test_known_damage_survives_a_restart_and_ends_when_the_message_is_deleted(cluster: DiskCluster) -> None:
     flip_everywhere(cluster)
@@ -196,6 +198,7 @@ def test_message_found_damaged_everywhere_at_startup_does_not_prevent_the_start(
     assert (damaged_messages(cluster), receive(cluster)) == ({1}, BODIES)
 
 
+@pytest.mark.slow
 @ANY_SIZE
 @pytest.mark.parametrize("row", [bytes(ROW_BYTES), b"\xff" * ROW_BYTES], ids=["zeroed", "huge sizes"])
 def test_damaged_table_row_costs_only_its_message_which_can_still_be_edited(cluster: DiskCluster, row: bytes) -> None:
@@ -214,6 +217,7 @@ def test_damage_outside_the_messages_costs_none_of_them(cluster: DiskCluster) ->
     assert (damaged_messages(cluster), findings(cluster), receive(cluster)) == ({0}, [], BODIES)
 
 
+@pytest.mark.slow
 def test_each_message_is_salvaged_from_the_replica_that_has_it_intact(cluster: DiskCluster) -> None:
     for number, name in enumerate(cluster.names):
         flip(cluster.path(name), MARKS[number])
@@ -222,6 +226,7 @@ def test_each_message_is_salvaged_from_the_replica_that_has_it_intact(cluster: D
     assert (damaged_messages(cluster), receive(cluster)) == ({0}, BODIES)
 
 
+@pytest.mark.slow
 def test_message_is_not_given_up_while_a_replica_is_absent(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -271,6 +276,7 @@ def test_message_is_not_given_up_for_a_peer_that_cannot_confirm_its_damage(
     assert damages(cluster)[leader] == (1, 0)
 
 
+@pytest.mark.slow
 def test_wiped_replica_gets_its_snapshot_in_spite_of_a_message_damaged_on_all_others(cluster: DiskCluster) -> None:
     wiped = follower(cluster)
     flip_everywhere(cluster)
@@ -283,6 +289,7 @@ def test_wiped_replica_gets_its_snapshot_in_spite_of_a_message_damaged_on_all_ot
     assert receive(cluster) == WITHOUT_SECOND
 
 
+@pytest.mark.slow
 def test_replica_that_cannot_replay_an_entry_damaged_everywhere_gets_the_salvaged_state(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -302,6 +309,7 @@ def test_replica_that_cannot_replay_an_entry_damaged_everywhere_gets_the_salvage
     assert (max(damaged_messages(cluster)), receive(cluster)) == (1, BODIES)
 
 
+@pytest.mark.slow
 def test_file_missing_on_every_replica_costs_only_its_messages(cluster: DiskCluster) -> None:
     cluster.do(Send("q", 1), encode_block([(b"in another file", b"")]))
     settle(cluster)
@@ -351,6 +359,7 @@ def break_startup_check(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LogEntryRepair, "check", check)
 
 
+@pytest.mark.extended
 @ANY_SIZE
 @pytest.mark.parametrize("break_check", [break_log_check, break_state_check, break_startup_check])
 def test_check_that_fails_everywhere_is_reported_until_it_is_fixed_and_causes_no_repair_loop(
@@ -372,6 +381,7 @@ def test_check_that_fails_everywhere_is_reported_until_it_is_fixed_and_causes_no
     assert (findings(cluster), list(cluster.directory.rglob(FILE))) == ([], [])
 
 
+@pytest.mark.slow
 def test_state_check_that_fails_everywhere_reaches_a_replica_with_a_late_snapshot_in_the_next_pass(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -395,6 +405,7 @@ def test_state_check_that_fails_everywhere_reaches_a_replica_with_a_late_snapsho
     check_no_further_repairs(cluster)
 
 
+@pytest.mark.slow
 def test_real_damage_is_repaired_while_a_failing_check_is_tolerated(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -409,6 +420,7 @@ def test_real_damage_is_repaired_while_a_failing_check_is_tolerated(
     assert receive(cluster) == BODIES
 
 
+@pytest.mark.slow
 def test_same_entry_damaged_again_and_again_on_one_replica_is_repaired_each_time(cluster: DiskCluster) -> None:
     wrong = follower(cluster)
     for count in range(1, 5):
@@ -417,6 +429,7 @@ def test_same_entry_damaged_again_and_again_on_one_replica_is_repaired_each_time
         assert (damages(cluster)[wrong], findings(cluster), damaged_messages(cluster)) == ((count, count), [], {0})
 
 
+@pytest.mark.slow
 def test_state_finding_of_two_replicas_is_repaired_from_the_third(cluster: DiskCluster) -> None:
     for name in "ab":
         cluster.lifecycles[name].report_damage(DamageError("a record does not match its checksum"))
@@ -424,6 +437,7 @@ def test_state_finding_of_two_replicas_is_repaired_from_the_third(cluster: DiskC
     assert findings(cluster) == []
 
 
+@pytest.mark.slow
 def test_snapshot_is_sent_although_reads_fail_their_check_everywhere(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -442,6 +456,7 @@ def test_snapshot_is_sent_although_reads_fail_their_check_everywhere(
     assert (damaged_messages(cluster), receive(cluster)) == ({0}, BODIES)
 
 
+@pytest.mark.slow
 @ANY_SIZE
 def test_compaction_that_fails_everywhere_is_reported_and_is_no_damage(
     cluster: DiskCluster, monkeypatch: pytest.MonkeyPatch

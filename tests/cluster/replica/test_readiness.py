@@ -50,6 +50,7 @@ def test_readiness_reports_why_a_snapshot_transfer_fails(monkeypatch: pytest.Mon
     assert replica.report().not_ready_reason == "there is no room"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "tuning", [Tuning(apply_entries=2), Tuning(log_retention_s=0.1, cache_bytes=0)], ids=["log", "snapshot"]
 )

@@ -152,6 +152,7 @@ def test_summary_reports_the_id_of_the_joined_cluster() -> None:
     assert summarize(harness.store.crashed(), FOUNDERS).membership.cluster == "joined b"
 
 
+@pytest.mark.slow
 def test_recovery_when_one_node_never_joined_and_another_lost_its_disk() -> None:
     """All nodes are up, but none can be elected: a first election needs three new nodes, and a later one two voters."""
     cluster = MemoryCluster()

@@ -142,6 +142,7 @@ THREE = configured({"a": "", "b": "", "c": ""}, "c")
 FOUR = THREE.with_learner("d", "d:1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("remembered", "last", "expected"),
     [
@@ -192,6 +193,7 @@ def test_stub_adopts_only_newer_members_of_its_own_cluster() -> None:
     assert repair_stub.engine.memberships.version == 1, "the shard connects to the members that it lists"
 
 
+@pytest.mark.slow
 def test_damaged_log_tail_is_never_treated_as_a_shorter_log(cluster: DiskCluster) -> None:
     """Only the damaged replica and the leader have acknowledged the last entry. An election must not drop it."""
     wrong, away = (name for name in cluster.names if name != cluster.leader)
@@ -234,6 +236,7 @@ def test_replica_with_lost_entries_rejoins_the_quorum_after_catching_up(
     assert not cluster.replicas[wrong].engine.is_lost
 
 
+@pytest.mark.slow
 def test_reset_is_not_approved_while_two_replicas_are_damaged(cluster: DiskCluster) -> None:
     """Each may have what the other has lost."""
     wrong = [name for name in cluster.names if name != cluster.leader]
@@ -252,6 +255,7 @@ def test_reset_is_not_approved_while_two_replicas_are_damaged(cluster: DiskClust
     assert not any(replica.report().serving for replica in cluster.replicas.values())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("only_reset")
 def test_reset_is_never_approved_by_a_damaged_replica(cluster: DiskCluster) -> None:
     """Both followers find damage at the same time, and go on following: the cluster serves, and loses nothing."""
@@ -280,6 +284,7 @@ def test_reset_repairs_two_replicas_damaged_one_after_the_other(cluster: DiskClu
     check_nothing_is_lost(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("only_reset")
 def test_reset_is_not_approved_while_a_peer_is_down(cluster: DiskCluster) -> None:
     wrong, away = (name for name in cluster.names if name != cluster.leader)
@@ -336,6 +341,7 @@ def test_damaged_leader_catches_up_a_follower_and_hands_over_without_serving(clu
     assert queue.ready == 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["before anything", "set aside", "a new store", "it knows that it is lost"])
 @pytest.mark.usefixtures("only_reset")
 def test_crash_during_a_reset_leaves_the_replica_lost_or_damaged(cluster: DiskCluster, moment: str) -> None:
@@ -369,6 +375,7 @@ def test_crash_during_a_reset_leaves_the_replica_lost_or_damaged(cluster: DiskCl
     check_nothing_is_lost(cluster)
 
 
+@pytest.mark.slow
 def test_cluster_does_not_restart_empty_after_all_replicas_were_reset(cluster: DiskCluster) -> None:
     cluster.stop(*cluster.names)
     for name in cluster.names:
@@ -380,6 +387,7 @@ def test_cluster_does_not_restart_empty_after_all_replicas_were_reset(cluster: D
     assert all(replica.engine.is_lost and replica.engine.leader is None for replica in cluster.replicas.values())
 
 
+@pytest.mark.slow
 def test_empty_replica_founds_no_cluster_next_to_a_lost_one(cluster: DiskCluster) -> None:
     cluster.stop(*cluster.names)
     for name in cluster.names:

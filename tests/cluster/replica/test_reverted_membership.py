@@ -52,6 +52,7 @@ def check_membership(cluster, name, expected):
     assert read_members(cluster.path(name)) == expected
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("interrupt", [restart, lose_state, reset])
 @pytest.mark.parametrize("verb", ["add", "remove", "move"])
 @pytest.mark.parametrize("is_first", [True, False])

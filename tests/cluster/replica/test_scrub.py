@@ -75,6 +75,7 @@ def corrupt_record(cluster: MemoryCluster, name: str, key: bytes = b"n") -> None
     values[found] = values[found][:-1] + bytes((values[found][-1] ^ 1,))
 
 
+@pytest.mark.slow
 def test_scrub_reads_everything_on_every_replica_once_per_interval() -> None:
     cluster = filled()
     assert passes(cluster) == {1}, "a new cluster is looked at once"
@@ -103,6 +104,7 @@ def test_scrub_digests_the_same_index_whenever_checkpoints_happen(monkeypatch: p
     assert not ailing(cluster)
 
 
+@pytest.mark.slow
 def test_scrub_without_an_interval_runs_only_on_request() -> None:
     cluster = filled(ScrubSettings(interval_ms=0))
     next_pass(cluster)
@@ -153,6 +155,7 @@ def test_request_is_not_used_up_by_repeating_the_first_span_of_an_earlier_pass()
     assert passes(cluster) == {3}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [b"m", b"n", b"c", b"s"])
 @pytest.mark.parametrize("leads", [True, False])
 def test_scrub_marks_the_replica_that_differs_from_the_majority(leads: bool, key: bytes) -> None:
@@ -173,6 +176,7 @@ def test_disabled_scrub_finds_nothing() -> None:
     assert not ailing(cluster)
 
 
+@pytest.mark.slow
 def test_scrub_without_a_majority_repairs_nothing_and_reports_everywhere(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrub, "DIGEST_TIMEOUT_S", 1.0)
     cluster = filled()
@@ -200,6 +204,7 @@ def test_scrub_repairs_nothing_when_all_three_differ() -> None:
     assert len(ailing(cluster)) <= 1, "of three that differ in one span nobody is right"
 
 
+@pytest.mark.slow
 def test_scrub_compares_a_returning_replica_when_it_applies_the_markers() -> None:
     """The markers are log entries, so it does not matter when a replica applies them."""
     cluster = filled()
@@ -228,6 +233,7 @@ def test_scrub_resumes_under_a_new_leader() -> None:
     assert second == sorted(second)
 
 
+@pytest.mark.slow
 def test_scrub_interval_survives_a_restart() -> None:
     cluster = filled()
     for name in cluster.names:
@@ -240,6 +246,7 @@ def test_scrub_interval_survives_a_restart() -> None:
     assert next_ms - began_ms == pytest.approx(1000 * INTERVAL_S, abs=100)
 
 
+@pytest.mark.slow
 def test_scrub_respects_its_rate_limit() -> None:
     cluster = filled(ScrubSettings(interval_ms=0, bytes_per_s=200))
     state_bytes = sum(len(key) + len(value) for key, value in cluster.stores["a"]._state.values.items())
@@ -251,6 +258,7 @@ def test_scrub_respects_its_rate_limit() -> None:
     assert cluster.now_s - before_s > 0.7 * state_bytes / 200
 
 
+@pytest.mark.slow
 def test_scrub_raises_no_false_alarm_under_writes_and_restarts() -> None:
     rng = random.Random(3)
     cluster = filled(ScrubSettings(interval_ms=500))

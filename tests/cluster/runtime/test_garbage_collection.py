@@ -38,6 +38,7 @@ def test_survivors_stay_frozen_until_unfrozen() -> None:
     assert gc.get_freeze_count() == 0
 
 
+@pytest.mark.slow
 async def test_gateway_collects_everything_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collector, "FULL_COLLECTION_S", 0)
     monkeypatch.setattr(collector, "IDLE_S", 0)
@@ -64,6 +65,7 @@ async def test_gateway_collects_everything_when_idle(monkeypatch: pytest.MonkeyP
         gc.callbacks.remove(collected)
 
 
+@pytest.mark.slow
 async def test_periodic_collection_keeps_replaced_objects_from_piling_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collector, "COUNT_S", 1e-6)
     polls = [[number] for number in range(30_000)]

@@ -47,6 +47,7 @@ def test_memory_limit_is_found_in_the_own_cgroup_and_its_ancestors(tmp_path, mem
     assert cgroup_limits(tmp_path / "cgroup", tmp_path) == [500]
 
 
+@pytest.mark.slow
 def test_new_lmdb_files_have_format_0_9_whatever_the_default(tmp_path):
     program = (
         "import pathlib, sys; from trimaran.storage.database.lmdb_tables import open_tables; "

@@ -115,6 +115,7 @@ def test_failed_tls_handshake_of_a_cancelled_dial_does_not_end_the_process(monke
     assert failures == []
 
 
+@pytest.mark.slow
 def test_unawaited_bug_and_network_error_of_a_task_still_end_the_process(monkeypatch):
     failures = []
     monkeypatch.setattr(process, "fail", lambda event, error: failures.append(type(error)))

@@ -32,6 +32,7 @@ def run(work, is_exempt=False):
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False)
 
 
+@pytest.mark.slow
 def test_endless_computation_exits_with_its_stack():
     result = run("compute(30)")
     assert result.returncode == EXIT_FAILED
@@ -39,6 +40,7 @@ def test_endless_computation_exits_with_its_stack():
     assert "in compute" in result.stdout
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("work", "is_exempt"),
     [

@@ -88,6 +88,7 @@ LISTS = {
 }
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(
     patterns=st.sampled_from(PATTERNS),

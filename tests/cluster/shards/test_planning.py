@@ -82,6 +82,7 @@ def sizes(shard_map: ShardMap, found: Sequence[Family]) -> list[int]:
     return sorted(Counter(routes.shard_of(family.names[0]) for family in found).values())
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(families(), st.lists(st.tuples(st.integers(3, 9), st.sampled_from([0, 0, 2, 7])), min_size=1, max_size=3))
 def test_any_families_can_be_balanced_over_any_nodes(found: list[Family], rounds: list[tuple[int, int]]) -> None:
@@ -115,6 +116,7 @@ def test_many_families_fill_every_shard_whatever_their_rates(rates: list[int], s
     assert len(balanced(ShardMap(), 6, [*busy, *queues(SCATTERED_MAX + 1)], shards).shards) == shards
 
 
+@pytest.mark.slow
 def test_ten_thousand_queues_are_cut_evenly_with_few_patterns() -> None:
     found = [Family(0, (f"dead-{number}", f"jobs-{number}"), 2) for number in range(5000)]
     shard_map = balanced(ShardMap(), 9, found, 9)

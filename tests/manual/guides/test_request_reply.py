@@ -18,6 +18,8 @@ from tests.waiting import WAIT_TIMEOUT_S, eventually_blocking
 from trimaran import Client, NotFound, TooManyRequests
 from trimaran.client.background import in_background
 
+pytestmark = pytest.mark.slow
+
 PAGE = "request-reply.md"
 
 

@@ -9,6 +9,8 @@ import pytest
 from tests.manual.guides.runner import blocks
 from tests.waiting import WAIT_TIMEOUT_S
 
+pytestmark = pytest.mark.extended
+
 PAGE = "workers.md"
 APPLICATION = '''
 import json, threading, uuid
@@ -54,7 +56,6 @@ FAILURES = {"hangs": "TimeoutError", "on_loop": "KeyError", "in_thread": "ValueE
 """`hangs` comes first, because its process is killed, with the unsent events of earlier tasks."""
 
 
-@pytest.mark.extended
 @pytest.mark.processes
 def test_sentry_recipe_reports_each_failure_once(client, programs):
     (recipe,) = blocks(PAGE, "python", "Sentry")

@@ -8,6 +8,6 @@ Each run prints the number of tests that it leaves out. In `left_out.toml` and `
 test fails the run.
 
 CI runs `make test-releases-ci`: the manuals' samples, and the tests that have been edited or deleted since their
-release. An edit of a constant or helper in the same file counts too. It takes the cheapest first, up to the budget in
-`suites/quick.py`. Costly tests, those marked `needs` and those in `intended.toml` run only in `make test-releases`.
+release. An edit of a constant or helper in the same file counts too. It runs the first three cases of each function.
+Tests of the extended tier and those in `intended.toml` run only in `make test-releases`.
 """

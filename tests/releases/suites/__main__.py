@@ -82,7 +82,7 @@ def main(argv: list[str]) -> int | str:
         else:  # whole files, because some import their tests
             targets = [*dict.fromkeys(test if test in options.paths else test.partition("::")[0] for test in tests)]
         if targets:
-            results.append(run(release, [*targets, *["--within-budget"] * options.quick, *argv[end + 1 :]]))
+            results.append(run(release, [*targets, *["--affordable"] * options.quick, *argv[end + 1 :]]))
     return int(not all(results)) if results else "No test is selected: check the paths, and left_out.toml."
 
 

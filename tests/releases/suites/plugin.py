@@ -4,31 +4,27 @@ import builtins
 
 import pytest
 
+from tests.releases.checkout import REPOSITORY
 from tests.releases.suites.exceptions import Exceptions
 from tests.releases.suites.private_names import tolerant_import
 from tests.releases.suites.quick import affordable
-from tests.tiers import costs
 
 builtins.__import__ = tolerant_import  # before pytest imports any conftest.py
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--within-budget", action="store_true", help="deselect the tests that CI cannot afford")
+    parser.addoption("--affordable", action="store_true", help="deselect the tests that CI cannot afford")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     exceptions = Exceptions(config.rootpath.name)
     items[:] = [item for item in items if not exceptions.left_out_as(item.nodeid)]
-    if config.getoption("within_budget"):
-        # An intended failure may wait for a timeout, and the costs omit the start of a shared external program.
-        cases = {
-            item.nodeid: bool(item.get_closest_marker("processes"))
-            for item in items
-            if not exceptions.correction(item.nodeid) and not item.get_closest_marker("needs")
-        }
-        chosen = affordable(cases, costs.read())
-        config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in chosen])
-        items[:] = [item for item in items if item.nodeid in chosen]
+    if config.getoption("affordable"):
+        # An intended failure may wait for a timeout.
+        passing = [item for item in items if not exceptions.correction(item.nodeid)]
+        chosen = affordable(passing, REPOSITORY)
+        config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+        items[:] = chosen
     for item in items:
         if reason := exceptions.correction(item.nodeid):
             item.add_marker(pytest.mark.xfail(reason=f"intended.toml: {reason}", strict=True))

@@ -3,16 +3,15 @@
 import ast
 import re
 from collections import Counter
-from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
-from tests.tiers.costs import function_of
+import pytest
 
-BUDGET_S = 22
-"""The recorded cost that each release may use."""
-UNRECORDED_S, UNRECORDED_WITH_NODES_S = 0.03, 5
-"""The assumed cost of a case that is not in costs.txt."""
+from tests.tiers.markers import tier_of, tier_of_module
+
+CASES_MAX = 3
+"""CI runs only the first cases of a parametrized function."""
 SAMPLES = re.compile(r"""\.md["']|^tests/(examples|manual)/""")
 """Matches the source or the id of a test that runs samples, which can change without the test."""
 
@@ -24,19 +23,31 @@ def is_distinct(test: str, tree: Path, later_trees: list[Path]) -> bool:
     return bool(SAMPLES.search(test + source)) or all(_source(each / file, name) != source for each in later_trees)
 
 
-def affordable(cases: Mapping[str, bool], costs: Mapping[str, float]) -> set[str]:
-    """Return the cheapest cases that fit into the budget. `cases` says whether each starts real nodes.
+def affordable(items: list[pytest.Item], today: Path) -> list[pytest.Item]:
+    """Return the first cases of each function that is below the extended tier, in its release and in `today`.
 
-    The n-th case of a function ranks as if it cost n times as much, so that the budget reaches many functions.
+    Today's markers count too, because releases up to 0.5.0 left most of their costly tests unmarked.
     """
-    counts, ranked = Counter[str](), []
-    for case, starts_nodes in cases.items():
-        function = function_of(case)
-        cost_s = costs.get(function, UNRECORDED_WITH_NODES_S if starts_nodes else UNRECORDED_S)
-        counts[function] += 1
-        ranked.append((cost_s * counts[function], cost_s, case))
-    spent_s = 0.0
-    return {case for _, cost_s, case in sorted(ranked) if (spent_s := spent_s + cost_s) <= BUDGET_S}
+    chosen = []
+    case_counts = Counter[str]()
+    for item in items:
+        function = item.nodeid.partition("[")[0]
+        if tier_of(item) == "extended" or _is_marked_extended(function, today):
+            continue
+        case_counts[function] += 1
+        if case_counts[function] <= CASES_MAX:
+            chosen.append(item)
+    return chosen
+
+
+def _is_marked_extended(function: str, tree: Path) -> bool:
+    file, _, name = function.partition("::")
+    if not (tree / file).exists():
+        return False
+    source = (tree / file).read_text()
+    # Further decorators may stand between the marker and the function, but no empty line.
+    marked = re.findall(r"^@pytest\.mark\.extended\n(?:.+\n)*?(?:async )?def (\w+)", source, re.MULTILINE)
+    return name in marked or tier_of_module(source) == "extended"
 
 
 def _source(path: Path, name: str) -> str:
@@ -54,7 +65,7 @@ def _definitions(path: Path) -> dict[str, str]:
 
 @cache
 def _parse(text: str) -> dict[str, str]:
-    text = re.sub(r"^@pytest\.mark\.(extended|no_fork|needs\(.*\))\n", "", text, flags=re.MULTILINE)
+    text = re.sub(r"^@pytest\.mark\.(slow|extended|no_fork|needs\(.*\))\n", "", text, flags=re.MULTILINE)
     lines, found = text.split("\n"), {}
     for node in ast.parse(text).body:
         first = min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))

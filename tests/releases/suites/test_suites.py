@@ -1,5 +1,7 @@
 """The rules by which `make test-releases` chooses and adapts the tests of a release."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from tests.releases.suites import exceptions, quick
@@ -7,6 +9,8 @@ from tests.releases.suites.exceptions import TESTED, Exceptions, mistakes
 from tests.releases.suites.private_names import tolerant_import
 from tests.releases.suites.tree import adapt
 from trimaran.api import app
+
+pytestmark = pytest.mark.slow
 
 RELEASE = TESTED[0]
 OLD_TEST = """LIMIT = 5
@@ -68,6 +72,15 @@ def test_release_tests_run_in_ci_once_they_are_edited(tmp_path, old, new, chosen
     assert quick.is_distinct("test_a.py::test_limit", tmp_path / "old", [tmp_path / "new"]) is chosen
 
 
-def test_release_tests_in_ci_stay_within_the_budget():
-    cases = dict.fromkeys(("a[1]", "a[2]", "b", "c"), False)
-    assert quick.affordable(cases, dict.fromkeys("ab", quick.BUDGET_S * 0.4)) == {"a[1]", "b", "c"}
+def collected(nodeid, *markers):
+    marks = [getattr(pytest.mark, marker) for marker in markers]
+    return SimpleNamespace(nodeid=nodeid, fixturenames=[], iter_markers=lambda: marks)
+
+
+def test_release_tests_in_ci_are_the_first_cases_below_the_extended_tier(tmp_path):
+    (tmp_path / "a.py").write_text("@pytest.mark.extended\n@other\ndef costly(): ...\n\n\ndef table(): ...\n")
+    (tmp_path / "b.py").write_text("pytestmark = pytest.mark.extended\n")
+    table = [collected(f"a.py::table[{number}]") for number in range(quick.CASES_MAX + 1)]
+    costly = [collected("a.py::costly"), collected("b.py::test"), collected("gone.py::nginx", "needs")]
+    deleted = collected("gone.py::nodes", "processes")
+    assert quick.affordable([*table, *costly, deleted], tmp_path) == [*table[:-1], deleted]

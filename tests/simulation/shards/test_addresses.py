@@ -13,6 +13,8 @@ from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.shards.requests import TIMEOUT_MS, put_map
 from trimaran.storage.records.shards import Task
 
+pytestmark = pytest.mark.slow
+
 NEW_HOSTS = {node: f"new-{node}:7000" for node in NODES}
 
 
@@ -35,6 +37,7 @@ async def record(operator: Operator, addresses: dict[str, str]) -> None:
     await operator.until("it is recorded", lambda: all(each.layout.nodes == PEERS | addresses for each in nodes))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "addresses",
     [
@@ -70,6 +73,7 @@ def test_shard_whose_majority_has_moved_finds_it_through_the_layout() -> None:
     run_procedure(move, "enable")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("before", "task"),
     [

@@ -14,6 +14,8 @@ from trimaran.cluster.network.admission import LocalView, Refusal, refuse
 from trimaran.cluster.network.wire import Hello
 from trimaran.cluster.replica import handshake
 
+pytestmark = pytest.mark.slow
+
 
 def test_parent_dials_a_founded_replica_only_once_while_the_clean_up_is_delayed() -> None:
     refusals = Counter[tuple[str, str, str]]()
@@ -30,6 +32,7 @@ def test_parent_dials_a_founded_replica_only_once_while_the_clean_up_is_delayed(
     assert set(refusals.values()) == {1}
 
 
+@pytest.mark.extended
 def test_only_a_data_replica_that_stays_unreachable_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(redial, "QUIET_S", 1.5)
 

@@ -9,6 +9,8 @@ from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.shards import tasks
 from trimaran.storage.records.shards import ShardMap, Task
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("phase", ["copying", "cancelled"])
 def test_replayed_map_of_an_undecided_split_does_not_cost_a_replica_its_store(phase: str) -> None:

@@ -11,6 +11,8 @@ from trimaran.cluster.shards.plans import Goal, make_plan, start_plan
 from trimaran.cluster.shards.requests import TIMEOUT_MS
 from trimaran.cluster.shards.tasks import nodes_of
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize(
     ("goal", "ports"),

@@ -10,6 +10,8 @@ from tests.simulation.shards.enumeration import run_steps
 from tests.simulation.shards.plan import at_step, make
 from tests.simulation.shards.run import run_plan
 
+pytestmark = pytest.mark.slow
+
 SEEDS_MAX = 12
 """Whether a client is caught at the wrong moment depends on the seed, so a broken variant may need several."""
 
@@ -18,13 +20,13 @@ SEEDS_MAX = 12
     ("kind", "step", "victim"),
     [
         ("enable", "append map decided", "directory leader"),
-        ("enable", "found 1", "learner"),
-        ("enable", "fenced 1", "learners"),
-        ("enable", "commit Fence", "operator"),
-        ("split", "commit Fence", "parent leader"),
-        ("split", "fenced 3", "controller"),
-        ("move", "append members 2", "parent leader"),
-        ("assign", "request Fence", "controller"),
+        pytest.param("enable", "found 1", "learner", marks=pytest.mark.extended),
+        pytest.param("enable", "fenced 1", "learners", marks=pytest.mark.extended),
+        pytest.param("enable", "commit Fence", "operator", marks=pytest.mark.extended),
+        pytest.param("split", "commit Fence", "parent leader", marks=pytest.mark.extended),
+        pytest.param("split", "fenced 3", "controller", marks=pytest.mark.extended),
+        pytest.param("move", "append members 2", "parent leader", marks=pytest.mark.extended),
+        pytest.param("assign", "request Fence", "controller", marks=pytest.mark.extended),
     ],
 )
 def test_a_change_survives_a_fault_at_a_critical_step(kind: str, step: str, victim: str) -> None:
@@ -34,12 +36,14 @@ def test_a_change_survives_a_fault_at_a_critical_step(kind: str, step: str, vict
     assert victim == "operator" or f"{kind}: done" in result.totals
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(2))
 def test_changes_survive_random_faults(seed: int) -> None:
     result = run_plan(make(seed))
     assert result.check is None, result.detail
 
 
+@pytest.mark.extended
 def test_a_run_that_is_forked_at_its_step_equals_the_run_of_its_plan() -> None:
     (plan, forked), (_, unharmed) = run_steps("enable", "learners", 0, only="fenced 2")
     assert forked == run_plan(plan)
@@ -47,6 +51,7 @@ def test_a_run_that_is_forked_at_its_step_equals_the_run_of_its_plan() -> None:
     assert forked.totals["faults: crash"] == 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", BROKEN)
 def test_a_broken_variant_is_detected(name: str) -> None:
     patches, plan, check = BROKEN[name]

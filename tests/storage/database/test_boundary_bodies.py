@@ -148,6 +148,7 @@ def follow_every_path(batches: Batches, store: DiskStore) -> None:
         assert all(fragment_sizes(store))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("messages", "staying"), BATCHES.values(), ids=BATCHES)
 def test_boundary_bodies_survive_snapshots_repair_and_compaction(
     batches: Batches, messages: list[Message], staying: list[int]
@@ -155,6 +156,7 @@ def test_boundary_bodies_survive_snapshots_repair_and_compaction(
     follow_every_path(batches, batches.send("store", messages, staying))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_boundary_bodies_survive_in_random_batches(batches: Batches, seed: int) -> None:
     random = Random(seed)

@@ -75,6 +75,7 @@ def test_conversion_keeps_everything_and_needs_only_the_new_key(directory, keys)
         contents(directory, [OLD])
 
 
+@pytest.mark.slow
 @either_source
 def test_crash_at_any_line_leaves_one_whole_store(directory, keys):
     expected, moments = create(directory, keys), {}
@@ -103,6 +104,7 @@ def test_crash_at_any_line_leaves_one_whole_store(directory, keys):
         assert contents(restarted, [NEW]) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["pwritev", "posix_fallocate", "fdatasync", "fsync", "rename", "mkdir"])
 def test_full_disk_at_any_call_leaves_one_whole_store(directory, monkeypatch, call):
     expected, real = create(directory, [OLD]), getattr(os, call)

@@ -222,6 +222,7 @@ def test_scrub_tolerates_concurrent_appends_and_released_files(damaged_store: Pl
         index += 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left_pages", [2, 3, -1])
 def test_truncated_lmdb_file_is_rejected_without_a_signal(tmp_path: Path, left_pages: int) -> None:
     """Reading a missing page, even the one that lists the tables, would kill the process with SIGBUS.

@@ -58,6 +58,7 @@ def allocated_bytes(directory: Path) -> int:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compacts_repeatedly", [False, True])
 def test_acks_continue_on_a_full_disk_without_new_blocks(
     monkeypatch: pytest.MonkeyPatch, compacts_repeatedly: bool
@@ -214,6 +215,7 @@ def test_idle_store_still_releases_disk_space(tmp_path: Path, monkeypatch: pytes
     store.close()
 
 
+@pytest.mark.slow
 def test_drained_full_disk_accepts_messages_despite_scattered_live_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

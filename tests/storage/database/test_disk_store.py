@@ -109,6 +109,7 @@ def test_flipped_bit_on_disk_is_detected(tmp_path: Path, where: str, position: i
             store.close()
 
 
+@pytest.mark.slow
 def test_log_damage_is_reported_and_never_returns_wrong_data(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

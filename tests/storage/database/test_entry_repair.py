@@ -116,6 +116,7 @@ DAMAGE_KINDS: dict[str, Callable[[bytes, bytes], bytes]] = {
 """Each function returns the damaged page, given the page and its predecessor."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", DAMAGE_KINDS)
 def test_any_damaged_page_is_repaired_or_reported_as_data_loss(home: Path, source: DiskStore, harm: str) -> None:
     outcomes = Counter[str]()
@@ -137,6 +138,7 @@ def test_any_damaged_page_is_repaired_or_reported_as_data_loss(home: Path, sourc
     assert outcomes[".kept"] > 0
 
 
+@pytest.mark.slow
 def test_repair_survives_a_crash_at_every_step(home: Path, source: DiskStore, monkeypatch: pytest.MonkeyPatch) -> None:
     left = 0
 

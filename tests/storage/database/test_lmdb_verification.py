@@ -35,6 +35,7 @@ def passes(path):
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_intact_files_pass_as_they_grow_shrink_and_are_copied(tmp_path, seed):
     rng = random.Random(seed)
@@ -57,6 +58,7 @@ def test_intact_files_pass_as_they_grow_shrink_and_are_copied(tmp_path, seed):
                 reader.abort()
 
 
+@pytest.mark.slow
 def test_flipped_bit_is_detected_or_harmless(tmp_path):
     """Headers and offsets are at the start of a page, and its first records at the end. LMDB checks page counts."""
     path, rng, verdicts = filled(tmp_path / "store"), random.Random(0), set()
@@ -75,6 +77,7 @@ def test_flipped_bit_is_detected_or_harmless(tmp_path):
     assert verdicts == {False, True}
 
 
+@pytest.mark.slow
 def test_flipped_bit_in_a_meta_page_is_detected_or_leaves_a_usable_file(tmp_path):
     path, verdicts = filled(tmp_path), set()
     with closing(opened(tmp_path)) as state:

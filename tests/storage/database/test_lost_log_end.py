@@ -99,6 +99,7 @@ def crashed(request, tmp_path, monkeypatch) -> Crashed:
     return Crashed(tmp_path, request.param)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_witness", [True, False])
 @pytest.mark.parametrize("size", CUTS)
 def test_cut_log_is_lost_data(crashed, size, has_witness):

@@ -146,6 +146,7 @@ def test_migration_rejects_unreleased_format_1_and_leaves_it_unchanged(tmp_path:
 # --- failures ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_migration_is_atomic_under_a_crash_at_any_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_store, "SEGMENT_BYTES_MIN", 32 * 1024)
     monkeypatch.setattr(disk_space, "STATE_RESERVE_BYTES_MIN", 32 * 1024)

@@ -75,6 +75,7 @@ def prepared(tmp_path: Path) -> tuple[DiskStore, list[tuple[int, bytes]]]:
     return follower, chunks
 
 
+@pytest.mark.slow
 def test_snapshot_install_is_atomic_under_a_crash_at_any_line(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -527,6 +527,7 @@ def test_store_must_be_reopened_after_a_snapshot_install(place: Place, other: Pl
 # --- disk space -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ALL_KINDS)
 def test_full_store_is_emptied_and_filled_again(kind: str) -> None:
     """Sends stop at the reserve, acks always fit, and the space is reclaimed however scattered the messages are."""

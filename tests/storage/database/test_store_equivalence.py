@@ -31,6 +31,8 @@ from tests.storage.harness import (
 )
 from trimaran.storage.base.protocols import Store
 
+pytestmark = pytest.mark.slow
+
 KEYS = st.sampled_from([b"a", b"a\x00", b"a\x00\xff", b"a\xff", b"b", b"b" * 400, b"\xff", b"\xff\xff"])
 PARTS = st.sampled_from([b"", b"a", b"a\x00", b"a\xff", b"b", b"bb", b"e", b"\xff", b"\xff\xff\xff"])
 VALUES = st.binary(max_size=6) | st.just(b"x" * 5000)

@@ -8,6 +8,7 @@ import re
 from decimal import Decimal
 from typing import Any
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -194,6 +195,7 @@ def compiled_or_refused(policy: Any, on: FilterScope) -> Filter | FilterError:
 # --- tests ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(POLICIES, st.lists(MESSAGES, min_size=1, max_size=5))
 @example({"a": {"b": [{"exists": False}], "c": [1]}}, [{"a": [{"b": 1}, {"c": 1}]}])
@@ -236,6 +238,7 @@ def respelled(value: Any, chance: random.Random) -> Any:
     return result
 
 
+@pytest.mark.slow
 def test_dotted_keys_in_filter_and_body_mean_the_same_as_nested_ones() -> None:
     chance, results = random.Random(7), []
 
@@ -324,6 +327,7 @@ def test_compiling_raises_only_filter_error(policy: Any, on: Any, message: dict[
     assert (compiled.explain(message) is None) == compiled.matches(message)
 
 
+@pytest.mark.slow
 def test_compiling_has_bounded_cost() -> None:
     random.seed(7)
     size = limits.FILTER_BYTES_MAX

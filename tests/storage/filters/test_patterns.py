@@ -152,6 +152,7 @@ def test_patterns_agree_with_the_naive_interpreter(
         assert index.match(key) == [name for name in expected if name not in gone]
 
 
+@pytest.mark.slow
 def test_worst_case_pattern_cost_is_bounded() -> None:
     key = ".".join("a" * ROUTING_WORDS_MAX)
     hopeless = Pattern(".".join(["#", "a"] * 15 + ["#", "b"]))

@@ -161,6 +161,7 @@ def test_released_files_are_removed_in_the_background(harness: LogHarness) -> No
     assert harness.log.spares.is_filled
 
 
+@pytest.mark.slow
 def test_compaction_merges_small_files(harness: LogHarness) -> None:
     """Otherwise every compaction would leave a file behind."""
     harness.log, state = DiskLog(harness.files, segment_bytes=4 * SEGMENT_BYTES), State()

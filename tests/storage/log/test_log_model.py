@@ -34,15 +34,15 @@ def either_storage(request, monkeypatch):
 @pytest.mark.parametrize(
     ("scenario", "seeds"),
     [
-        (crashes, 12),
-        (errors, 10),
-        (full_disk, 5),
+        pytest.param(crashes, 12, marks=pytest.mark.extended),
+        pytest.param(errors, 10, marks=pytest.mark.slow),
+        pytest.param(full_disk, 5, marks=pytest.mark.extended),
         (damage, 10),
-        (forged_frames, 5),
-        (reuse, 5),
-        (snapshots, 12),
-        (lost_writes, 20),
-        (entry_repair, 8),
+        pytest.param(forged_frames, 5, marks=pytest.mark.extended),
+        pytest.param(reuse, 5, marks=pytest.mark.extended),
+        pytest.param(snapshots, 12, marks=pytest.mark.extended),
+        pytest.param(lost_writes, 20, marks=pytest.mark.slow),
+        pytest.param(entry_repair, 8, marks=pytest.mark.extended),
     ],
 )
 def test_synced_data_is_recovered(scenario: Callable[[int], None], seeds: int) -> None:
@@ -73,6 +73,7 @@ def test_recovery_after_a_crash_at_every_step(power: bool) -> None:
     assert any(name.endswith(".kept") for name in names), "nothing was moved"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("variant", BROKEN.values(), ids=BROKEN)
 def test_broken_variant_is_detected(variant: Variant, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(variant.target, variant.name, variant.replacement)

@@ -1,5 +1,6 @@
 """Random operations on push targets and HTTP subscriptions, compared with the naive model."""
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, rule
@@ -20,6 +21,8 @@ from trimaran.storage.records import Quota
 from trimaran.storage.records.push import PushSettings
 from trimaran.storage.settings import Backoff, QueueSettings, Rate
 from trimaran.storage.subscription_queues import PENDING_PATTERN, subscription_queue
+
+pytestmark = pytest.mark.slow
 
 NAMES = st.sampled_from([name(0), name(0), name(1)])
 QUEUES = st.just("a") | NAMES.map(lambda each: subscription_queue("t", each))

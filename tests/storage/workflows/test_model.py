@@ -311,9 +311,15 @@ def _preceded(function, spy):
     return call
 
 
+@pytest.mark.extended
 @pytest.mark.seeds(300)
 def test_workflows_agree_with_the_model(seed, monkeypatch):
     comparison = Comparison(seed, monkeypatch)
     for _ in range(500):
         comparison.act()
     comparison.finish()
+
+
+@pytest.mark.parametrize("seed", [8, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (9, 19, 29))])
+def test_workflows_agree_with_the_model_on_a_few_seeds(seed, monkeypatch):
+    test_workflows_agree_with_the_model(seed, monkeypatch)

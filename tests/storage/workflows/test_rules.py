@@ -49,6 +49,7 @@ def finish(shard, queue="q", value=None):
         shard.run_timers()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "operation", [CancelWorkflow("q", "w"), DeleteQueue("q"), PurgeQueue("q"), PutQueue("q", QueueSettings())]
 )

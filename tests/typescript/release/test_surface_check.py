@@ -6,6 +6,8 @@ from tests.releases.surface.compare import differences
 from tests.typescript.package import INSTALLED
 from tests.typescript.release import frozen
 
+pytestmark = pytest.mark.extended
+
 # A module of release 0.4.0, a text in its declarations, the replacement, and the difference that this must cause.
 CHANGES = [
     ("index", "Handler, ", "", "Handler"),
@@ -23,7 +25,6 @@ CHANGES = [
 ]
 
 
-@pytest.mark.extended
 def test_surface_check_finds_exactly_the_planted_breaks(tmp_path):
     release, copy = (frozen.unpack("0.4.0", tmp_path / name) for name in ("release", "copy"))
     for module, text, replacement, _ in CHANGES:
