@@ -9,7 +9,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 
 # Every target needs Linux, except for these.
-PORTABLE := help lint docs lock clean $(VENV)/%
+PORTABLE := help help-all lint docs lock clean $(VENV)/%
 # These targets create network namespaces and mounts.
 PRIVILEGED := $(if $(filter test-remaining test-extended test-seeds test-lifetime test-containers chaos lifetime lifetime-production soak,$(MAKECMDGOALS)),--privileged )
 # The volume hides the checkout's own .venv, which is for another system.
@@ -65,7 +65,14 @@ MAKEFLAGS += --no-print-directory
 
 ##@ Everyday work
 
-help: ## List the targets
+COMMON := run|run-shipping|lint|check|test|test-remaining|docs|reference|bench|clean
+help: ## List the common targets
+	@echo "Common targets"
+	@$(MAKE) help-all | grep -E '^  ($(COMMON)) '
+	@echo
+	@echo '`make help-all` lists every target. docs/internals/testing.md explains the tests and the long runs.'
+
+help-all: ## List every target
 	@awk -F ':.*## ' '/^##@ / {print gap substr($$0, 5); gap = "\n"} /^[a-z-]+:.*## / {printf "  %-21s%s\n", $$1, $$2}' Makefile
 
 run: $(VENV)/node ## Start three nodes on this machine
@@ -210,61 +217,11 @@ pictures: $(VENV)/ready ## Retake the screenshots of the console
 
 ##@ Benchmarks
 
-bench: $(VENV)/ready ## Measure throughput and latency (BENCH)
-	$(BIN)/python -m benchmarks.local $(BENCH)
-
-bench-checks: $(VENV)/ready ## Run the checks of time and memory
-	$(BIN)/python -m pytest $(NO_TIMEOUT) benchmarks/checks
-
-bench-sizes: $(VENV)/ready ## Measure real nodes at large sizes (SIZES)
-	$(BIN)/python -m benchmarks.sizes $(SIZES)
-
-bench-backup: $(VENV)/ready ## Measure backups and restores (BACKUP)
-	$(BIN)/python -m benchmarks.backup $(BACKUP)
-
-bench-workflows: $(VENV)/ready ## Measure chains and groups (WORKFLOWS)
-	$(BIN)/python -m benchmarks.workflows $(WORKFLOWS)
-
-bench-outbox: $(VENV)/ready ## Measure the transactional outbox (OUTBOX)
-	@$(INSTALLER) postgres
-	$(BIN)/python -m benchmarks.outbox $(OUTBOX)
-
-bench-encryption: $(VENV)/ready ## Measure the cost of encryption at rest (ENCRYPTION)
-	$(BIN)/python -m benchmarks.encryption $(ENCRYPTION)
-
-bench-push: $(VENV)/ready ## Measure HTTP push, and the pusher's memory with 1,000 targets (PUSH)
-	$(BIN)/python -m benchmarks.push $(PUSH)
-
-bench-scrapes: $(VENV)/ready ## Measure the cost of scrapes with 10,000 queues (SCRAPES)
-	$(BIN)/python -m benchmarks.scrapes $(SCRAPES)
-
-bench-scale: $(VENV)/ready ## Measure a cluster that grows from 3 to 9 nodes (SCALE)
-	$(BIN)/python -m benchmarks.scale $(SCALE)
-
-bench-deployed: $(VENV)/ready ## Compare requests with HTTPS, keys and encryption with bare ones (DEPLOYED)
-	$(BIN)/python -m benchmarks.deployed $(DEPLOYED)
-
-bench-overload: $(VENV)/ready ## Measure a crowd of new clients, three times the capacity, and a pause (OVERLOAD)
-	$(BIN)/python -m benchmarks.overload $(OVERLOAD)
-
-bench-oidc: $(VENV)/ready ## Compare temporary keys with a permanent one (OIDC)
-	$(BIN)/python -m benchmarks.temporary_keys $(OIDC)
-
-bench-typescript: $(VENV)/ready ## Compare the TypeScript client with a minimal fetch loop (TYPESCRIPT)
-	@$(INSTALLER) javascript
-	$(BIN)/python -m benchmarks.typescript $(TYPESCRIPT)
-
-bench-versus: $(VENV)/ready ## Compare with other brokers (VERSUS)
-	$(BIN)/python -m benchmarks.versus $(VERSUS)
-
-bench-sustained: $(VENV)/ready ## Compare with NATS for longer than idempotency keys last (SUSTAINED)
-	$(BIN)/python -m benchmarks.versus.sustained $(SUSTAINED)
-
-bench-tasks: $(VENV)/ready ## Measure tasks and workers (TASKS)
-	$(BIN)/python -m benchmarks.tasks $(TASKS)
-
-bench-events: $(VENV)/ready ## Measure how much task events slow a Celery worker (EVENTS)
-	$(BIN)/python -m benchmarks.tasks.events $(EVENTS)
+# Only the command line sets these two. WSL, for example, has a NAME in its environment.
+NAME = local
+ARGS =
+bench: $(VENV)/ready ## Run a benchmark (NAME, ARGS); `make bench NAME=` lists them
+	@$(BIN)/python -m benchmarks "$(NAME)" $(ARGS)
 
 ##@ Maintenance
 

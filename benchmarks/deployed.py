@@ -1,7 +1,7 @@
 """Measure single requests to a cluster from `trimaran init`, relative to plain requests to a bare cluster.
 
-    make bench-deployed
-    make bench-deployed DEPLOYED="--rounds 3 --only key,sqs"
+    make bench NAME=deployed
+    make bench NAME=deployed ARGS="--rounds 3 --only key,sqs"
 
 The deployed cluster has HTTPS, access keys and encryption at rest. Both clusters run side by side and take turns, with
 64 connections, 1 KiB of JSON and a minimal client. Each ratio is the median over rounds, against the bare turn of the

@@ -1,8 +1,8 @@
 """Measure a cluster from `trimaran init` under a crowd of new clients, at three times its capacity, and after a pause.
 
-    make bench-overload
-    make bench-overload OVERLOAD="--only crowd --clients 2000"
-    make bench-overload OVERLOAD="--program ../other/.venv/bin/trimaran"
+    make bench NAME=overload
+    make bench NAME=overload ARGS="--only crowd --clients 2000"
+    make bench NAME=overload ARGS="--program ../other/.venv/bin/trimaran"
 
 crowd   Clients connect to the leader's node, send one message and stay connected: 100 at a time, and all at once.
         Consumers on that node keep extending short leases.

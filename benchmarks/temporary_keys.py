@@ -1,7 +1,7 @@
 """Compare requests with temporary keys against those with a permanent key, and check that exchanges write nothing.
 
-    make bench-oidc
-    make bench-oidc OIDC="--rounds 3 --exchanges 10000"
+    make bench NAME=oidc
+    make bench NAME=oidc ARGS="--rounds 3 --exchanges 10000"
 
 One cluster from `trimaran init` serves both kinds in turns, with the loads of `benchmarks.deployed`. Each connection
 has a temporary key of its own, as the pods of one service do. The exit code is 1 if a target is missed.

@@ -1,7 +1,7 @@
 """Compare the TypeScript client with a minimal `fetch` loop, on a cluster from `trimaran init`.
 
-    make bench-typescript
-    make bench-typescript TYPESCRIPT="--rounds 3"
+    make bench NAME=typescript
+    make bench NAME=typescript ARGS="--rounds 3"
 
 Both take turns in one Node.js process, with 1 KiB of JSON. The loop has no idempotency keys, timeouts, retries or
 lease extensions. Each ratio is the median over rounds. The exit code is 1 if one is below 0.8.

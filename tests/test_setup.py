@@ -137,8 +137,16 @@ def test_unpacked_program_starts_with_its_libraries(monkeypatch, tmp_path):
     assert libraries.resolve() in [Path(place).resolve() for place in places]
 
 
-def test_make_lists_every_target_by_default():
+def test_make_help_all_lists_every_target():
     targets = re.findall(r"^([a-z][\w-]*):(?!=)", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    listing = subprocess.check_output(["make", "--no-print-directory"], cwd=ROOT, text=True)
+    listing = subprocess.check_output(["make", "--no-print-directory", "help-all"], cwd=ROOT, text=True)
     assert "check" in targets
     assert re.findall(r"^  (\S+)", listing, re.MULTILINE) == targets, "describe each target after `##` on its line"
+
+
+def test_make_prints_help_by_default_that_fits_on_one_screen():
+    lines = subprocess.check_output(["make", "--no-print-directory"], cwd=ROOT, text=True).splitlines()
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 100
+    assert any(line.startswith("  check ") for line in lines)
+    assert "make help-all" in lines[-1]

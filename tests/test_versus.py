@@ -1,4 +1,4 @@
-"""The parts of `make bench-versus` that run without the other systems."""
+"""The parts of `make bench NAME=versus` that run without the other systems."""
 
 import ssl
 import sys

@@ -1,1 +1,1 @@
-"""Limits on time and memory, checked with pytest on a quiet machine: `make bench-checks`."""
+"""Limits on time and memory, checked with pytest on a quiet machine: `make bench NAME=checks`."""

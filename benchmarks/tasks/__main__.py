@@ -1,8 +1,8 @@
 """Compare the Python client and its workers with Celery, dramatiq, taskiq and arq, using the same empty task.
 
-    make bench-tasks
-    make bench-tasks TASKS="--only celery --rounds 1"
-    make bench-tasks TASKS="--ratios --rounds 3"
+    make bench NAME=tasks
+    make bench NAME=tasks ARGS="--only celery --rounds 1"
+    make bench NAME=tasks ARGS="--ratios --rounds 3"
 
 One process sends tasks, first sequentially and then concurrently. One worker process then drains the backlog. Trimaran
 runs as three nodes that sync every write, and its own tasks store their results. Redis runs as one server that writes

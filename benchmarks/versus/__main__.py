@@ -1,11 +1,11 @@
 """Compare Trimaran with RabbitMQ, NATS JetStream and Redis Streams, on three servers each, in alternating rounds.
 
-    make bench-versus
-    make bench-versus VERSUS="--scale 0.1 --rounds 1 --only trimaran,redis"
-    make bench-versus VERSUS="--bare --rows SQS '1 connection' --rounds 2"
-    make bench-versus VERSUS="--rows Celery"
-    make bench-versus VERSUS="--page docs/internals/performance.md"
-    make bench-versus VERSUS="--sync-ms 2 --page docs/internals/performance.md"
+    make bench NAME=versus
+    make bench NAME=versus ARGS="--scale 0.1 --rounds 1 --only trimaran,redis"
+    make bench NAME=versus ARGS="--bare --rows SQS '1 connection' --rounds 2"
+    make bench NAME=versus ARGS="--rows Celery"
+    make bench NAME=versus ARGS="--page docs/internals/performance.md"
+    make bench NAME=versus ARGS="--sync-ms 2 --page docs/internals/performance.md"
 
 Each system runs as it would be deployed: with TLS for clients and between servers, with credentials, and with
 encryption at rest and deduplication ids if it has them. All of that is verified before it is measured.

@@ -15,8 +15,8 @@ from xml.sax.saxutils import escape
 
 from benchmarks.versus.loads import LONE_SENDS, Figures, Load
 
-BEGIN = "<!-- measured by make bench-versus: begin -->\n"
-BEGIN_SLOW = "<!-- measured by make bench-versus with slow syncs: begin -->\n"
+BEGIN = "<!-- measured by make bench NAME=versus: begin -->\n"
+BEGIN_SLOW = "<!-- measured by make bench NAME=versus with slow syncs: begin -->\n"
 END = "<!-- end -->\n"
 Found = dict[str, dict[str, list[Figures]]]
 """The results by system and load, one per round. A system lacks the loads that it cannot run."""

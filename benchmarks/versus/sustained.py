@@ -1,7 +1,7 @@
 """Send and consume for longer than idempotency keys last, on Trimaran and then on NATS, both as deployed.
 
-    make bench-sustained
-    make bench-sustained SUSTAINED="--only trimaran --periods 3 --seconds 2"
+    make bench NAME=sustained
+    make bench NAME=sustained ARGS="--only trimaran --periods 3 --seconds 2"
 
 64 connections send single messages of 1 KiB as fast as they are confirmed, each with a random key. Four consumers
 receive and ack up to 256 at a time. Senders pause while 10,000 messages wait, so the consumers have the same rate.

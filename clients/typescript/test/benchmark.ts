@@ -1,4 +1,4 @@
-/** The loads of `make bench-typescript`. It prints their rates as JSON. */
+/** The loads of `make bench NAME=typescript`. It prints their rates as JSON. */
 
 import { Client } from "trimaran";
 
