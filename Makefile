@@ -87,7 +87,7 @@ run-shipping: $(VENV)/ready ## Start the example with a Python and a Node.js ser
 lint: $(VENV)/ready ## Run ruff and mypy
 	@$(STEPS) "$(BIN)/ruff check ." "$(BIN)/ruff format --check ." "$(BIN)/mypy --platform linux"
 
-# By default, xdist starts the files with the fewest tests last. Those are the longest, and would leave a core idle.
+# By default, xdist starts the files with the fewest tests last. Those files often run longest, so a core would be idle.
 PYTEST := $(BIN)/python -m pytest --quiet --dist loadfile --no-loadscope-reorder
 NO_TIMEOUT := --timeout 0 -o faulthandler_timeout=0
 
@@ -103,7 +103,7 @@ test: $(VENV)/ready ## Test every feature, also on real nodes; needs only Python
 test-features: $(VENV)/ready ## Run the tests of `make test`, without the linters and the manual
 	$(PYTEST) --tier test --numprocesses 3
 
-# A step that ends with & runs beside the next ones, each of which would leave a core idle.
+# A step that ends with & runs in the background, on the core that the following steps leave idle.
 test-remaining: $(VENV)/ready ## Run all tests that `make test` leaves out, as CI does; needs root
 	@$(STEPS) "make test-simulation &" "make test-setup" "$(INSTALLER) containers &" "make test-extended" \
 		"make test-releases-ci" "make test-lifetime &" "make test-containers"

@@ -53,7 +53,7 @@ def _counters(path: str) -> dict[str, int]:
 
 
 class Load:
-    """A store that has taken ten minutes of sends. Nothing consumes them."""
+    """A store that is filled with ten minutes of sends. No consumer receives the messages."""
 
     def __init__(self, directory: Path, level: int, kind: str, live: int) -> None:
         self.store = DiskStore(directory, bytes_max=BYTES_MAX)
@@ -90,7 +90,7 @@ class Load:
         names = [os.urandom(16) for _ in range(SENDS_PER_ENTRY)]
         match self._kind:
             case "idempotency":
-                # Four access keys, so that none gets the shorter window at six million keys.
+                # An access key with too many idempotency keys gets a shorter window, so four access keys share them.
                 owner = str(names[0][0] % 4)
                 return Send("q", len(names), keys=[SendKey(at, 1, name, name, owner) for at, name in enumerate(names)])
             case "dedup":

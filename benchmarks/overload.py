@@ -58,13 +58,13 @@ CONSUMERS = 10
 LEASE_MS = 10_000
 PEAK_CONNECTIONS = (256, 768)
 PEAK_S = 15.0
-"""Long enough to include checkpoints."""
+"""The duration of the measurement of the peak rate. It is long enough to include checkpoints."""
 OVERLOAD = 3
 ATTEMPTS = 3
 RECOVERY_S = 20
 LIVENESS_TIMEOUT_S = 5.0
 LIVENESS_PORT = 7699
-"""As in the Helm chart."""
+"""The port of the nodes' liveness probe, as in the Helm chart."""
 SYNC_MS = 100
 PAUSE_S = 4.0
 BEFORE_PAUSE_S = 10.0
@@ -114,7 +114,10 @@ def _new_key() -> bytes:
 async def _new_clients(
     connect: Callable[[], Awaitable[Any]], request: Callable[[Any], Awaitable[object]], per_s: float, timeout_s: float
 ) -> AsyncIterator[Counter[bool]]:
-    """Let clients connect at random times, for one request each. Counts whether they were served, until they end."""
+    """Let new clients connect at random times, and make one request each.
+
+    Yields the number of clients that were served (True) and that failed (False), which grows as clients finish.
+    """
     served = Counter[bool]()
 
     async def visit() -> None:
@@ -142,7 +145,10 @@ async def _new_clients(
 
 
 async def _connect_all(system: Trimaran, node: int, clients: int, at_a_time: int) -> tuple[float, float, int]:
-    """Return the seconds that it took, the nodes' CPU seconds, and the number of clients that were not served."""
+    """Connect `clients` new clients to a node, and send one message on each connection.
+
+    Return the elapsed seconds, the nodes' CPU seconds, and the number of clients that were not served.
+    """
     left = iter(range(clients))
     failed = 0
 
@@ -161,7 +167,7 @@ async def _connect_all(system: Trimaran, node: int, clients: int, at_a_time: int
     with ExitStack() as connections:
         await asyncio.gather(*(work() for _ in range(at_a_time)))
         result = now() - began_s, cpu_s(pids) - used_s, failed
-    await asyncio.sleep(2)  # the node closes the connections
+    await asyncio.sleep(2)  # gives the node time to close its side of the connections
     gc.collect()
     return result
 
@@ -189,7 +195,10 @@ async def _keep_leases(system: Trimaran, node: int, held: threading.Semaphore, e
 
 
 async def crowd(system: Trimaran, clients: int) -> list[Row]:
-    """Compare the two ways to connect, in an order that cancels a drift of the machine's speed."""
+    """Compare clients that all connect at once with clients that connect a few at a time.
+
+    The order of the runs cancels a steady drift of the machine's speed.
+    """
     node = int((await leader_of(system))[1:]) - 1
     held, ended = threading.Semaphore(0), threading.Event()
     leases = asyncio.create_task(asyncio.to_thread(uvloop.run, _keep_leases(system, node, held, ended)))
@@ -252,7 +261,7 @@ class Senders:
             while True:
                 planned = self._offered_before + int((time.monotonic() - self._rate_since_s) * self._per_s)
                 due = planned - self.counts["offered"]
-                burst = int(self._per_s / 10)  # a larger one would delay the reading of responses
+                burst = int(self._per_s / 10)  # a larger burst would delay the reading of responses
                 free = descriptors - self.counts["offered"] + self.counts["ended"]
                 for _ in range(min(due, free, burst)):
                     self.counts["offered"] += 1
@@ -260,7 +269,7 @@ class Senders:
                 await asyncio.sleep(0.01)
 
     async def recover(self, per_s: float) -> int:
-        """Lower the rate to one that the cluster can serve. Return the last second in which over 1 % of it failed."""
+        """Lower the rate to `per_s`, and return the last second in which over 1 % of the requests still failed."""
         self.set_rate(per_s)
         last = 0
         for second in range(1, RECOVERY_S + 1):
@@ -378,7 +387,7 @@ async def measure(options: argparse.Namespace) -> bool:
     """Run each part on a new cluster, print its table, and return whether all targets are met."""
     is_met = True
     asyncio.get_running_loop().set_exception_handler(_report)
-    os.environ["TRIMARAN_CONNECTIONS_PER_ADDRESS_MAX"] = "10000"  # all clients have one address
+    os.environ["TRIMARAN_CONNECTIONS_PER_ADDRESS_MAX"] = "10000"  # all clients connect from the same IP address
     os.environ["TRIMARAN_LIVENESS_PORT"] = str(LIVENESS_PORT)
     for part in [options.only] if options.only else PARTS:
         command = (str(options.program.absolute()),) if options.program else COMMAND

@@ -24,7 +24,7 @@ from trimaran.cli.terminal.client import Client
 
 BATCH = 10
 ORDER = (False, True, True, False)
-"""Whether each period of a round has a scrape. This order cancels a steady drift."""
+"""Whether each period of a round has a scrape. This order cancels a steady drift of the machine's speed."""
 
 
 async def fill(http: ClientSession, queues: int) -> None:
@@ -42,7 +42,7 @@ async def fill(http: ClientSession, queues: int) -> None:
 
 
 async def scrape(url: str) -> tuple[int, float]:
-    """Return a node's number of series, and the seconds that it took."""
+    """Scrape a node's metrics. Return the number of series, and the seconds that the scrape took."""
     began_s = time.monotonic()
     async with ClientSession(raise_for_status=True) as http, http.get(f"{url}/metrics") as response:
         return (await response.read()).count(b"\ntrimaran_"), time.monotonic() - began_s

@@ -1,4 +1,4 @@
-"""The CPU time to start commands, a script and a local cluster, and that cluster's memory, against another checkout.
+"""Compare two checkouts: the CPU time to start commands, a script and a local cluster, and that cluster's memory.
 
     python -m benchmarks.start --against ../trimaran-0.4.0
 
@@ -30,7 +30,10 @@ PROGRAMS = {
     "A script with one send": ("import trimaran\nwith trimaran.Client() as client: client.queue('q').send('x')",),
 }
 COLLECT_ON_SIGNAL = "import gc, signal; signal.signal(signal.SIGUSR2, lambda *_: (gc.unfreeze(), gc.collect()))"
-"""Triggers a gateway's periodic full collection, which copies memory that forks have shared."""
+"""Code that makes a process run a full garbage collection on SIGUSR2, as a gateway does periodically.
+
+The collection writes to pages that forked processes share, and so raises the cluster's memory.
+"""
 SETTLE_S = 2.0
 """Work that a cluster does this soon after it is ready counts as part of its start."""
 
@@ -95,7 +98,7 @@ def main() -> None:
     common |= {"TRIMARAN_URL": f"http://127.0.0.1:{options.http_port}", "XDG_CONFIG_HOME": "/nonexistent"}
     sides = [common | {"PYTHONPATH": str(root.resolve())} for root in (options.against, ROOT)]
     figures: dict[str, list[float]] = defaultdict(list)
-    # Unmeasured runs write the bytecode.
+    # These first runs are not measured, because they compile the sources to bytecode.
     program_ms(("import trimaran.cluster.shard, trimaran.node.gateway, trimaran.node.pusher",), sides[0])
     with local(options.http_port, sides[1]):
         program_ms((COMMAND, "queues", "create", "q"), sides[1])

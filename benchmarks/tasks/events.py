@@ -24,7 +24,7 @@ from benchmarks.versus.servers import Servers
 from trimaran import Client
 
 POOLS = {"gevent": 100, "prefork": 1}
-"""The concurrency of each pool. Tasks are counted in one process."""
+"""The concurrency of each Celery pool. prefork gets one child, because tasks are counted in a single process."""
 SLOWDOWN_MAX = 1.5
 
 

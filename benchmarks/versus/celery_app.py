@@ -13,7 +13,7 @@ from celery import Celery
 import trimaran.kombu  # noqa: F401
 
 TEXT = "x" * 100
-"""With Celery's headers, a message has about 1 KiB."""
+"""The argument of each task. With Celery's headers, the message has about 1 KiB."""
 FILLERS = 8
 RESULT_S = 60
 CLIENT_COUNT, WORKER_COUNT = (os.open(name, os.O_WRONLY | os.O_APPEND) for name in ("client.count", "worker.count"))

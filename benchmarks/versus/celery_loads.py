@@ -53,7 +53,7 @@ class Programs(Servers):
         self._environment = {
             "BENCH_CELERY": json.dumps(settings | {"task_default_queue": folder.name}),
             "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),  # with hiredis, if Redis has started
-            # These would override the settings.
+            # Celery's environment variables would override the settings in BENCH_CELERY.
             **{name: "" for name in os.environ if name.startswith("CELERY_")},
         }
 
@@ -62,7 +62,10 @@ class Programs(Servers):
         self.launch(name, sys.executable, "-m", *command.split(), environment=self._environment)
 
     async def follow(self, name: str, tally: Tally, seconds: float) -> None:
-        """Copy a program's count to the tally, until that is full or has grown once more after `seconds`."""
+        """Add the progress of the program `name` to the tally.
+
+        Returns when the tally is full, or at the program's first progress after `seconds`.
+        """
         until_s = time.perf_counter() + seconds
         while tally.is_running and tally.last_progress_s < until_s:
             await asyncio.sleep(POLL_S)
@@ -87,7 +90,7 @@ async def run_celery(system: System, load: Load, scale: float) -> Figures:
                 programs.start("client", f"{APP} {load.work}")
             if load.work != "send":
                 programs.start("worker", WORKER)
-            await programs.follow(counted, tally, 0)  # the programs have started
+            await programs.follow(counted, tally, 0)  # waits until the programs have started
             await programs.follow(counted, tally, WARM_S * scale)
             meter = Meter(system, tally, programs.sessions)
             await programs.follow(counted, tally, SECONDS * scale)

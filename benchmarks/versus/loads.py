@@ -55,7 +55,7 @@ class Load(NamedTuple):
 
     @property
     def label(self) -> str:
-        """The heading of its row."""
+        """The heading of this load's row in the table."""
         return f"{self.name} ({self.inequality})" if self.inequality else self.name
 
     @property
@@ -67,7 +67,10 @@ class Load(NamedTuple):
 UNCONFIRMED_ACKS = "RabbitMQ and NATS confirm no acks"
 OWN_PROTOCOLS = "the others use their own protocols"
 LONE_SENDS = Load("single sends, 1 connection", "send", 1, has_new_queue=True, is_key=True, seconds=12.0)
-"""It lasts longer, so that its p99 rests on enough sends, and includes work that the servers do only now and then."""
+"""The load of a single connection, which runs longer than the other loads.
+
+Its p99 needs enough sends, and must include work that the servers do only occasionally.
+"""
 _SINGLE_SENDS = Load("single sends, 64 connections", "send", 64)
 _SINGLE_RECEIVES = Load(
     "single receive and ack, 64 connections",
@@ -212,7 +215,7 @@ class Runner:
             while not meter.saw_any and not any(task.done() for task in tasks):  # on a busy machine, at a small scale
                 await asyncio.wait(tasks, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
             for task in filter(asyncio.Task.done, tasks):
-                task.result()  # after a failure, there may be nothing to read
+                task.result()  # raises a client's error first, because the meter may then have no data
             figures = meter.read()
             self.is_measuring.clear()
             tally.is_over = True

@@ -60,7 +60,7 @@ class Disk(NamedTuple):
 
     @classmethod
     def of(cls, folder: Path) -> Disk:
-        """Read the counters of a folder's device. They are NaN if it has none, as on tmpfs, overlayfs or Btrfs."""
+        """Read the counters of a folder's device. They are NaN on tmpfs, overlayfs or Btrfs, which have no device."""
         device = folder.stat().st_dev
         try:
             return cls.parse(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text())
@@ -123,7 +123,7 @@ class Traffic:
         self.received += len(bodies)
 
     async def measure(self, seconds: float) -> Period:
-        """Measure the next seconds. Raises `TimeoutError` if no send is confirmed in them."""
+        """Measure the traffic for `seconds`. Raises `TimeoutError` if no send is confirmed in that time."""
         meter = Meter(self._system, self.sent)
         sent, failures, disk = self.sent.messages, len(self.failures), Disk.of(self._system.folder)
         began_s = time.perf_counter()
@@ -169,7 +169,7 @@ async def measure(name: str, count: int, seconds: float, home: Path | None) -> d
             title = await system.start()
             await check_deployment(system)
             await Runner(system, 1).warm_up()
-            os.sync()  # so that earlier writes do not count
+            os.sync()  # keeps the writes of the warm-up out of the disk's counters
             print_progress(f"==> {title}\n{HEAD}")
             return {title: await measure_periods(system, count, seconds)}
         except (Missing, NotAsDeployed, OSError) as error:

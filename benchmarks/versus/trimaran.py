@@ -153,7 +153,7 @@ class Trimaran(Servers):
             await connection.request("PUT", f"/v1/queues/{name}", {})
 
     async def celery_settings(self) -> dict[str, object]:
-        """Name all nodes. Celery creates queues, so it gets a key with the role `manager`."""
+        """Return settings that name all nodes. Celery creates queues, so its key has the role `manager`."""
         login = ""
         if self.is_deployed:
             key = await self._create_key({"roles": ["manager"]})

@@ -49,7 +49,7 @@ class Bug:
         return b"\n".join(lines).decode()
 
     def can_be_planted(self) -> bool:
-        """Whether all functions keep their closures, which cannot be replaced."""
+        """Whether the bug leaves each function's free variables unchanged, as replacing its `__code__` requires."""
 
         def closures(text: str) -> list[tuple[str, ...]]:
             return [code.co_freevars for code in codes_in(compile(text, self.file, "exec")) if code.co_name[0] != "<"]

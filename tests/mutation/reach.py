@@ -14,7 +14,10 @@ from pathlib import Path
 from tests.mutation.source import FOLDERS, bodies, files_in, loaded_functions, replace_code, text_of
 
 Block = tuple[str, str, str, int]
-"""The file, the function, the first line's text and its occurrence. Edits elsewhere change none of these."""
+"""Identifies a run of statements by its file, its function, its first line's text, and the occurrence of that text.
+
+Unlike a line number, this stays valid when other code is edited.
+"""
 
 
 def blocks_in(file: str, tree: ast.Module) -> Iterator[tuple[Block, list[ast.stmt], list[ast.stmt]]]:
@@ -45,11 +48,11 @@ class Measurement:
     """One passing run of a test."""
 
     blocks: int
-    """A bit for each block that it reached."""
+    """A bit for each block that the test reached."""
     seconds: float
     cpu_s: float
     version: int
-    """The checksum of the test's file."""
+    """The checksum of the test's file. The test is measured again when the file changes."""
 
 
 @dataclass

@@ -23,7 +23,7 @@ from tests.mutation.reach import take_reached
 from tests.mutation.source import loaded_functions, replace_code
 
 MEMORY_BYTES_MAX = 6 * 2**30
-"""A planted bug may allocate without end."""
+"""The memory limit of each fork, because a planted bug may allocate without end."""
 
 
 @dataclass
@@ -51,7 +51,7 @@ def _fork(work: Callable[[Connection], object]) -> tuple[int, Connection]:
 
 
 def _receive(connection: Connection) -> Any:
-    """Return a fork's next result. An error of this tool must not count as a caught bug, so it is raised."""
+    """Return a fork's next result. Raises an error of this tool's own code, which must not count as a caught bug."""
     if isinstance(received := connection.recv(), Exception):
         raise received
     return received

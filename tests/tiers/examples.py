@@ -52,7 +52,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     def scaled(usual: settings) -> settings:
-        # The first example is always the simplest one.
+        # At least two examples run, because Hypothesis always begins with the simplest input.
         return settings(usual, max_examples=max(2, math.ceil(usual.max_examples * config.getoption("examples"))))
 
     # The cases of a parametrized test share one function, whose examples must be scaled only once.
