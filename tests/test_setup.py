@@ -64,6 +64,7 @@ def test_pytest_never_installs():
         "tests/typescript/package.py": "--offline",
     }
     allowed = {"tests/installer.py", "tests/containers/bootstrap.py", "tests/test_setup.py", *offline}
+    allowed.add("tests/test_benchmarks.py")  # It only names the installer, in a command that it does not run.
     assert found == allowed, "add the program to tests/programs.py, and call `programs.need` in the test"
     assert all(f'"{flag}"' in (ROOT / name).read_text() for name, flag in offline.items())
 
