@@ -20,7 +20,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
-from typing import Literal, TypeVar
+from typing import Literal, NamedTuple, TypeVar
 
 import msgspec
 
@@ -40,7 +40,7 @@ Progress = Callable[[str, int], None]
 """Called often during long work, with a description of the step and the percentage done."""
 
 _CLUSTER_ID = re.compile("[0-9a-f]+")
-_DATE = attrgetter("at_ms")
+_date_of_point = attrgetter("at_ms")
 
 _T = TypeVar("_T")
 _R = TypeVar("_R")
@@ -88,30 +88,30 @@ class ShardPoint(msgspec.Struct, frozen=True):
 
 
 class Point(msgspec.Struct, frozen=True):
-    """The manifest of a restore point, which contains no operation later than the calendar time `at_ms`.
-
-    base: the number of the snapshot point that it builds on; its own for a snapshot point.
-    writer: identifies the process that wrote it. level, queues, messages: as of the snapshot.
-    ordered_from: the number from which times have never fallen. A step back of the clocks starts such a series, and so
-        does every later step forward.
-    requires_encryption: whether the cluster did. A restore must know that before it writes anything.
-    running_ms, downtime_ms: the two parts of cluster time at the snapshot. Releases up to 0.4.0 stored neither.
-    """
+    """The manifest of a restore point."""
 
     number: int
     base: int
+    """The number of the snapshot point that this point builds on. A snapshot point has its own number here."""
     at_ms: int
+    """The point's date, in calendar time. The point contains no later operation."""
     writer: str
+    """Identifies the backup process that wrote the point."""
     release: str
     level: int
+    """The cluster's level at the time of the snapshot. `queues` and `messages` were counted then too."""
     queues: int
     messages: int
     added_bytes: int
     shards: list[ShardPoint]
     ordered_from: int = 0
+    """The number of the first point in this point's series (`cluster.backup.point_times`), or 0 in the first series."""
     requires_encryption: bool = False
+    """Whether the cluster required encryption. A restore must know that before it writes anything."""
     running_ms: int | None = None
+    """The cluster's running time at the snapshot (`cluster.backup.point_times`). None from releases up to 0.4.0."""
     downtime_ms: int = 0
+    """The cluster's total downtime before the snapshot. 0 from releases up to 0.4.0."""
 
     @property
     def shard_numbers(self) -> list[int]:
@@ -119,8 +119,16 @@ class Point(msgspec.Struct, frozen=True):
         return [part.shard for part in self.shards]
 
     def part(self, shard: int) -> ShardPoint:
-        """Return the part of one of those shards."""
+        """Return the part of this point that belongs to `shard`."""
         return self.shards[self.shard_numbers.index(shard)]
+
+
+class _Series(NamedTuple):
+    """Consecutive points whose dates never decrease."""
+
+    numbers: list[int]
+    end_ms: int
+    """The date of the newest intact point in the series."""
 
 
 def number_of(path: str) -> int | None:
@@ -233,8 +241,9 @@ class Catalog:
         return None
 
     def last_point(self, numbers: list[int], time_of: Callable[[Point], int], until_ms: int) -> Point | None:
-        """Return the last point whose time is not after `until_ms`, or None. If times fall, it may be an earlier one.
+        """Return the last point for which `time_of(point)` is not after `until_ms`, or None.
 
+        This is a binary search. If the times are not sorted, the result may be an earlier point than the last.
         Points whose manifest is damaged are skipped, so that they do not prevent the restore of others.
         """
 
@@ -242,19 +251,30 @@ class Catalog:
             point = self.intact_point(numbers, position)
             return 0 if point is None else time_of(point)
 
-        return self.intact_point(numbers, bisect_right(range(len(numbers)), until_ms, key=time_at) - 1)
+        first_later = bisect_right(range(len(numbers)), until_ms, key=time_at)
+        return self.intact_point(numbers, first_later - 1)
 
     def point_at(self, numbers: list[int], at_ms: int) -> Point | None:
-        """Return the closest point that is not after `at_ms`, or None. Of a date that was shown twice, the later."""
-        found: list[Point] = []
+        """Return the point for a restore to the date `at_ms`: the closest point that is not later, or None.
+
+        If the clocks were set back, the date may have occurred twice. Its more recent occurrence is then used.
+        """
+        candidates: list[Point] = []
+        for series in self._series_newest_first(numbers):
+            point = self.last_point(series.numbers, _date_of_point, at_ms)
+            if point is None:
+                continue  # the whole series is later than the date
+            candidates.append(point)
+            if at_ms <= series.end_ms:
+                break  # the date lies within this series, so older series do not matter
+        return max(candidates, key=_date_of_point, default=None)
+
+    def _series_newest_first(self, numbers: list[int]) -> Iterator[_Series]:
+        """Divide the points into their series. This reads only the newest intact manifest of each series."""
         while (newest := self.intact_point(numbers, len(numbers) - 1)) is not None:
             start = bisect_left(numbers, newest.ordered_from)
-            if (point := self.last_point(numbers[start:], _DATE, at_ms)) is not None:
-                found.append(point)
-                if at_ms <= newest.at_ms:
-                    break
+            yield _Series(numbers[start:], newest.at_ms)
             numbers = numbers[:start]
-        return max(found, key=_DATE, default=None)
 
     def logs_of(self, point: Point) -> dict[int, list[ObjectRef]]:
         """Return the log objects between each shard's snapshot and the point, in order."""

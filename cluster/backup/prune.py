@@ -15,7 +15,11 @@ _SNAPSHOT_KINDS: tuple[Kind, ...] = ("snapshots", "state", "inventory", "bodies"
 
 
 def prune(catalog: Catalog, keep_from_ms: int | None, calendar: Calendar | None = None) -> None:
-    """Keep all points, or those for a restore to the running time `keep_from_ms` or later. Raises `BackupError`."""
+    """Delete expired points, and the objects that no remaining point needs. Raises `BackupError`.
+
+    A point has expired if no restore to the running time `keep_from_ms` or later needs it. If `keep_from_ms` is None,
+    all points are kept.
+    """
     numbers = catalog.numbers()
     if not numbers:
         return

@@ -72,7 +72,8 @@ class _Installer:
         self._state_file = state_file
         self._bodies_file = bodies_file
         self._check_space = check_space
-        self.checkpoint_index = self.bodies_upto = after
+        self.checkpoint_index = after
+        self.bodies_upto = after
         self.min_snapshot_index = 0
         self.uploaded: list[tuple[int, int, str]] = []
         """The (after, upto, path) of each body object."""

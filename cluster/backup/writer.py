@@ -185,7 +185,8 @@ class Writer:
             raise
         finally:
             self._release_logs()
-        running_ms += int(1000 * (self._feed.monotonic() - asked_s))
+        upload_s = self._feed.monotonic() - asked_s
+        running_ms += int(1000 * upload_s)
         point = msgspec.structs.replace(point, running_ms=running_ms, downtime_ms=downtime_ms)
         self._commit(point)
         self._needs_probe = False
@@ -354,7 +355,10 @@ class Writer:
             self._listener.on_warning(f"the backup is complete, but the cluster's monitoring lacks it: {cause}")
 
     def _prune(self, running_ms: int, leader: BackupLogResponse) -> None:
-        prune(self._catalog, None if self._plan.keep_ms is None else running_ms - self._plan.keep_ms, leader.calendar)
+        """Delete the points that have expired by the running time `running_ms`, and all unused objects."""
+        keep_ms = self._plan.keep_ms
+        keep_from_ms = None if keep_ms is None else running_ms - keep_ms
+        prune(self._catalog, keep_from_ms, leader.calendar)
 
     # --- the log ------------------------------------------------------------------------------------------------------
 
