@@ -70,9 +70,15 @@ UNLOGGED_REFUSALS = frozenset({STORE_FULL, DAMAGED, MATCHING_TOO_LONG, UPGRADE_N
 """Refusals that a leader or a gateway decides without the log, and therefore without checking remembered outcomes."""
 
 NACK_TIMEOUT_MS = 5000
-"""Interval between the attempts to learn the outcome of an abandoned receive, and to release its messages."""
+"""Interval between the attempts to learn the outcome of an abandoned receive. It is also the timeout of the nack that
+releases the messages of that receive, and the delay before a failed nack is retried.
+"""
 OUTCOME_PROBE = Nack("", [])
-"""Sent under the id of another operation, this gets the remembered outcome of that one, or else a refusal."""
+"""An operation without any effect, which is sent under the id of an abandoned receive to learn the receive's outcome.
+
+If the receive took effect, the shard treats the probe as a retry, and returns the receive's remembered outcome.
+Otherwise the shard refuses the probe.
+"""
 
 FORGET_AFTER = 16
 """Number of outcomes that are forgotten in one batch. A `Forget` costs each replica a third as much as a send."""
@@ -102,7 +108,16 @@ class _Call:
     sent_to: Leader | None = None
     is_resent: bool = False
     is_abandoned: bool = False
-    """Whether the consumer has disconnected. Messages that are delivered late are then released."""
+    """Whether this is a receive whose caller has stopped waiting, and whose outcome is still unknown."""
+
+    @property
+    def releasable_receive(self) -> Receive | None:
+        """The receive whose messages must be released if they do not reach the caller, or None.
+
+        A receive with an idempotency key keeps its messages. The caller may retry with that key, possibly on another
+        node, and must then get the same lease.
+        """
+        return None if self.is_keyed else self.receive
 
 
 class ShardClient(ControlClient):
@@ -248,39 +263,55 @@ class ShardClient(ControlClient):
         self._abandon(call)
 
     def _abandon(self, call: _Call) -> None:
-        """Stop waiting for an operation. If it was sent, it may still take effect.
+        """Stop waiting for an operation that was cancelled or has failed. If it was sent, it may still take effect.
 
-        The messages that an abandoned receive leases are released, unless it has an idempotency key: the caller may
-        retry with that key, possibly on another node, and must then get the same lease.
+        A receive may lease messages that no consumer will get. Its call therefore stays in flight until the outcome is
+        known, and `_complete` then releases the messages.
         """
         if call.is_abandoned:
             return
-        if not isinstance(call.future, Merged) and (reply := _result_of(call.future)) is not None:
-            if call.receive is not None and not call.is_keyed:
-                self.release_messages(call.receive, reply.outcome)
+        receive = call.releasable_receive
+        reply = None if isinstance(call.future, Merged) else _result_of(call.future)
+        if reply is not None:
+            # The reply has arrived, but the caller was cancelled before it could read the reply.
+            if receive is not None:
+                self.release_messages(receive, reply.outcome)
             return
         if call.sent_to is None or not call.may_wait:
             self._finish(call)
             return
+        # The leader may be holding the operation as a long poll.
         call.sent_to.connection.send(CANCEL, CANCEL_PAYLOAD.pack(self._session, call.seq))
-        if call.is_keyed or call.receive is None:
+        if receive is None:
             self._finish(call)
             return
+        # Resending the receive itself could lease messages, so from now on the probe is sent in its place.
         call.is_abandoned = True
         call.operation = OUTCOME_PROBE
         call.item = encode_item(self._session, call.seq, OUTCOME_PROBE)
+        self._ask_for_outcome_later(call)
+
+    def _ask_for_outcome_later(self, call: _Call) -> None:
         asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._ask_for_outcome, call)
 
     def _ask_for_outcome(self, call: _Call) -> None:
-        """Repeat until the outcome of an abandoned receive is known. It may commit long after a loss of the quorum."""
-        has_left = not isinstance(call.future, Merged) and call.future.cancelled()
-        if has_left and not call.is_resent and call.sent_to == self.links.leader:
-            self._finish(call)  # a working leader drops a cancelled poll without a response
-        elif call.seq in self._calls:
-            if self.links.leader is not None:
-                self._unsent.append(call)
-                self._schedule_flush()
-            asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._ask_for_outcome, call)
+        """Send the probe for an abandoned receive, and repeat that until the outcome of the receive is known.
+
+        There is no deadline: if the shard has lost its quorum, the receive can commit whenever the quorum returns.
+        """
+        if call.seq not in self._calls:
+            return  # the outcome has arrived
+        was_cancelled = not isinstance(call.future, Merged) and call.future.cancelled()
+        has_same_leader = not call.is_resent and call.sent_to == self.links.leader
+        if was_cancelled and has_same_leader:
+            # A leader drops a cancelled long poll without a response. If the receive had leased messages before the
+            # cancellation, this leader would have sent the outcome by now.
+            self._finish(call)
+            return
+        if self.links.leader is not None:
+            self._unsent.append(call)
+            self._schedule_flush()
+        self._ask_for_outcome_later(call)
 
     def _abandon_part(self, part: MergePart) -> None:
         """Abandon one request that is merged, or waiting to be merged. The other requests are not affected."""
@@ -394,8 +425,8 @@ class ShardClient(ControlClient):
             for receive, lost in call.future.complete(reply):
                 self.release_messages(receive, lost)
         elif call.is_abandoned or call.future.done():
-            if call.receive is not None and not call.is_keyed:  # see `_abandon`
-                self.release_messages(call.receive, outcome)
+            if call.releasable_receive is not None:
+                self.release_messages(call.releasable_receive, outcome)
         else:
             call.future.set_result(reply)
 
@@ -409,14 +440,16 @@ class ShardClient(ControlClient):
         claims = [Claim(outcome.token, delivery.message_id, delivery.count) for delivery in outcome.deliveries]
         nack = Nack(receive.queue, claims, 0, "the consumer disconnected before the response", unseen=True)
 
-        async def send() -> None:
+        submit = self._route_release or self.submit
+
+        async def send_until_answered() -> None:
             while True:
                 with suppress(ClusterError):
-                    await (self._route_release or self.submit)(nack, timeout_ms=NACK_TIMEOUT_MS)
+                    await submit(nack, timeout_ms=NACK_TIMEOUT_MS)
                     return
                 await asyncio.sleep(NACK_TIMEOUT_MS / 1000)
 
-        task = asyncio.create_task(send())
+        task = asyncio.create_task(send_until_answered())
         self._release_tasks.add(task)
         task.add_done_callback(self._release_tasks.discard)
 

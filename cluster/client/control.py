@@ -294,7 +294,8 @@ class ControlClient:
         """Return the last use of each access key that any replica knows of, and the nodes that could not be asked."""
         last_ms = dict[str, int]()
         missing = list[str]()
-        for name, response in (await self._request_all(KeyUsageRequest, timeout_ms, self._upgraded_replicas())).items():
+        responses = await self._request_all(KeyUsageRequest, timeout_ms, self._upgraded_replicas())
+        for name, response in responses.items():
             if isinstance(response, KeyUsageResponse):
                 last_ms |= {key: at_ms for key, at_ms in response.used_ms.items() if at_ms > last_ms.get(key, 0)}
             else:
@@ -317,6 +318,8 @@ class ControlClient:
     async def _request_all(
         self, request: Callable[[int], ControlRequest], timeout_ms: int, replicas: dict[str, Connection | None]
     ) -> dict[str, ControlResponse | None]:
+        """Send a request to all `replicas` at once. Return each replica's response, or None if it did not respond."""
+
         async def fetch(connection: Connection | None) -> ControlResponse | None:
             try:
                 return None if connection is None else await self._request(request, timeout_ms, connection)
@@ -347,7 +350,10 @@ class ControlClient:
     async def consumer_reports(
         self, request: ConsumersRequest, *, timeout_ms: int
     ) -> list[tuple[str, ConsumersReport | None]]:
-        """Ask all other gateways about their consumers. Without this node's replica, there are no reports."""
+        """Ask all other gateways for their consumers. Return each gateway's node and report (None if it is missing).
+
+        This node's replica relays the request. If that replica does not respond, the result is one missing report.
+        """
         try:
             response = await self._request(lambda number: msgspec.structs.replace(request, number=number), timeout_ms)
         except ClusterError:

@@ -55,7 +55,10 @@ wait out an ordinary election.
 """
 
 CONNECTING_S = 1.0
-"""How long a link counts as connecting while its attempt neither succeeds nor fails. Status requests wait for it."""
+"""Longest time for which a link counts as connecting, if its connection attempt neither succeeds nor fails.
+
+A status request waits for such links, so that it does not show a node that has just started as unreachable.
+"""
 
 _log = structlog.get_logger()
 
@@ -80,22 +83,29 @@ class Link:
         """The address of the latest connection."""
         self.heard_s = 0.0
         self.commit_s = 0
-        """From the latest report. It outlasts the connection, which a very slow commit ends."""
+        """The duration of the replica's last commit in whole seconds, from its latest report.
+
+        A very slow commit makes the connection time out. This value is kept, so that the status can name the cause.
+        """
         self.allowance = Allowance(0.0)
-        """Further silence that slow commits excuse. A new connection resends all requests, which slows them more."""
+        """The time that is added to the connection's timeout while the replica's commits are slow.
+
+        A replica is silent while it commits. Reconnecting would resend all requests, and slow it down even more.
+        """
         self.cause = ""
         """Why the last connection attempt failed, or why the connection was lost."""
         self.redial = asyncio.Event()
-        """Ends the delay before the next attempt."""
+        """Setting this event ends the backoff, so that the next connection attempt starts at once."""
         self.connecting_until_s = 0.0
+        """The monotonic time until which `is_connecting` may be true."""
 
     @property
     def is_connecting(self) -> bool:
-        """Whether the link is down, but an attempt that should succeed has just begun."""
+        """Whether the link is down, but `redial_now` has just started a connection attempt that has not failed."""
         return self.report is None and time.monotonic() < self.connecting_until_s
 
     def redial_now(self) -> None:
-        """Connect without a delay, unless the link is up."""
+        """If the link is down, skip the backoff and start a connection attempt now."""
         if self.report is None:
             self.connecting_until_s = time.monotonic() + CONNECTING_S
             self.redial.set()
@@ -147,7 +157,7 @@ class Links:
         """Informs the replicas of the subscribed consumers. The links of all shards share one."""
         self.report_consumers: Callable[[ConsumersRequest], ConsumersReport]
         self.report_consumers = lambda request: ConsumersReport(request.number, [], {})
-        """Answers a `ConsumersRequest`. A process that serves clients replaces it."""
+        """The callback that answers a `ConsumersRequest`. The default reports no consumers; a gateway sets its own."""
         self.own = Link()
         self._addresses = {node: own}
         self._links = {node: self.own}
@@ -170,7 +180,7 @@ class Links:
 
     @property
     def count(self) -> int:
-        """Number of replicas that this process is connected to, or dials."""
+        """The number of links, whether they are connected or still being dialled."""
         return len(self._links)
 
     def reports(self) -> dict[str, Report]:
@@ -179,7 +189,7 @@ class Links:
 
     @property
     def is_connecting(self) -> bool:
-        """Whether a replica that looks unreachable is about to be connected."""
+        """Whether any link is down, but expected to be up in a moment (`Link.is_connecting`)."""
         return any(link.is_connecting for link in self._links.values())
 
     @property
@@ -251,10 +261,13 @@ class Links:
         self._follow_members()
 
     def _dial_new_peers(self, previous: Report | None, report: Report) -> None:
-        """Skip the backoff of the replicas that the reporting replica has reached since its previous report."""
-        known = previous.connected_peers if previous is not None else []
+        """Redial at once each replica that is a connected peer in `report`, but was not in the `previous` report.
+
+        That replica has evidently just become reachable, so there is no reason to wait for the backoff to end.
+        """
+        previous_peers = previous.connected_peers if previous is not None else []
         for name in report.connected_peers:
-            if name not in known and name in self._links:
+            if name not in previous_peers and name in self._links:
                 self._links[name].redial_now()
 
     def _on_lost(self, name: str, link: Link) -> None:
@@ -320,7 +333,8 @@ class Links:
                 link.report = report_decoder.decode(payload)
                 link.commit_s = link.report.commit_s
                 link.heard_s = time.monotonic()
-                link.allowance.observe(max(link.commit_s, link.report.slow_sync_ms / 1000), link.heard_s)
+                slowest_commit_s = max(link.commit_s, link.report.slow_sync_ms / 1000)
+                link.allowance.observe(slowest_commit_s, link.heard_s)
                 self._on_report(name, link.report)
                 self._dial_new_peers(previous, link.report)
                 if self.leader is not None and self.leader.name == name:
@@ -342,7 +356,8 @@ class Links:
         finally:
             connection.close()
             self.announcer.lost(connection)
-            link.connection = link.report = None
+            link.connection = None
+            link.report = None
             self._choose_leader()
         self._on_lost(name, link)
         if has_cluster and refused == foreign_gateway(self._node, name):

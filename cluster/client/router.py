@@ -56,6 +56,7 @@ RETRY_S = (0.05, 0.8)
 SIDE_TIMEOUT_MS = 2000
 """Timeout for reading the map, and for the requests to data shards that may fail without failing the client's."""
 CONNECTING_POLL_S = 0.01
+"""Interval at which `finish_connecting` checks whether the links are up."""
 STILL_MOVING = "the queue is moving to another shard, which took too long"
 SPLIT_UNDECIDED = "a split has not been decided in time, and its new shard may still be paused"
 
@@ -265,39 +266,49 @@ class ShardRouter:
         self.shard_0.release_messages(receive, outcome)
 
     async def _resume_all(self, timeout_ms: int) -> Reply[Any]:
-        """End the pause after a restore, and return the last reply or the first refusal. Raises `ClusterError`.
+        """End the pause after a restore in every shard. Raises `ClusterError`.
 
-        This includes a shard that a split is founding. It is a copy of its parent up to the fence, and is therefore
-        paused if the fence came before the resume.
+        Return the first refusal, or the last reply if no shard refuses.
+
+        A split may be creating a shard meanwhile. The new shard is a copy of its parent up to the split's fence entry,
+        so it starts paused if the fence precedes the parent's resume. This method waits for such a shard, and resumes
+        it too.
         """
         deadline_s = time.monotonic() + timeout_ms / 1000
         resumed = set[int]()
         while True:
-            # Shard 0 comes last, because releases up to 0.2.0 look only there for a pause.
-            for shards in (self.data_shards.keys() - resumed, {0} - resumed):
+            paused_data_shards = self.data_shards.keys() - resumed
+            paused_shard_0 = {0} - resumed
+            # Shard 0 is resumed last, because releases up to 0.2.0 check only shard 0 for a pause.
+            for shards in (paused_data_shards, paused_shard_0):
                 replies = await all_of(self.submit_to(each, ResumeCluster(), timeout_ms=timeout_ms) for each in shards)
                 resumed |= shards
                 for reply in replies:
                     if type(reply.outcome) is Refused:
                         return reply
+                    last_reply = reply
             shard_map = await self.read_map(timeout_ms=timeout_ms)
-            if shard_map.shards.keys() <= resumed:
-                if not await self._may_be_founding(shard_map, timeout_ms):
-                    return reply
-                if time.monotonic() >= deadline_s:
-                    raise ClusterError("unknown", SPLIT_UNDECIDED)
-                await self.wait_for_map(shard_map.version, deadline_s - time.monotonic())
+            if not resumed.issuperset(shard_map.shards):
+                continue  # the map has a shard that this gateway did not know yet
+            if not await self._may_split_be_fenced(shard_map, timeout_ms):
+                return last_reply
+            remaining_s = deadline_s - time.monotonic()
+            if remaining_s <= 0:
+                raise ClusterError("unknown", SPLIT_UNDECIDED)
+            await self.wait_for_map(shard_map.version, remaining_s)
 
-    async def _may_be_founding(self, shard_map: ShardMap, timeout_ms: int) -> bool:
-        """Whether a split that `shard_map` shows as undecided has reached its fence."""
+    async def _may_split_be_fenced(self, shard_map: ShardMap, timeout_ms: int) -> bool:
+        """Whether a split is still copying according to `shard_map`, but its parent shard may have logged the fence."""
         change = shard_map.change
-        if change is None or (change.task.kind, change.phase) != ("split", "copying"):
+        if change is None or change.task.kind != "split" or change.phase != "copying":
             return False
-        found = (await self.submit_to(change.task.shard, GetPlacement(), timeout_ms=timeout_ms)).outcome
-        if not isinstance(found, ShardPlacement):
-            return True
-        split = found.placement.split
-        return found.placement.ended >= change.number or (split is not None and split.fence_index > 0)
+        reply = await self.submit_to(change.task.shard, GetPlacement(), timeout_ms=timeout_ms)
+        if not isinstance(reply.outcome, ShardPlacement):
+            return True  # the parent has refused the query, so a fence cannot be ruled out
+        placement = reply.outcome.placement
+        has_ended = placement.ended >= change.number
+        has_fence = placement.split is not None and placement.split.fence_index > 0
+        return has_ended or has_fence
 
     async def _reroute(
         self, operation: Operation, block: bytes, timeout_ms: int, began_s: float, version: int
@@ -447,7 +458,10 @@ class ShardRouter:
     # --- status -------------------------------------------------------------------------------------------------------
 
     async def finish_connecting(self) -> None:
-        """Wait briefly for the replicas that are being connected, so that `status` shows a ready node as reachable."""
+        """Wait up to `CONNECTING_S` for the links that are just connecting.
+
+        Call this before `status`, which would otherwise show a node that has just started as unreachable.
+        """
         deadline_s = time.monotonic() + CONNECTING_S
         while any(client.links.is_connecting for client in self.clients.values()):
             if time.monotonic() >= deadline_s:

@@ -7,7 +7,7 @@ import time
 from msgspec import UNSET
 
 from trimaran.cluster.client.errors import NO_MAJORITY, NO_SHARD
-from trimaran.cluster.client.links import Links
+from trimaran.cluster.client.links import Link, Links
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import MemberReport
 from trimaran.storage.levels import LEVEL_MIN
@@ -28,27 +28,38 @@ def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatu
     """Build the status of one member from its latest report."""
     link = links.of(member.name)
     report = link.report if link is not None else None
-    reason = (
-        report.not_ready_reason or report.full_reason if report is not None else link.cause or None if link else None
-    )
     is_reachable = link is not None and report is not None and now_s - link.heard_s < STALE_S
-    if link is not None and link.commit_s and not is_reachable:
-        reason = f"its disk is slow (its last commit took {link.commit_s} s)" + (f"; {reason}" if reason else "")
-    elif report is not None and report.silent_gateways and not (report.not_ready_reason or report.is_stopping):
-        reason = f"{report.silent_gateways} of its gateways stopped responding, frozen or overloaded"
+    # A new leader assumes an index of 0 for a member that it has never reached, so that value must not be shown.
+    held_index = member.held_index if is_reachable else None
     return NodeStatus(
-        member.name,
-        member.address,
-        is_reachable,
-        "voter" if member.voter else "learner",
-        member.held_index if is_reachable else None,  # a new leader assumes 0 for a member that it has never reached
-        member.copy_percent,
-        report.scrub if report is not None else None,
-        reason,
-        report.release if report is not None else None,
-        report.level_max if report is not None else None,
-        (report and report.full_reason) or UNSET,
+        name=member.name,
+        address=member.address,
+        reachable=is_reachable,
+        role="voter" if member.voter else "learner",
+        held_index=held_index,
+        copy_percent=member.copy_percent,
+        scrub=report.scrub if report is not None else None,
+        trouble=_describe_problem(link, is_reachable) if link is not None else None,
+        release=report.release if report is not None else None,
+        level_max=report.level_max if report is not None else None,
+        shortage=report.full_reason if report is not None and report.full_reason else UNSET,
     )
+
+
+def _describe_problem(link: Link, is_reachable: bool) -> str | None:
+    """Return the most important problem of the member behind `link`, or None if no problem is known."""
+    report = link.report
+    if report is None:
+        reason = link.cause or None
+    else:
+        reason = report.not_ready_reason or report.full_reason
+    if link.commit_s and not is_reachable:
+        # A replica sends no reports while it commits, so a commit that takes seconds explains its silence.
+        slow_disk = f"its disk is slow (its last commit took {link.commit_s} s)"
+        return f"{slow_disk}; {reason}" if reason else slow_disk
+    if report is not None and report.silent_gateways and not report.not_ready_reason and not report.is_stopping:
+        return f"{report.silent_gateways} of its gateways stopped responding, frozen or overloaded"
+    return reason
 
 
 def _shard_status(links: Links) -> ShardStatus:

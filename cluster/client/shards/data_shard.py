@@ -104,29 +104,26 @@ class DataShardClient(ShardClient):
         links = self.links
         now_s = time.monotonic()
         leader = links.leader.name if links.leader is not None else None
-        ranked = [
-            (
-                (report.not_ready_reason is None, link is links.own, name == leader, report.applied_index),
-                link.connection,
-            )
-            for name, report in links.reports().items()
-            if shard_of(name) == links.shard
-            and (link := links.of(name)) is not None
-            and link.connection is not None
-            and now_s - link.heard_s < STALE_S
-        ]
-        if not ranked:
+        preferences: dict[Connection, tuple[bool, bool, bool, int]] = {}
+        for name, report in links.reports().items():
+            link = links.of(name)
+            if link is None or link.connection is None:
+                continue
+            if shard_of(name) == links.shard and now_s - link.heard_s < STALE_S:
+                is_ready = report.not_ready_reason is None
+                preferences[link.connection] = (is_ready, link is links.own, name == leader, report.applied_index)
+        if not preferences:
             raise ClusterError("not_done", f"no replica of shard {links.shard} can be reached")
-        return max(ranked, key=lambda each: each[0])[1]
+        return max(preferences, key=preferences.__getitem__)
 
     def unready_reason(self, name: str) -> str | None:
         """Return why the replica `name` is not ready, or None if it is."""
         link = self.links.of(name)
         if link is None or link.report is None or time.monotonic() - link.heard_s >= STALE_S:
             return "this node's replica does not respond"
-        return link.report.not_ready_reason or (
-            None if link.report.has_quorum else "its replica cannot reach a majority"
-        )
+        if link.report.not_ready_reason:
+            return link.report.not_ready_reason
+        return None if link.report.has_quorum else "its replica cannot reach a majority"
 
     def replicas_by_node(self, addresses: Mapping[str, str], settled: Collection[str]) -> list[NodeStatus]:
         """Return the status of the replicas in `addresses`, each under the name of its node.

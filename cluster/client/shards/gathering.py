@@ -48,7 +48,18 @@ _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] 
 }
 """For each list: its outcome, whose only field has the items, and the name of an item."""
 PAGE_ITEMS_MIN = 101
-"""A merged page never ends early with fewer items. SNS asks for this many topics, and takes fewer for the end."""
+"""The least number of items in a merged page, unless the list ends there or the query asks for fewer.
+
+SNS's ListTopics asks for this many topics, and treats a shorter page as the end of the list.
+"""
+
+
+class _ShardPage(NamedTuple):
+    """One shard's contribution to a page of a list."""
+
+    items: list[Any]
+    continues_after: str | None
+    """The name of the last item if the shard may have more items, or None if the shard's list is complete."""
 
 
 class RefusedError(Exception):
@@ -104,35 +115,47 @@ class Gathering(NamedTuple):
         return await self.ask(shard, ListPart(self.steps, query, shard))
 
     async def _list(self, query: _Paged) -> Outcome:
-        """Merge one page of each shard, up to the smallest last name of a page that has a continuation."""
+        """Merge one page of each shard into one sorted page.
+
+        If a shard has more items than its page holds, the merged page ends with that page's last name at the latest.
+        Beyond that name, the shard's remaining items would be missing from the order.
+        """
         outcome_type, name_of = _PAGES[type(query)]
-
-        async def page(shard: int, wanted: _Paged) -> list[Any]:
-            found = await self._part(shard, wanted)
-            return [] if found is None else list(astuple(found)[0])
-
-        async def page_and_end(shard: int) -> tuple[list[Any], str | None]:
-            items = await page(shard, query)
-            # A short page may have been cut at its byte limit, so ask for more. That also finds names created since.
-            while 0 < len(items) < query.limit:
-                missing = min(query.limit, PAGE_ITEMS_MIN) - len(items)
-                if not (more := await page(shard, replace(query, after=name_of(items[-1]), limit=max(1, missing)))):
-                    return items, None
-                if missing <= 0:
-                    break
-                items += more
-            return items, name_of(items[-1]) if items else None
-
-        shards = [0, *self.shards] if isinstance(query, ListOwners) else self.shards  # shard 0 has those of quotas
-        pages = await all_of(map(page_and_end, shards))
-        end = min((last for _, last in pages if last is not None), default=None)
+        shards = self.shards
+        if isinstance(query, ListOwners):
+            shards = [0, *shards]  # shard 0 stores the owners of quotas
+        pages = await all_of(self._shard_page(shard, query) for shard in shards)
+        end = min((page.continues_after for page in pages if page.continues_after is not None), default=None)
         merged: dict[str, Any] = {}
-        for shard, (items, _) in zip(shards, pages, strict=True):
-            for item in items:
+        for shard, page in zip(shards, pages, strict=True):
+            for item in page.items:
                 # A follower that has not applied a split yet still lists the names that have left.
                 if (name := name_of(item)) not in merged or self.routes.shard_of(name) == shard:
                     merged[name] = item
         return outcome_type([merged[name] for name in sorted(merged)[: query.limit] if end is None or name <= end])
+
+    async def _shard_page(self, shard: int, query: _Paged) -> _ShardPage:
+        """Read one shard's page, and find out whether the shard's list continues after it."""
+        _, name_of = _PAGES[type(query)]
+        items = await self._items(shard, query)
+        if not items:
+            return _ShardPage(items, continues_after=None)
+        # A short page does not prove that the list has ended, because the shard also limits the bytes of a page.
+        while len(items) < query.limit:
+            missing = min(query.limit, PAGE_ITEMS_MIN) - len(items)
+            next_query = replace(query, after=name_of(items[-1]), limit=max(1, missing))
+            more = await self._items(shard, next_query)
+            if not more:
+                return _ShardPage(items, continues_after=None)
+            if missing <= 0:
+                break  # the page is long enough, and the one extra item has only shown that the list continues
+            items += more
+        return _ShardPage(items, continues_after=name_of(items[-1]))
+
+    async def _items(self, shard: int, query: _Paged) -> list[Any]:
+        """Return the items with which one shard answers a list query."""
+        found = await self._part(shard, query)
+        return [] if found is None else list(astuple(found)[0])
 
     async def _search(self, query: SearchMessages) -> Outcome:
         """Search one shard after the other. The bits of the cursor above a queue number are the shard's position."""
@@ -163,7 +186,8 @@ class Gathering(NamedTuple):
             found = page.queues if isinstance(page, StuckMessages) else [StuckQueue(name, None, None) for name in names]
             results.update(zip(names, found, strict=False))
         count = next((at for at, name in enumerate(query.queues) if name not in results), len(query.queues))
-        merged = StuckMessagesWithAges([results[name] for name in query.queues[:count]], {}, {})
+        merged = StuckMessagesWithAges([results[name] for name in query.queues[:count]], progress={}, oldest={})
+        # The type of a shard's page depends on the shard's level. Lower levels lack `progress` or `oldest`.
         for page in pages:
             if isinstance(page, StuckMessagesWithProgress):
                 merged.progress.update(page.progress)
