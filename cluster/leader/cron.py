@@ -5,7 +5,7 @@ zone data, which differs between machines. Nothing here is therefore part of the
 clock.
 
 `trimaran.client.cron_syntax` parses the expressions. `cronsim` does the calendar arithmetic and follows Debian's cron.
-Clock changes are handled here, also as Debian's cron documents them:
+This module handles changes of the clocks, such as daylight saving time, in the way that Debian's cron documents:
 
 - A fixed-time schedule (second, minute and hour do not start with `*`) fires once for each of its local times. If the
   clocks skip a time, it fires right after the change. If a time occurs twice, it fires at the first occurrence.
@@ -172,7 +172,9 @@ def unwrap_ranges(expression: str) -> str:
     try:
         parse_cron(unwrapped)
     except ScheduleError as error:
-        field = list(FIELD.finditer(expression))[unwrapped.count(" ", 0, error.position)]
+        # The error's position refers to the rewritten text. Report the start of the same field in the original.
+        field_number = unwrapped.count(" ", 0, error.position)
+        field = list(FIELD.finditer(expression))[field_number]
         raise ScheduleError("cron", field.start(), error.reason) from None
     return unwrapped
 

@@ -48,7 +48,7 @@ _log = structlog.get_logger()
 def without_notes(operation: Operation) -> Operation:
     """Return the operation without the notes and tracebacks that consumers attach to messages.
 
-    While the disks are full, they are dropped so that the rest of the operation can still be applied.
+    While the disks are full, the leader drops these texts, so that the rest of the operation can still be applied.
     """
     match operation:
         case Ack(notes=notes) | Extend(notes=notes) if notes:
@@ -76,7 +76,10 @@ class ClusterDiskSpace:
         self.has_local_space = True
         """Whether this replica has enough free space."""
         self.is_local_space_low = False
-        """Whether less than twice the reserve is free. No log is then retained for absent members or backups."""
+        """Whether this replica has less than twice the reserve free.
+
+        The replica then saves space: it stops retaining log entries for absent members and for backups.
+        """
         self.size_limit: int | None = None
         """The store's size limit, if that leaves less space than the disk does."""
         self._since_s = 0.0

@@ -62,18 +62,14 @@ class Holds:
         """
         engine = self._engine
         hold = self._holds.get(owner)
-        if (
-            hold is None
-            or hold.released_s >= hold.until_s
-            or not engine.core.is_leader
-            or engine.core.current_term != hold.term
-        ):
+        if hold is None or hold.released_s >= hold.until_s:
+            return False  # the hold is unknown, or was not released before its time ran out
+        if not engine.core.is_leader or engine.core.current_term != hold.term:
             return False
-        return (
-            True
-            if engine.leader_role.confirmed_since() > hold.released_s and engine.log.applied_index >= hold.index
-            else None
-        )
+        has_led_until_release = engine.leader_role.confirmed_since() > hold.released_s
+        if has_led_until_release and engine.log.applied_index >= hold.index:
+            return True
+        return None
 
     def forget(self, owner: str) -> None:
         """End a hold without a confirmation."""

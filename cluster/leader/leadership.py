@@ -80,10 +80,19 @@ class _Proposal(msgspec.Struct):
     proposed_s: float
 
 
-class _RefusedUnlessRetry(GatewayRequest, kw_only=True):
-    """A read of the outcome that is stored under a request's idempotency key."""
+class _EntryDraft(msgspec.Struct):
+    """The requests that have been chosen for the next entry, and the bytes and cost that the entry can still take."""
+
+    requests: list[GatewayRequest]
+    bytes_left: int
+    cost_left: int
+
+
+class _RetryLookup(GatewayRequest, kw_only=True):
+    """A read that checks whether a refused request is the retry of an earlier success (see `Leadership._refuse`)."""
 
     refusal: Refused
+    """The response if the request is not such a retry."""
 
 
 class Leadership:
@@ -118,7 +127,8 @@ class Leadership:
         self._tuning = tuning
         self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
         """Requests that are waiting for an entry, by (session, seq). A resent request replaces the earlier copy."""
-        self._refused: list[_RefusedUnlessRetry] = []
+        self._retry_lookups: list[_RetryLookup] = []
+        """The lookups for the requests that were refused while the current entry was being filled."""
         self._costly = CostlyRequests()
         self._layout = QueueLayout(partial(_has_per_message_cost, store), partial(spread, store))
         self._forgets: dict[int, bytes | memoryview] = {}
@@ -239,16 +249,46 @@ class Leadership:
         Receives for which no message is ready are parked instead, and costly requests wait for their turn.
         """
         chosen = self.receives.wake(ENTRY_COST_MAX)
+        woken_bytes = sum([len(request.raw) for request in chosen])
         reserved_bytes = self._costly.next_bytes
-        bytes_left = ENTRY_BYTES_MAX - reserved_bytes - sum([len(request.raw) for request in chosen])
-        cost_left = ENTRY_COST_MAX - len(chosen)
+        draft = _EntryDraft(chosen, ENTRY_BYTES_MAX - reserved_bytes - woken_bytes, ENTRY_COST_MAX - len(chosen))
+        self._choose_pending(draft, now_s, is_full)
+        self._scheduled_work.start_searches(at_ms)
+        self._matching.run()
+        if self._router.routed:
+            self._choose_routed(draft)
+        last_index = self._engine.journal.last_index
+        self._costly.fill(chosen, last_index + 1, draft.cost_left, draft.bytes_left + reserved_bytes)
+        # Receives go last, so that they can take the messages of all sends in this entry. A receive claims as many
+        # messages as it may take, so no second receive is woken for a send that follows it. The messages of that send
+        # would have to wait for the next entry.
+        chosen.sort(key=lambda request: request.receive is not None)
+        if self.receives.dispatcher:
+            sends = [inner for request in chosen if type(inner := request.operation.inner) is Send]
+            chosen += self.receives.served_by(sends, draft.cost_left)
+        if self.receives.dispatcher.may_time_out(now_s):
+            self._reads.add_all(self.receives.pop_timed_out(now_s, last_index))
+        if self._retry_lookups:
+            # A request's first attempt may be in any entry so far, including the entry that is about to be proposed.
+            self._start_retry_lookups(after_index=last_index + 1 if chosen else last_index)
+        return chosen
+
+    def _choose_pending(self, draft: _EntryDraft, now_s: float, is_full: bool) -> None:
+        """Move pending requests into `draft` until it is full. Answer or park those that cannot enter the log now.
+
+        This loop runs for every request that changes the state, so its steps are not split into further calls.
+        """
+        chosen = draft.requests
         while self._pending:
             request = next(iter(self._pending.values()))
             cost = request.operation.cost(self._layout)
-            line = self._costly.line_of(request, cost)
-            if line is None and chosen and (bytes_left < len(request.raw) or cost_left < cost):
+            costly_line = self._costly.line_of(request, cost)
+            # The first request of an entry is always taken, however large it is.
+            if costly_line is None and chosen and (draft.bytes_left < len(request.raw) or draft.cost_left < cost):
                 break
             del self._pending[request.session, request.seq]
+
+            # Some requests are answered without an entry.
             if (decided := self._check_level(request.operation)) is not None:
                 self._outcomes.reply(request, decided)
                 continue
@@ -261,62 +301,78 @@ class Leadership:
             if is_full and (stripped := without_notes(request.operation)) is not request.operation:
                 request.operation = stripped
                 request.raw = encode_item(request.session, request.seq, stripped)
+
+            # Some requests must first wait: for messages, for the routing of a publish, or for their queue's turn.
             receive = request.receive
-            if receive is not None and self.receives.is_set_aside(request):
-                continue
-            if receive is not None and self._has_moved(receive.queue):
-                self.receives.dispatcher.claim(receive.queue, receive.messages_max, receive.filter_id)
-            elif receive is not None and self.receives.must_wait(request, receive, now_s):
-                continue
+            if receive is not None:
+                if self.receives.suspend_if_silent(request):
+                    continue
+                if self._has_moved(receive.queue):
+                    self.receives.dispatcher.claim(receive.queue, receive.messages_max, receive.filter_id)
+                elif self.receives.must_wait(request, receive, now_s):
+                    continue
             if self._router.submit(request):
                 continue
-            if line is not None:
-                self._costly.add(line, request, cost)
+            if costly_line is not None:
+                self._costly.add(costly_line, request, cost)
                 continue
+
             chosen.append(request)
-            bytes_left -= len(request.raw)
-            cost_left -= cost
-        self._scheduled_work.start_searches(at_ms)
-        self._matching.run()
+            draft.bytes_left -= len(request.raw)
+            draft.cost_left -= cost
+
+    def _choose_routed(self, draft: _EntryDraft) -> None:
+        """Move the requests whose routing has finished into `draft`, until it is full."""
         routed = self._router.routed
         while routed:
-            cost = routed[0][0].operation.cost(self._layout)
-            if chosen and (bytes_left < len(routed[0][0].raw) or cost_left < cost):
+            request, refusal = routed[0]
+            cost = request.operation.cost(self._layout)
+            if draft.requests and (draft.bytes_left < len(request.raw) or draft.cost_left < cost):
                 break
-            request, refused = routed.popleft()
-            if refused is not None:
-                self._refuse(request, refused)
+            routed.popleft()
+            if refusal is not None:
+                self._refuse(request, refusal)
                 continue
-            chosen.append(request)
-            bytes_left -= len(request.raw)
-            cost_left -= cost
-        self._costly.fill(chosen, self._engine.journal.last_index + 1, cost_left, bytes_left + reserved_bytes)
-        # A receive claims as many messages as it may take, so no other is woken for the sends behind it. Their messages
-        # would wait for the next entry.
-        chosen.sort(key=lambda request: request.receive is not None)
-        if self.receives.dispatcher:
-            sends = [inner for request in chosen if type(inner := request.operation.inner) is Send]
-            chosen += self.receives.served_by(sends, cost_left)
-        if self.receives.dispatcher.may_time_out(now_s):
-            self._reads.add_all(self.receives.pop_timed_out(now_s, self._engine.journal.last_index))
-        while self._refused:  # a first attempt may be in any entry up to this one
-            self._refused[-1].index = self._engine.journal.last_index + bool(chosen)
-            self._reads.add(self._refused.pop())
-        return chosen
+            draft.requests.append(request)
+            draft.bytes_left -= len(request.raw)
+            draft.cost_left -= cost
 
     def _refuse(self, request: GatewayRequest, refusal: Refused) -> None:
-        """Refuse a request whose idempotency key the rules have not looked up. A retry gets its first outcome instead.
+        """Refuse a request without logging it, unless it is the retry of a request that has succeeded.
 
-        The retry does not enter the Raft log, since the disk may be full.
+        A retry with an idempotency key must get the outcome of its first attempt, even if the disk has filled up since.
+        Normally the rules look up the key when they apply the request. A refused request is never applied, so the
+        leader looks up its key with a read.
         """
-        if request.key and request.receive is None:
-            fields = msgspec.structs.asdict(request) | {"raw": b"", "origin": None}
-            self._refused.append(_RefusedUnlessRetry(**fields, refusal=refusal))
-        else:
+        # A receive is always refused, because its stored outcome lacks the bodies of its messages.
+        if not request.key or request.receive is not None:
             self._outcomes.reply(request, refusal)
+            return
+        lookup = _RetryLookup(
+            gateway=request.gateway,
+            session=request.session,
+            seq=request.seq,
+            operation=request.operation,
+            raw=b"",  # the encoded request is not needed, and would keep its whole frame in memory
+            arrived_s=request.arrived_s,
+            index=request.index,
+            refusal=refusal,
+        )
+        self._retry_lookups.append(lookup)
+
+    def _start_retry_lookups(self, after_index: int) -> None:
+        """Queue the collected lookups as reads that are answered once the entry `after_index` has been applied."""
+        while self._retry_lookups:
+            lookup = self._retry_lookups.pop()
+            lookup.index = after_index
+            self._reads.add(lookup)
 
     def _has_moved(self, queue: str) -> bool:
-        """Whether another shard serves a queue. Its receives enter the Raft log: only rules refuse them safely."""
+        """Whether the queue now belongs to another shard.
+
+        A receive for such a queue must still enter the Raft log. Only a logged refusal proves that no copy of the
+        receive has taken effect here, which lets the gateway repeat it in the other shard.
+        """
         return self._ownership is not None and not self._ownership.owns(queue)
 
     def applied(self, index: int, term: int, result: EntryResult) -> None:
@@ -401,7 +457,7 @@ class Leadership:
         """Answer a read from the applied state. Return False if it must wait longer."""
         receive = request.receive
         operation = request.operation
-        if type(request) is _RefusedUnlessRetry:
+        if type(request) is _RetryLookup:
             self._outcomes.reply(request, _first_outcome(self._store, request) or request.refusal)
         elif (decided := self._check_level(operation)) is not None:
             self._outcomes.reply(request, decided)
@@ -470,11 +526,8 @@ class Leadership:
         now_s = self._monotonic()
         if self._reads.are_due:
             return now_s
-        if (
-            self._has_pending
-            and self._engine.leader_role.may_propose
-            and self._engine.leader_role.confirmed_since() > -inf
-        ):
+        leader_role = self._engine.leader_role
+        if self._has_pending and leader_role.may_propose and leader_role.confirmed_since() > -inf:
             return max(now_s, self.lingers_until_s)
         wakeup_s = min(self.receives.dispatcher.next_deadline_s, self.completion_waiters.next_deadline_s)
         if self._due_ms < inf and self._clock.anchored:
@@ -483,11 +536,15 @@ class Leadership:
 
 
 def _first_outcome(store: Store, request: GatewayRequest) -> Outcome | None:
-    """Return the stored outcome of a retry with an idempotency key. That of a receive is useless without its bodies."""
+    """Return the outcome that is stored under the request's idempotency key, or None if the request is no retry."""
     keyed = request.operation
-    if type(keyed) is not Keyed or request.receive or not (record := find_idempotency_record(store, keyed.key)):
+    if type(keyed) is not Keyed:
         return None
-    return decode_outcome(record.outcome) if record.fingerprint == keyed.fingerprint else None
+    record = find_idempotency_record(store, keyed.key)
+    # A different fingerprint means that the key was used for a different request.
+    if record is None or record.fingerprint != keyed.fingerprint:
+        return None
+    return decode_outcome(record.outcome)
 
 
 def _has_per_message_cost(store: Store, name: str) -> bool:

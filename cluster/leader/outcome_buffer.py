@@ -1,4 +1,4 @@
-"""Collects the outcomes of requests, so that each gateway gets those of one tick in a single frame."""
+"""Collects the outcomes of requests, so that a gateway gets all its outcomes from one tick in a single frame."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ class OutcomeBuffer:
     """The outcomes that have not been sent yet, by gateway."""
 
     def __init__(self, answer: Callable[[object, list[bytes]], None], calendar: Calendar) -> None:
-        """`answer(gateway, parts)` sends a gateway one frame of outcomes."""
+        """`answer(gateway, parts)` is the callback that sends one frame of outcomes to a gateway."""
         self._answer = answer
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
+        """For each gateway, its queued items. An item is a header, an encoded outcome and a block of messages."""
         self.calendar = calendar
-        """The applied calendar. It converts the cluster times in an outcome to dates, which clients expect."""
+        """The calendar of the applied state. Clients expect dates, so it converts the cluster times in outcomes."""
         self.answer_bytes = 0
         """Total size of the outcomes that are waiting to be sent."""
 
@@ -27,7 +28,7 @@ class OutcomeBuffer:
 
         A caller that has already encoded the outcome passes `encoded`, which saves encoding it again.
         """
-        if self.calendar.steps:
+        if self.calendar.steps:  # dates differ from cluster times, so the caller's encoding cannot be used
             encoded = encode_outcome(self.calendar.convert(outcome))
         encoded = encoded or encode_outcome(outcome)
         header = ITEM_HEADER.pack(request.session, request.seq, len(encoded), len(block))
@@ -40,7 +41,10 @@ class OutcomeBuffer:
         return bool(self._answers)
 
     def flush(self) -> None:
-        """Send the queued outcomes. They reflect only committed entries, which are durable on a majority."""
+        """Send the queued outcomes. A gateway gets several frames if its outcomes are too large for one.
+
+        Outcomes reflect only committed entries, which are already durable on a majority.
+        """
         if not self._answers:
             return
         answers, self._answers = self._answers, {}

@@ -43,6 +43,7 @@ class Reads:
         self._is_deferred = False
         self._confirmation_requested_s = -inf
         self._awaited_s = inf
+        """The arrival time of the oldest read that is waiting for a confirmation of leadership, or inf if none is."""
 
     @property
     def are_due(self) -> bool:

@@ -99,8 +99,11 @@ class Receives:
         self.suspend(gateway)
         self._suspended.pop(gateway, None)
 
-    def is_set_aside(self, request: GatewayRequest) -> bool:
-        """Suspend a receive if its gateway is silent, or drop it if that has disconnected, and return True if so."""
+    def suspend_if_silent(self, request: GatewayRequest) -> bool:
+        """Return False if the gateway of this receive responds. Otherwise take the receive over, and return True.
+
+        The receive of a silent gateway is suspended until `resume`. The receive of a disconnected gateway is dropped.
+        """
         if request.gateway in self._responsive:
             return False
         if (suspended := self._suspended.get(request.gateway)) is not None:
@@ -179,7 +182,7 @@ class Receives:
 
     def park(self, request: GatewayRequest, receive: Receive) -> None:
         """Make a receive that returned no messages wait again."""
-        if not self.is_set_aside(request):
+        if not self.suspend_if_silent(request):
             self.dispatcher.park(receive.queue, request, self._deadline_s(request, receive))
 
     def pop_timed_out(self, now_s: float, last_index: int) -> list[GatewayRequest]:
@@ -195,7 +198,7 @@ class Receives:
             receive = request.receive
             assert receive is not None, "only receives wait"
             end_s = request.arrived_s + receive.wait_ms / 1000
-            # A receive with a filter waits at most `WAIT_MS_MAX`, because only new receives keep its index alive.
+            # A receive with a filter waits at most `WAIT_MS_MAX`. Only new receives keep the filter's index alive.
             is_long = receive.wait_ms > WAIT_MS_MAX and not receive.filter
             if is_long and end_s > now_s and last_index - request.index < QUIET_ENTRIES_MAX:
                 if receive.queue not in is_idle:

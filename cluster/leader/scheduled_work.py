@@ -40,8 +40,10 @@ class ScheduledWork:
         self._occurrences = occurrences
         self._indexing = indexing
         self._matching = matching
-        self._running_timers = self._redriving = False
+        self._running_timers = False
+        self._redriving = False
         self._timers_run_ms = inf
+        """The cluster time at which this leader last proposed `RunTimers`, or inf before the first time."""
         self._step: StepRedrive | None = None
         """The next redrive step, once the search has found it."""
         self._nacks: list[Nack] = []

@@ -2,8 +2,10 @@
 
 A proposal takes effect only if the schedule has not changed since it was read (`storage.rules.schedules`), so a stale
 or repeated proposal is harmless. A fire time counts as *missed* if it is later than any failover takes, or fell within
-a pause. The plan's `catch_up` setting decides what happens to missed times. After the calendar was set back, a time
-that has fired does not fire again, and no time before it or before the schedule's start counts as missed.
+a pause. The plan's `catch_up` setting decides what happens to missed times.
+
+When the calendar is set back, some dates occur twice. A fire time that has already fired does not fire again. When the
+calendar then steps forward, no fire time before the schedule's start or before its latest run counts as missed.
 """
 
 from __future__ import annotations
@@ -109,44 +111,73 @@ class Occurrences:
 def occurrence(
     schedule: TrackedSchedule, now_ms: int, cause: str = "", calendar: Calendar | None = None
 ) -> tuple[FireSchedule, int]:
-    """Return the operation for a schedule that is due at the date `now_ms`, and the number of computed fire times."""
-    name = schedule.name
-    version = schedule.version
+    """Return the operation for a schedule that is due at the date `now_ms`, and the number of computed fire times.
+
+    `cause` is the reason why messages cannot be sent now, or empty if they can.
+    """
     due_ms = schedule.next_ms
     try:
         timing = timing_of(schedule.plan)
     except ScheduleError as error:
         # The node that accepted the schedule may have other time zones or another parser.
-        return FireSchedule(
-            name, version, due_ms, NEVER, error=f"the leader cannot parse this schedule ({error}): save it again"
-        ), 1
-    done = schedule.known_done
-    if not due_ms:
-        return FireSchedule(name, version, 0, _next(timing, schedule.after_ms, done)), 1
-    missed_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
-    if due_ms > missed_ms:
-        return FireSchedule(name, version, due_ms, _next(timing, due_ms, done), due_ms, error=cause), 1
-    if (settled_ms := _settled_until_ms(schedule, now_ms, calendar or Calendar())) >= due_ms:
-        return FireSchedule(name, version, due_ms, _next(timing, settled_ms, done)), 1
+        reason = f"the leader cannot parse this schedule ({error}): save it again"
+        return FireSchedule(schedule.name, schedule.version, due_ms, next_ms=NEVER, error=reason), 1
+
+    def advance_past(after_ms: int) -> FireSchedule:
+        """Build an operation that sends nothing, and makes the first fire time after `after_ms` the next run."""
+        next_ms = _next_fire_ms(timing, after_ms, schedule.known_done)
+        return FireSchedule(schedule.name, schedule.version, due_ms, next_ms)
+
+    def send(run_ms: int, *, next_after_ms: int, is_missed: bool) -> FireSchedule:
+        """Build an operation that sends the message for the fire time `run_ms`, and advances the schedule."""
+        return msgspec.structs.replace(advance_past(next_after_ms), occurrence_ms=run_ms, missed=is_missed, error=cause)
+
+    if not due_ms:  # the schedule is new or was restarted, so its first fire time is not known yet
+        return advance_past(schedule.after_ms), 1
+    missed_until_ms = max(now_ms - SCHEDULE_LATE_MS, schedule.resumed_ms)
+    if due_ms > missed_until_ms:  # the run is on time
+        return send(due_ms, next_after_ms=due_ms, is_missed=False), 1
+    settled_until_ms = _settled_until_ms(schedule, now_ms, calendar or Calendar())
+    if due_ms <= settled_until_ms:  # the run only looks missed, because the calendar has stepped forward
+        return advance_past(settled_until_ms), 1
     if schedule.plan.catch_up == "none":
-        return FireSchedule(name, version, due_ms, _next(timing, missed_ms, done)), 1
+        return advance_past(missed_until_ms), 1
     if schedule.plan.catch_up == "all" and schedule.caught_up < SCHEDULE_CATCH_UP_MAX:
-        return FireSchedule(name, version, due_ms, _next(timing, due_ms, done), due_ms, True, cause), 1
-    last_ms, steps = last_until(timing, due_ms, missed_ms)
-    return FireSchedule(name, version, due_ms, _next(timing, missed_ms, done), last_ms, True, cause), steps + 1
+        return send(due_ms, next_after_ms=due_ms, is_missed=True), 1
+    # Send only the last of the missed runs.
+    last_ms, steps = last_until(timing, due_ms, missed_until_ms)
+    return send(last_ms, next_after_ms=missed_until_ms, is_missed=True), steps + 1
 
 
 def _settled_until_ms(schedule: TrackedSchedule, now_ms: int, calendar: Calendar) -> int:
-    """Return the date up to which no run can have been missed: that of the latest past run, or of the start.
+    """Return the date up to which no run of the schedule counts as missed.
 
-    The schedule may have started while the calendar was behind, so its start also counts with each offset that the
-    calendar had by then and has now reached again.
+    A run is not missed if it precedes the schedule's start, or precedes a run that has already happened.
     """
     started_ms = schedule.started_ms or schedule.created_ms
-    earlier = Calendar(tuple(step for step in calendar.steps if step[0] <= started_ms + 1))
-    starts_ms = [started_ms + each for each in earlier.offsets_ms if each <= calendar.offset_ms + STEP_MS]
-    periods = [(calendar.date_of(started_ms),) * 2, *schedule.known_done]
-    return max([0, *starts_ms, *(end_ms - 1 for first_ms, end_ms in periods if first_ms <= now_ms)])
+    settled_ms = [0, *_possible_start_dates(started_ms, calendar)]
+    # Dates after `now_ms` are ignored. They were recorded while the calendar was ahead.
+    start_date_ms = calendar.date_of(started_ms)
+    if start_date_ms <= now_ms:
+        settled_ms.append(start_date_ms - 1)
+    for first_ms, end_ms in schedule.known_done:
+        if first_ms <= now_ms:
+            settled_ms.append(end_ms - 1)
+    return max(settled_ms)
+
+
+def _possible_start_dates(started_ms: int, calendar: Calendar) -> list[int]:
+    """Return the dates at which a schedule may really have started, given the cluster time `started_ms` of its start.
+
+    Suppose that the clocks are set back by a year, a schedule is created, and the clocks are corrected. The schedule
+    then seems to have missed a year of runs. Its real start date follows from the offset that the calendar had before
+    the error. Each offset that the calendar has had up to the start is therefore a candidate, unless it exceeds the
+    current offset.
+    """
+    # A step that was logged in the millisecond of the start takes effect one millisecond later.
+    steps_until_start = [(from_ms, offset_ms) for from_ms, offset_ms in calendar.steps if from_ms <= started_ms + 1]
+    offsets_ms = Calendar(tuple(steps_until_start)).offsets_ms
+    return [started_ms + offset_ms for offset_ms in offsets_ms if offset_ms <= calendar.offset_ms + STEP_MS]
 
 
 @lru_cache(maxsize=10_000)
@@ -172,8 +203,11 @@ def next_times(schedule: Schedule, count: int) -> list[int]:
     return [schedule.next_ms, *next_runs(timing, schedule.next_ms, count - 1)]
 
 
-def _next(timing: Timing, after_ms: int, done: list[tuple[int, int]]) -> int:
-    """Return the first fire time after `after_ms` that is in none of the sorted periods."""
+def _next_fire_ms(timing: Timing, after_ms: int, done: list[tuple[int, int]]) -> int:
+    """Return the first fire time after `after_ms`, or `NEVER` if there is none.
+
+    `done` has the sorted periods whose runs have already happened. Fire times within these periods are skipped.
+    """
     found = timing.next_after(after_ms)
     for first_ms, end_ms in done:
         if found is not None and first_ms <= found < end_ms:

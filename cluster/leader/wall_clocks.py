@@ -2,14 +2,18 @@
 
 The calendar moves only as far as a majority of the wall clocks is off in the same direction. One wrong clock therefore
 has no effect, even while only two of three nodes run. A step back is taken at once, because it delivers nothing early.
-A step forward delivers messages and fires schedules, so it first has to last, unless a time service vouches for it
-or it undoes a step back.
+
+A step forward delivers messages and fires schedules, which cannot be undone. The leader therefore waits until the
+clocks have been ahead for as long as the step is large, but at most for `STABLE_S`. It does not wait if its own clock
+is synchronized and confirms the step, or if the step mostly undoes an earlier step back.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from math import inf
+
+import msgspec
 
 from trimaran.cluster.raft.clock import STABLE_S, ClusterClock
 from trimaran.storage.dates import Calendar
@@ -25,24 +29,46 @@ def reached_by_majority(values: Collection[float], voters: int) -> float:
     return sorted(values, reverse=True)[voters // 2] if len(values) > voters // 2 else -inf
 
 
+class _Offset(msgspec.Struct, frozen=True):
+    """Bounds on how far a wall clock is ahead of cluster time. They differ by the delay of the clock's reading."""
+
+    least_ms: int
+    most_ms: int
+
+    def ahead_of(self, calendar: Calendar) -> int:
+        """Return how far the wall clock is certainly ahead of the calendar. Negative means certainly behind."""
+        offset_ms = calendar.offset_ms
+        if self.least_ms > offset_ms:
+            return self.least_ms - offset_ms
+        if self.most_ms < offset_ms:
+            return self.most_ms - offset_ms
+        return 0
+
+
 class WallClocks:
-    """The wall clocks as the replica `name` knows them. A follower knows only its own."""
+    """What the replica `name` knows about the voters' wall clocks.
+
+    A leader compares all of them with the calendar. A follower only passes its own clock's lead to `track_step`.
+    """
 
     def __init__(self, name: str, clock: ClusterClock) -> None:
         self._name = name
         self._clock = clock
-        self._pending = (inf, 0.0)
-        """The time since which a step forward has been due, and its size. An election does not restart that wait."""
+        self._pending_step_ms = 0
+        """The size of the step forward that the clocks call for, or 0 if they call for none."""
+        self._pending_since_s = inf
+        """The uptime since which they have called for that step. It is kept across terms, so that an election does not
+        restart the wait.
+        """
         self.start_term()
 
     def start_term(self) -> None:
-        """Forget the clocks of an earlier term."""
-        self._offsets_ms: dict[str, tuple[int, int]] = {}
-        """The least and the most by which each wall clock is ahead of cluster time."""
+        """Forget the wall clocks that were recorded in an earlier term."""
+        self._offsets: dict[str, _Offset] = {}
         self._compared_s = self._clock.uptime_s()
         self._differing_since_s: dict[str, float] = {}
         self.skews_s: dict[str, int] = {}
-        """How far each wall clock that persistently differs is ahead of the calendar."""
+        """For each node whose wall clock persistently differs from the calendar: how far that clock is ahead."""
 
     def record(self, node: str, wall_ms: int, cluster_ms: int) -> None:
         """Record that `node` read `wall_ms` at a cluster time between `cluster_ms` and now.
@@ -50,53 +76,86 @@ class WallClocks:
         Keeping both bounds means that a slow network or disk is never taken for a wrong clock.
         """
         least_ms = wall_ms - self._clock.now_ms()
-        self._offsets_ms[node] = (least_ms, max(least_ms, wall_ms - cluster_ms))
+        most_ms = max(least_ms, wall_ms - cluster_ms)
+        self._offsets[node] = _Offset(least_ms, most_ms)
 
     def forget(self, node: str) -> None:
         """Forget the wall clock of a disconnected node."""
-        self._offsets_ms.pop(node, None)
+        self._offsets.pop(node, None)
 
     def compare(self, calendar: Calendar, voters: Collection[str]) -> int:
         """Slew cluster time, and return the step that the calendar must take now, or 0. Call this periodically."""
         now_s = self._clock.uptime_s()
-        offset_ms = calendar.offset_ms
-        ahead_ms = {
-            node: max(least_ms - offset_ms, min(most_ms - offset_ms, 0))
-            for node, (least_ms, most_ms) in self._offsets_ms.items()
-            # Only voters count: the copy of a split may share its machine, and so its clock, with a voter.
-            if node in voters
-        }
-        forward_ms = reached_by_majority(ahead_ms.values(), len(voters))
-        back_ms = reached_by_majority([-each for each in ahead_ms.values()], len(voters))
-        step_ms = int(max(forward_ms, 0) - max(back_ms, 0))
-        self._note_differences(ahead_ms, step_ms, now_s)
+        # Only voters count: the copy of a split may share its machine, and so its clock, with a voter.
+        ahead_ms = {node: offset.ahead_of(calendar) for node, offset in self._offsets.items() if node in voters}
+        step_ms = _majority_step_ms(ahead_ms.values(), len(voters))
+        self._update_skews(ahead_ms, step_ms, now_s)
         self._clock.slew(step_ms, min(now_s - self._compared_s, LASTING_S))
         self._compared_s = now_s
-        if forward_ms == -inf:
+        if len(ahead_ms) <= len(voters) // 2:
+            return 0  # too few clocks are known, as just after an election, so a pending step stays pending
+        self.track_step(step_ms)
+        if abs(step_ms) <= STEP_MS:
             return 0
-        if self.has_lasted(step_ms) or step_ms < -STEP_MS:
+        if step_ms < 0:
             return step_ms
-        if step_ms <= STEP_MS:
-            return 0
-        is_own = abs(ahead_ms.get(self._name, inf) - step_ms) <= STEP_MS
-        is_return = any(step_ms / 2 < each - offset_ms <= step_ms + STEP_MS for each in calendar.offsets_ms)
-        return step_ms if is_return or (is_own and self._clock.is_synchronized()) else 0
+        may_step_forward = (
+            self._has_lasted(step_ms, now_s)
+            or _undoes_step_back(calendar, step_ms)
+            or self._is_confirmed_by_own_clock(step_ms, ahead_ms)
+        )
+        return step_ms if may_step_forward else 0
 
-    def has_lasted(self, step_ms: int) -> bool:
-        """Record the step that is due now, and return whether it is a step forward that has lasted long enough."""
-        now_s = self._clock.uptime_s()
+    def track_step(self, step_ms: int) -> None:
+        """Record the step that the clocks call for now. If it is a new step forward, start the wait for that step."""
         if step_ms <= STEP_MS:
-            self._pending = (inf, 0.0)
-        elif abs(step_ms - self._pending[1]) > STEP_MS:
-            self._pending = (now_s, step_ms)
-        return now_s - self._pending[0] >= min(step_ms / 1000, STABLE_S)
+            self._pending_step_ms = 0
+            self._pending_since_s = inf
+        elif abs(step_ms - self._pending_step_ms) > STEP_MS:
+            self._pending_step_ms = step_ms
+            self._pending_since_s = self._clock.uptime_s()
 
-    def _note_differences(self, ahead_ms: dict[str, int], step_ms: int, now_s: float) -> None:
-        before = self._differing_since_s
-        # While the responses are slow, the calendar may lag behind correct clocks by as much.
-        limit_ms = STEP_MS + max((most_ms - least_ms for least_ms, most_ms in self._offsets_ms.values()), default=0)
-        since_s = {node: before.get(node, now_s) for node, each in ahead_ms.items() if abs(each) > limit_ms}
-        self._differing_since_s = since_s
-        # A pause of the nodes leaves the calendar behind correct clocks, until the step forward has lasted.
-        lasting_s = LASTING_S + (step_ms / 1000 if STEP_MS < step_ms <= 1000 * STABLE_S else 0)
-        self.skews_s = {node: round(ahead_ms[node] / 1000) for node in since_s if now_s - since_s[node] >= lasting_s}
+    def _has_lasted(self, step_ms: int, now_s: float) -> bool:
+        """Whether the clocks have called for this step forward for so long that the calendar may take it."""
+        required_s = min(step_ms / 1000, STABLE_S)
+        return now_s - self._pending_since_s >= required_s
+
+    def _is_confirmed_by_own_clock(self, step_ms: int, ahead_ms: dict[str, int]) -> bool:
+        """Whether this replica's wall clock calls for the same step, and is synchronized by a time service."""
+        own_ms = ahead_ms.get(self._name)
+        agrees = own_ms is not None and abs(own_ms - step_ms) <= STEP_MS
+        return agrees and self._clock.is_synchronized()
+
+    def _update_skews(self, ahead_ms: dict[str, int], step_ms: int, now_s: float) -> None:
+        """Update `skews_s`, but leave out the differences that even correct wall clocks can show."""
+        # If the followers' responses are delayed, the calendar can lag behind correct clocks by the longest delay.
+        delay_ms = max((offset.most_ms - offset.least_ms for offset in self._offsets.values()), default=0)
+        differing = [node for node, each_ms in ahead_ms.items() if abs(each_ms) > STEP_MS + delay_ms]
+        self._differing_since_s = {node: self._differing_since_s.get(node, now_s) for node in differing}
+        lasting_s = LASTING_S
+        if STEP_MS < step_ms <= 1000 * STABLE_S:
+            # After a short pause of all machines, correct clocks are ahead of the calendar until the wait for the step
+            # forward has ended. That wait is as long as the step is large.
+            lasting_s += step_ms / 1000
+        self.skews_s = {
+            node: round(ahead_ms[node] / 1000)
+            for node, since_s in self._differing_since_s.items()
+            if now_s - since_s >= lasting_s
+        }
+
+
+def _majority_step_ms(ahead_ms: Collection[int], voters: int) -> int:
+    """Return how far a majority of the voters' clocks is ahead of the calendar (positive) or behind it (negative)."""
+    forward_ms = reached_by_majority(ahead_ms, voters)
+    if forward_ms > 0:
+        return int(forward_ms)
+    back_ms = reached_by_majority([-each for each in ahead_ms], voters)
+    if back_ms > 0:
+        return -int(back_ms)
+    return 0
+
+
+def _undoes_step_back(calendar: Calendar, step_ms: int) -> bool:
+    """Whether more than half of a step forward only returns the calendar to an offset that it has had before."""
+    distances_ms = [earlier_ms - calendar.offset_ms for earlier_ms in calendar.offsets_ms]
+    return any(step_ms / 2 < distance_ms <= step_ms + STEP_MS for distance_ms in distances_ms)

@@ -149,7 +149,7 @@ class Timekeeper:
             self._store_reference(reference)
         calendar = read_calendar(self._store)
         if not engine.core.is_leader:
-            self.wall_clocks.has_lasted(wall_ms - before_ms - calendar.offset_ms)
+            self.wall_clocks.track_step(wall_ms - before_ms - calendar.offset_ms)
             return
         self._last_entry_ms = self._last_logged_ms()
         self.wall_clocks.record(self._name, wall_ms, before_ms)
