@@ -33,7 +33,8 @@ class Connection(asyncio.Protocol):
         self.on_frame = on_frame
         self._on_lost = on_lost
         self._buffer = bytearray()
-        self._closing = self._is_lost = False
+        self._closing = False
+        self._is_lost = False
         self.transport: asyncio.Transport | None = None
         self.needs_certificate = False
         """Whether the peer must present a node's certificate. Set this before connecting."""

@@ -1,9 +1,12 @@
 """Dialling and accepting connections, with TLS if the node has certificates.
 
 A connection is *unidentified* until its hello arrives, and may use few resources until then. The TLS handshake and the
-hello share one deadline. The number of unidentified connections is limited. At the limit, new ones wait in the kernel's
-queue, and evict only a connection whose peer has stalled. Time in that queue counts as a stall, so idle connections
-cannot clog it. Input from an unidentified peer reaches only this module and the code that checks the hello.
+hello share one deadline. Input from an unidentified peer reaches only this module and the code that checks the hello.
+
+The number of unidentified connections is limited. At the limit, new connections wait in the kernel's accept queue. An
+unidentified connection is evicted for them only if its peer has *stalled*: it has not sent its next handshake message
+in time. The time that a connection has spent in the accept queue counts towards that stall. Connections that never
+send anything are therefore evicted quickly, and cannot clog the queue.
 """
 
 from __future__ import annotations
@@ -33,13 +36,18 @@ UNIDENTIFIED_MAX = 64
 may use the 256 KiB buffer that uvloop allocates for TLS, so together they use at most 20 MiB.
 """
 STALL_S = 1.0
-"""How long a node may take for one step of its handshake while other connections wait: half of their deadline."""
+"""How long a peer may take for one step of its handshake before it is evicted for a waiting connection.
+
+This is half of `HELLO_TIMEOUT_S`, so that the waiting connection still has time for its own handshake.
+"""
+BACKLOGGED_STALL_DIVISOR = 10
+"""The allowed stall is divided by this once a waiting connection has itself waited for longer than that stall."""
 BACKLOG = 1024
-"""Length of the kernel's accept queue, unless more connections may be unidentified."""
+"""Minimum length of the kernel's accept queue. A listener that allows more unidentified connections uses its limit."""
 CANDIDATES_MAX = 32
-"""Number of the oldest unidentified connections that are checked for a stall."""
+"""How many unidentified connections, oldest first, are examined when the listener looks for a stalled one to evict."""
 SLOT_POLL_S = 0.005
-"""Interval of that check while a new connection waits."""
+"""Interval at which the listener looks for a free slot or a stalled connection while a new connection is waiting."""
 TLS_SHUTDOWN_TIMEOUT_S = 1.0
 """Timeout for the peer to shut down a TLS connection cleanly."""
 ACCEPT_RETRY_S = 0.1
@@ -146,11 +154,13 @@ class Listener(ABC):
     """Accepts connections until it is closed, and allows at most `unidentified_max` unidentified ones at a time."""
 
     def __init__(self, unidentified_max: int, stall_s: float) -> None:
+        """`stall_s` is how long an unidentified peer may stall before it is evicted for a waiting connection."""
         self._stall_s = stall_s
         self._unidentified_max = unidentified_max
         self._sockets: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._unidentified: dict[asyncio.Task[None], socket.socket] = {}
+        """The socket of each unidentified connection, oldest first, by the task that runs its handshake."""
         self._closed = False
 
     @abstractmethod
@@ -218,21 +228,40 @@ class Listener(ABC):
         return await asyncio.get_running_loop().sock_accept(listening)
 
     def _limit(self) -> int:
+        """Return how many connections may be unidentified now. A subclass can override this to vary the limit."""
         return self._unidentified_max
 
     async def _wait_for_slot(self, waiting: socket.socket) -> None:
-        """Wait until an unidentified connection has finished, or has stalled and is evicted."""
+        """Wait until the new connection `waiting` fits within the limit of unidentified connections.
+
+        A slot becomes free when a handshake ends, or when this method evicts a connection whose peer has stalled.
+        """
         while len(self._unidentified) >= self._limit():
-            oldest = islice(self._unidentified.items(), CANDIDATES_MAX)
-            stalls_s = {task: stalled_s(accepted) for task, accepted in oldest}
-            task = max(stalls_s, key=stalls_s.__getitem__)
-            # Peers that each stall after their first message could otherwise hold up the queue for a long time.
-            allowed_s = self._stall_s / 10 if since_sent_s(waiting) > self._stall_s else self._stall_s
-            is_stalled = stalls_s[task] >= allowed_s
-            if is_stalled:
-                del self._unidentified[task]
-                task.cancel("too many connections have not sent a hello")
-            await asyncio.sleep(0 if is_stalled else SLOT_POLL_S)
+            handshake, stall_s = self._longest_stall()
+            if stall_s >= self._allowed_stall_s(waiting):
+                del self._unidentified[handshake]
+                handshake.cancel("too many connections have not sent a hello")
+                await asyncio.sleep(0)  # let the cancelled task close its socket
+            else:
+                await asyncio.sleep(SLOT_POLL_S)
+
+    def _longest_stall(self) -> tuple[asyncio.Task[None], float]:
+        """Return the handshake whose peer has stalled the longest among the oldest ones, and that stall in seconds."""
+        oldest = islice(self._unidentified.items(), CANDIDATES_MAX)
+        stalls_s = {handshake: stalled_s(accepted) for handshake, accepted in oldest}
+        longest = max(stalls_s, key=stalls_s.__getitem__)
+        return longest, stalls_s[longest]
+
+    def _allowed_stall_s(self, waiting: socket.socket) -> float:
+        """Return how long a peer may stall before it is evicted for the new connection `waiting`.
+
+        A peer that stalls only after its first message gets a new period when this side responds. Many such peers
+        would hold up the accept queue for a long time, so the period shrinks once the queue has fallen behind.
+        """
+        waited_s = since_sent_s(waiting)  # nothing has been sent yet, so this is the time since its peer connected
+        if waited_s > self._stall_s:
+            return self._stall_s / BACKLOGGED_STALL_DIVISOR
+        return self._stall_s
 
 
 class ShardListener(Listener):
@@ -264,6 +293,7 @@ class ShardListener(Listener):
     async def _identify(self, accepted: socket.socket, address: str) -> None:
         """Wait until the peer's hello is accepted or the connection ends."""
         if self._tls is not None and has_peer_left(accepted):
+            # The peer closed the connection while it was in the accept queue. A TLS handshake would waste CPU time.
             accepted.close()
             self._refusals.warn(last=address, cause="the peer disconnected before the handshake")
             return

@@ -1,4 +1,8 @@
-"""The kernel's view of an accepted socket, which includes its time in the accept queue. Only Linux reports it."""
+"""Asks the kernel about the TCP state of an accepted socket.
+
+The kernel's timers start when the peer connects, so they include the time that the socket spent in the accept queue.
+Only Linux provides this information. Elsewhere, every socket looks connected and new.
+"""
 
 from __future__ import annotations
 
@@ -6,32 +10,44 @@ import socket
 import struct
 import sys
 from contextlib import suppress
+from typing import NamedTuple
 
 _TCP_INFO = struct.Struct("B43xI")
-"""`tcpi_state` and `tcpi_last_data_sent` of `struct tcp_info`."""
+"""The start of Linux's `struct tcp_info`. Only the fields `tcpi_state` and `tcpi_last_data_sent` are unpacked."""
 _ESTABLISHED = 1
+"""The value of `tcpi_state` while neither side has closed the connection."""
 
 
-def _read(accepted: socket.socket) -> tuple[int, ...]:
+class _TcpInfo(NamedTuple):
+    state: int
+    since_sent_ms: int
+
+
+def _read_tcp_info(accepted: socket.socket) -> _TcpInfo:
     if sys.platform == "linux":
-        with suppress(OSError):  # a Unix socket, or a closed one
-            return _TCP_INFO.unpack(accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
-    return _ESTABLISHED, 0
+        with suppress(OSError):  # Unix sockets and closed sockets have no TCP state
+            packed = accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+            return _TcpInfo(*_TCP_INFO.unpack(packed))
+    return _TcpInfo(_ESTABLISHED, since_sent_ms=0)
 
 
 def has_peer_left(accepted: socket.socket) -> bool:
-    """Whether the peer has closed its side, even if its data is still unread."""
-    return _read(accepted)[0] != _ESTABLISHED
+    """Whether the peer has closed the connection. This is detected even if data from the peer is still unread."""
+    return _read_tcp_info(accepted).state != _ESTABLISHED
 
 
 def since_sent_s(accepted: socket.socket) -> float:
-    """Return the time since this side last sent data, or else since the peer connected."""
-    return _read(accepted)[1] / 1000
+    """Return the seconds since this side last sent data. If it has sent none, count from when the peer connected."""
+    return _read_tcp_info(accepted).since_sent_ms / 1000
 
 
 def stalled_s(accepted: socket.socket) -> float:
-    """Return how long it has been the peer's turn in a handshake. Bytes that complete no message do not end a turn."""
+    """Return for how many seconds this side has been waiting for the peer's next handshake message.
+
+    The wait starts when this side sends its own message. A peer therefore cannot restart it by trickling single bytes.
+    """
     with suppress(OSError):
-        if accepted.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT):
-            return 0.0  # this process is the one that is late
+        has_unread_data = bool(accepted.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))
+        if has_unread_data:
+            return 0.0  # the peer is waiting for this process, not the other way round
     return since_sent_s(accepted)

@@ -43,6 +43,7 @@ HELLO_BYTES_MAX = 4096
 HELLO_TIMEOUT_S = 2.0
 """Timeout for a new connection to send its hello."""
 GATEWAY_HEARTBEAT_S = 1.0
+"""Interval at which a gateway sends a `GatewayHeartbeat` to its node's replica of shard 0."""
 
 HELLO, REFUSED, RAFT, PING, OPERATIONS, CANCEL, OUTCOMES, REPORT, CONTROL_REQUEST, CONTROL_RESPONSE, REMOVED = range(
     1, 12
@@ -53,34 +54,35 @@ CANCEL_PAYLOAD = struct.Struct("<QQ")
 
 
 class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
-    """Identifies the sender. `role` is "replica" or "gateway", and `cluster` is its cluster ID.
-
-    A replica also reports whether it is `initialized` (`cluster.raft.trust`) and `blank` (`cluster.network.admission`),
-    the `address` at which peers can reach it, and in `data` the random ID of its store.
-
-    level: the level that a replica has applied. level_max: the highest level that the sender supports. migrated_index:
-    the entry at which a replica's state was migrated (`cluster.replica.migration`), if it was. is_backup: the
-    "gateway" is a backup process, for which a stopping node does not wait.
-
-    storage_key: the id of the key of a replica's store; empty without encryption, and None from releases up to 0.3.0.
-    key_policy: the values of `storage_key` that the replica refuses.
-    """
+    """The first frame on a connection, which identifies the sender."""
 
     version: int
     cluster: str
+    """The sender's cluster ID."""
     shard: int
     role: str
+    """Either "replica" or "gateway"."""
     name: str
     initialized: bool = msgspec.field(default=False, name="born")
+    """Whether the sending replica is initialized (`cluster.raft.trust`)."""
     blank: bool = False
+    """Whether the sending replica is blank (`cluster.network.admission`)."""
     address: str = ""
+    """The address at which peers can reach the sending replica."""
     data: str = ""
+    """The random ID of the sending replica's store."""
     level: int = LEVEL_MIN
+    """The level that the sending replica has applied."""
     level_max: int = LEVEL_MIN
+    """The highest level that the sender supports."""
     migrated_index: int | None = None
+    """The entry at which the replica's state was migrated (`cluster.replica.migration`), or None if it never was."""
     is_backup: bool = False
+    """Whether the sender is a backup process in the role of a gateway. A stopping node does not wait for a backup."""
     storage_key: str | None = None
+    """The id of the key that encrypts the replica's store. Empty without encryption; None from releases up to 0.3.0."""
     key_policy: KeyPolicy = KeyPolicy()
+    """The values of `storage_key` that the replica refuses in its peers."""
 
 
 class MemberReport(msgspec.Struct, array_like=True, frozen=True):
@@ -126,48 +128,59 @@ class Notice(msgspec.Struct, array_like=True, frozen=True):
 
 
 class NodeKeys(msgspec.Struct, array_like=True, frozen=True):
-    """The ids of the storage keys that a node has and uses. An empty id means that there is no encryption.
-
-    configured: those in its key file, the current one first. file_error: the reason if that file is unusable.
-    stores, damaged: the key of each store and of each store that was set aside, by path in the data directory.
-    conversion_error: the reason why a store was not converted when the node started.
-    is_beside_data: whether the file is on the same file system as the data directory.
+    """The ids of the storage keys or seal keys that a node has and uses. An empty id means no encryption.
 
     For seal keys, only `configured` and `file_error` are set.
     """
 
     configured: list[str] = []
+    """The ids of the keys in the node's key file, with the current key first."""
     stores: dict[str, str] = {}
+    """The key id of each store, by the store's path in the data directory."""
     damaged: dict[str, str] = {}
+    """The key id of each damaged store that is quarantined, by the store's path in the data directory."""
     file_error: str = ""
+    """Why the key file is unusable, or empty if it is usable."""
     conversion_error: str = ""
+    """Why a store was not converted to the current key when the node started, or empty."""
     is_beside_data: bool = False
+    """Whether the key file is on the same file system as the data directory."""
 
 
 class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
-    """The results of a node's checks of its own files, published by its first gateway through the replica's reports.
+    """The results of a node's checks of its own files and settings.
 
-    seal_fingerprint: of the key that it seals with; empty if it has none. trouble: why it is not ready, or None.
-    push_allow: its setting of that name, normalized. http_port: its port for clients, which pushers refuse to call.
-    push_options: its other push settings that all nodes should share; empty if they have their defaults.
-    issuers: a digest of the settings of each of its OIDC issuers, by name.
-    seal_keys: None from releases up to 0.3.0. exposed_files: its secret files that other users can read or write.
-    first_key: the id of its configured admin key, unless the stored key with that id has another secret.
-    number: counts the gateway's checks, so that a reader can wait for a new one; 0 from releases up to 0.4.0.
+    The node's first gateway runs the checks. The node's replica publishes the results in its reports.
     """
 
     seal_fingerprint: bytes = b""
+    """The fingerprint of the key with which the node seals secrets, or empty if it has no seal key."""
     trouble: str | None = None
+    """Why the checks make the node not ready, or None if they do not."""
     notices: list[Notice] = []
     storage_keys: NodeKeys | None = None
     push_allow: str = ""
+    """The node's `push_allow` setting, normalized."""
     http_port: int = 0
+    """The port on which the node serves clients. Pushers refuse to call this port."""
     push_options: str = ""
+    """The node's other push settings that should be equal on all nodes, or empty if they have their defaults."""
     issuers: dict[str, bytes] = {}
+    """A digest of the settings of each OIDC issuer that the node accepts, by the issuer's name."""
     seal_keys: NodeKeys | None = None
+    """The node's seal keys. None from releases up to 0.3.0."""
     exposed_files: list[str] = []
+    """The node's secret files that other users can read or write."""
     first_key: str = ""
+    """The id of the admin key in the node's settings, which the node creates if the cluster has no access keys.
+
+    Empty if the cluster stores a key with this id and a different secret.
+    """
     number: int = 0
+    """A counter that rises with each run of the checks, so that a reader can wait for fresh results.
+
+    0 from releases up to 0.4.0.
+    """
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]
@@ -193,71 +206,107 @@ class ClockMismatch(msgspec.Struct, array_like=True, frozen=True):
 class Report(msgspec.Struct, array_like=True, frozen=True):
     """A replica's status, which it sends to gateways on every change and periodically.
 
-    serving: whether it is the leader and accepts operations. has_quorum: whether it is in contact with a majority.
-    not_ready_reason: one sentence, or None if it is ready.
-    members: the membership in effect here. members_version: a counter that increases when that changes.
-    is_removed: whether it has been permanently removed from the cluster.
-    access_index: the last applied entry that created or revoked an access key.
-    full_reason: why it has no space for new messages although it is ready, or None.
-    level: the level that it has applied. level_max: the highest level that its `release` supports.
-    has_old_idempotency_keys: whether idempotency records from before a store migration may still exist.
-    checks: None until the node has published any. Release 0.1.0 never does.
-    map_version: in shard 0, the version of the applied shard map.
-    fenced: for a copy that has applied the fence of its split, the index of that entry and the ID of its store.
-    snapshot_error: the latest failure of the snapshot transfer that it is retrying, or None.
-    store_state: None from releases up to 0.2.0. So is is_at_size_limit: whether it is full because of the store's
-    size limit, and not of the disk.
-    blank_peers, initialized_peers: while it knows no leader, the connected replicas whose hellos say so. Gateways
-    cannot connect between a blank node and any other, so they learn of each other only from these.
-    clock_skews_s: on a leader, how far each voter's wall clock is ahead of the calendar, if it persistently differs.
-    slow_sync_ms: while its disk is slow, the least that each of its latest syncs has taken.
-    is_stopping: whether it only waits for its node's gateways and pusher to finish.
-    key_record: in shard 0, the applied record of storage keys and seal keys, as of `access_index`.
-    clock_ms: on a serving leader, the cluster time; 0 from releases up to 0.3.0. calendar_offset_ms: how far the
-    calendar is ahead of it. may_clock_be_behind: whether its wall clock could not show a downtime.
-    silent_gateways: in shard 0, how many of its node's gateways do not respond. commit_s: the whole seconds that its
-    last commit took. Both are 0 from releases up to 0.4.0.
-    connected_peers: the replicas that it is connected to; empty from releases up to 0.5.0.
+    Fields are encoded by position. Their order must never change, and new fields must be appended with a default.
     """
 
+    # Raft state and readiness
     node: str
+    """The name of the reporting replica."""
     leader: str | None
+    """The name of the leader, or None if the replica knows no leader."""
     term: int
     commit_index: int
     applied_index: int
     serving: bool
+    """Whether the replica is the leader and accepts operations."""
     has_quorum: bool
+    """Whether the replica is in contact with a majority of the voters."""
     not_ready_reason: str | None
+    """One sentence that says why the replica is not ready, or None if it is ready."""
+
+    # Membership
     cluster: str = ""
+    """The cluster ID."""
     members_version: int = 0
+    """A counter that rises whenever the membership changes."""
     members: list[MemberReport] = []
+    """The membership that is in effect on this replica."""
     is_removed: bool = False
+    """Whether the replica has been permanently removed from the cluster."""
+
+    # The store
     scrub: ScrubReport = ScrubReport()
     access_index: int = 0
+    """The index of the last applied entry that created or revoked an access key."""
     full_reason: str | None = None
+    """Why the replica has no space for new messages, or None if it has space. A full replica is still ready."""
+
+    # Upgrades
     release: str = FIRST_RELEASE
     level: int = LEVEL_MIN
+    """The level that the replica has applied."""
     level_max: int = LEVEL_MIN
+    """The highest level that the replica's release supports."""
     has_old_idempotency_keys: bool = False
+    """Whether idempotency records from before a store migration may still exist."""
+
+    # The node's self-checks
     checks: SelfChecks | None = None
+    """The latest results, or None until the node has published any. Release 0.1.0 never publishes them."""
+
+    # Shards
     map_version: int = 0
+    """In shard 0: the version of the applied shard map."""
     fenced: tuple[int, str] | None = None
+    """For a copy that has applied the fence of its split: the index of the fence, and the ID of the copy's store."""
+
+    # Evidence for the diagnosis of an outage
     snapshot_error: str | None = None
+    """The latest failure of a snapshot transfer that the replica is retrying, or None."""
     store_state: StoreState | None = None
+    """How much of the shard's data the replica has. None from releases up to 0.2.0."""
     is_at_size_limit: bool | None = None
+    """Whether the store's size limit leaves less free space than the disk does. None from releases up to 0.2.0."""
     blank_peers: list[str] = []
+    """While the replica knows no leader: the connected replicas whose hellos say that they are blank.
+
+    A gateway cannot connect from a blank node to any other kind of node, or the reverse. It learns about those nodes
+    only from this list and `initialized_peers`.
+    """
     initialized_peers: list[str] = []
+    """While the replica knows no leader: the connected replicas whose hellos say that they are initialized."""
+
+    # Wrong clocks and slow disks
     clock_mismatch: ClockMismatch | None = None
+    """How far the wall clocks differ from cluster time. Only leaders of release 0.3.0 report this field."""
     clock_skews_s: dict[str, int] = {}
+    """On a leader: for each voter whose wall clock persistently differs from the calendar, how far it is ahead."""
     slow_sync_ms: int = 0
+    """While the replica's disk is slow: the duration of the fastest of its recent syncs. Otherwise 0."""
+
+    # Shutdown
     is_stopping: bool = False
+    """Whether the replica is shutting down, and is only waiting for its node's gateways and pusher to finish."""
+
+    # Encryption
     key_record: KeyRecord = NO_RECORD
+    """In shard 0: the applied record of the cluster's storage keys and seal keys, as of `access_index`."""
+
+    # Time
     clock_ms: int = 0
+    """On a serving leader: the current cluster time. 0 from releases up to 0.3.0."""
     calendar_offset_ms: int = 0
+    """How far the calendar is ahead of cluster time."""
     may_clock_be_behind: bool = False
+    """Whether the node's wall clock may be so far behind that a reboot would make the replica undercount downtime."""
+
+    # Responsiveness
     silent_gateways: int = 0
+    """In shard 0: how many gateways of this node have stopped sending heartbeats. 0 from releases up to 0.4.0."""
     commit_s: int = 0
+    """The duration of the replica's last commit, rounded down to whole seconds. 0 from releases up to 0.4.0."""
     connected_peers: list[str] = []
+    """The other replicas that this replica is connected to. Empty from releases up to 0.5.0."""
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -321,7 +370,7 @@ class ScrubRequest(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class ScrubResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """Confirms that a scrub pass will start after `asked_ms`, unless `error` gives a reason why it cannot."""
+    """Confirms that a scrub pass will start after the cluster time `asked_ms`, or says in `error` why none can."""
 
     number: int
     error: str | None
@@ -383,9 +432,10 @@ class PublishChecks(msgspec.Struct, array_like=True, frozen=True, tag=130):
 
 
 class GatewayHeartbeat(msgspec.Struct, array_like=True, frozen=True, tag=133):
-    """Shows a gateway's own replica that the gateway with this `number` is serving. There is no response."""
+    """Sent periodically by a gateway to its node's replica, to show that the gateway still runs. No response."""
 
     number: int
+    """The gateway's number on its node. In other requests, this field numbers the request."""
 
 
 class KeyUsageRequest(msgspec.Struct, array_like=True, frozen=True, tag=131):
@@ -412,19 +462,21 @@ class ResourcesRequest(msgspec.Struct, array_like=True, frozen=True, tag=132):
 
 
 class ResourcesResponse(msgspec.Struct, array_like=True, frozen=True, tag=132):
-    """The size of a replica's store, the free space for it, and the resident memory of the replica and its gateways.
-
-    cpu_s: the CPU time of the replica's process. spare_bytes: the free space for one more replica on this node, without
-    the reserves. shard_ports: the ports on which this node may run replicas of data shards.
-    """
+    """A replica's use of disk, memory and CPU time, and its node's capacity for further replicas."""
 
     number: int
     store_bytes: int
+    """The size of the replica's store."""
     free_bytes: int
+    """The free space for that store."""
     memory_bytes: int
+    """The resident memory of the replica's process and of its node's gateways."""
     cpu_s: float = 0.0
+    """The CPU time that the replica's process has used."""
     spare_bytes: int = 0
+    """The free space for one more replica on this node, without the reserves."""
     shard_ports: list[int] = []
+    """The ports on which this node may run replicas of data shards."""
 
 
 class HandoverRequest(msgspec.Struct, array_like=True, frozen=True, tag=140):
@@ -446,40 +498,52 @@ class PresenceUpdate(msgspec.Struct, array_like=True, frozen=True, tag=150):
 
 
 class ClientProcess(msgspec.Struct, array_like=True, frozen=True, order=True, cache_hash=True, gc=False):
-    """A client's host and process id as it states them, its address, and its access key."""
+    """Identifies the process of a client that consumes messages."""
 
     host: str = ""
+    """The host name that the client has sent. The gateway cannot verify it."""
     pid: int = 0
+    """The process id that the client has sent. The gateway cannot verify it."""
     address: str = ""
+    """The network address from which the client has connected."""
     key: str = ""
+    """The id of the access key that the client uses, or empty if it uses none."""
 
 
 LiveConsumer = tuple[str, str, ClientProcess]
-"""A queue, a consumer's name, and its process."""
+"""A consumer that a gateway serves, as (queue, consumer's name, client process)."""
 
 
 class ConsumersRequest(msgspec.Struct, array_like=True, frozen=True, tag=151):
-    """Asks the gateways for the consumers of `queues`, and for the holders of `leases`: message ids by token."""
+    """Asks which clients consume from some queues, and which clients hold some leases. Response: `ConsumersResponse`.
+
+    A gateway sends this request to its node's replica, which relays it to the other gateways (`cluster.consumers`).
+    """
 
     number: int
     queues: set[str]
+    """The queues whose consumers are requested."""
     leases: dict[int, set[int]]
+    """The leased messages whose holders are requested: the message ids for each lease token."""
 
 
 class ConsumersReport(msgspec.Struct, array_like=True, frozen=True, tag=152):
-    """A gateway's reply to a relayed `ConsumersRequest`. The keys of `holders` are a token and a message id."""
+    """One gateway's reply to a `ConsumersRequest` that a replica has relayed to it."""
 
     number: int
     consumers: list[LiveConsumer]
     holders: dict[tuple[int, int], ClientProcess]
+    """The client process that holds each requested message, by (lease token, message id), if the gateway knows it."""
     is_complete: bool = True
+    """False if the gateway has more consumers than it lists in `consumers`."""
 
 
 class ConsumersResponse(msgspec.Struct, array_like=True, frozen=True, tag=151):
-    """The node of each gateway that was asked, and its report if that arrived in time."""
+    """The reports that a replica has collected for a `ConsumersRequest`."""
 
     number: int
     reports: list[tuple[str, ConsumersReport | None]]
+    """For each gateway that was asked: its node's name, and its report, or None if that was late or too large."""
 
 
 class BackupSnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=20):
@@ -517,25 +581,28 @@ class BackupLogRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
 
 
 class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
-    """The requested entries as (term, payload), or None if the replica `node` cannot supply them.
-
-    is_current: whether it is the leader and has applied every acknowledged write. clock_ms: its calendar time.
-    data_shards: in shard 0, those of the applied map. is_encrypted: whether its store is.
-    calendar: gives the dates of the entries. requires_encryption: in shard 0, whether the cluster does.
-    downtime_ms: the part of cluster time that was counted while all replicas were down.
-    """
+    """Log entries from one replica, together with the status of that replica that a backup needs."""
 
     number: int
     node: str
+    """The name of the responding replica."""
     entries: list[tuple[int, bytes]] | None
+    """The requested entries as (term, payload), or None if the replica cannot supply them."""
     applied_index: int = 0
     is_current: bool = False
+    """Whether the replica is the leader and has applied every acknowledged write."""
     clock_ms: int = 0
+    """The replica's current calendar time."""
     data_shards: list[int] = []
+    """In shard 0: the numbers of the data shards in the applied shard map."""
     is_encrypted: bool = False
+    """Whether the replica's store is encrypted."""
     calendar: Calendar = Calendar()
+    """The shard's calendar, which converts the cluster times of the entries to dates."""
     requires_encryption: bool = False
+    """In shard 0: whether the cluster requires encrypted stores."""
     downtime_ms: int = 0
+    """How much of the cluster time has passed while all replicas were down. 0 from releases up to 0.4.0."""
 
 
 class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):
@@ -546,15 +613,15 @@ class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):
 
 
 class BackupHoldResponse(msgspec.Struct, array_like=True, frozen=True, tag=30):
-    """Confirms a hold or its release, unless there is a `refusal`, which is a sentence without its subject.
-
-    index: the last entry before the hold. data_shards: in shard 0, those of the applied map.
-    """
+    """Confirms a hold or its release, unless there is a `refusal`."""
 
     number: int
     refusal: str = ""
+    """The reason for a refusal, as a sentence without its subject. Empty if the request has succeeded."""
     index: int = 0
+    """The index of the last entry before the hold."""
     data_shards: list[int] = []
+    """In shard 0: the numbers of the data shards in the applied shard map."""
 
 
 BackupRequest = BackupSnapshotRequest | BackupLogRequest | BackupHoldRequest
