@@ -1,6 +1,7 @@
 """Starts processes as forks of a parent that has imported their code, which saves time and shares memory.
 
-Only `trimaran local` enables this. A single node gains little, because its processes run mostly different code.
+Only `trimaran local`, which runs several nodes on one machine, enables forking. A single node would gain little,
+because its processes run mostly different code. Without forking, `start` runs each child in a new interpreter.
 """
 
 from __future__ import annotations
@@ -12,74 +13,121 @@ import ctypes
 import gc
 import os
 import signal
-import struct
 import sys
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 from trimaran.cluster.runtime.process import python, worker
 
 UNKNOWN_EXIT = 255
-"""asyncio's exit code for a child whose status is lost, as when it had just died when it was signalled."""
+"""The exit code of a child whose real exit status is lost.
+
+asyncio reports this code, for example, if a child is sent a signal just after it has died.
+"""
 _PR_SET_MM = 35
 _PR_SET_MM_MAP = 14
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
-_programs: dict[tuple[str, ...], Callable[[], None]] = {}
-"""The main function for each beginning of a command line that a fork can run."""
-_command_lines: list[object] = []
-"""Keeps alive the buffers from which the kernel reads this process's command line."""
+
+class _Program(NamedTuple):
+    """A program whose code has been imported, so that a fork can run it."""
+
+    command: tuple[str, ...]
+    """The start of the command line that would run the program in a new interpreter, without its arguments."""
+    main: Callable[[], None]
+
+
+_programs: list[_Program] = []
+"""The programs that `enable` has imported. The list is empty while forking is disabled."""
+_command_line_buffers: list[object] = []
+"""Keeps the buffers of `_set_command_line` alive, because the kernel reads the command line from them later."""
 
 
 def enable(*modules: str) -> None:
-    """Import these programs, and let this process and its forks start them by forking, if the kernel can name forks."""
-    if _set_command_line(Path("/proc/self/cmdline").read_bytes()):
-        for module in modules:
-            _programs[python(module)] = _programs[worker(module)] = import_module(module).main
+    """Import `modules`, so that this process and its forks can run the `main` function of each module in a fork.
+
+    Forking stays disabled if the kernel does not let a process change its command line. All forks would then look
+    like their parent in `ps`.
+    """
+    own_command_line = Path("/proc/self/cmdline").read_bytes()
+    if not _set_command_line(own_command_line):
+        return
+    for module in modules:
+        main = import_module(module).main
+        _programs.append(_Program(python(module), main))
+        _programs.append(_Program(worker(module), main))
 
 
 async def start(
     argv: tuple[str, ...], prepare: Callable[[], None], descriptors: Collection[int] = (), stderr: int | None = None
 ) -> Process:
-    """Start a child that first calls `prepare`, and inherits only the standard descriptors and `descriptors`.
+    """Start a child with the command line `argv`: as a fork if possible, and otherwise as a new program.
 
-    `prepare` cannot redirect `stderr`, because uvloop sets the standard descriptors after it.
+    The child calls `prepare` before it runs the program. It inherits only the standard descriptors and `descriptors`.
+    To redirect the child's standard error, pass a descriptor as `stderr`. Doing that in `prepare` would not work,
+    because uvloop sets up the standard descriptors of a new program afterwards.
     """
+    program = _find_program(argv)
+    # A fork has only the calling thread, so any lock that another thread holds would never be released in the child.
+    if program is None or _thread_count() > 1:
+        return await asyncio.create_subprocess_exec(*argv, pass_fds=descriptors, preexec_fn=prepare, stderr=stderr)
 
     def prepare_fork() -> None:
         if stderr is not None:
             os.dup2(stderr, 2)
         prepare()
 
-    for command, main in _programs.items():
-        # In a fork, the locks that other threads hold would never be released.
-        if argv[: len(command)] == command and len(os.listdir("/proc/self/task")) == 1:
-            return Fork(lambda pipe: _run(main, argv, len(command), prepare_fork, {pipe, *descriptors}))  # noqa: B023
-    return await asyncio.create_subprocess_exec(*argv, pass_fds=descriptors, preexec_fn=prepare, stderr=stderr)
+    def run_fork(exit_pipe: int) -> NoReturn:
+        _run(program, argv, prepare_fork, kept_descriptors={exit_pipe, *descriptors})
+
+    return Fork(run_fork)
+
+
+def _find_program(argv: tuple[str, ...]) -> _Program | None:
+    """Return the imported program that the command line `argv` runs, or None."""
+    for program in _programs:
+        if argv[: len(program.command)] == program.command:
+            return program
+    return None
+
+
+def _thread_count() -> int:
+    """Return the number of threads in this process, including those that native libraries have started."""
+    return len(os.listdir("/proc/self/task"))
 
 
 class Fork:
     """A forked child, with the interface of asyncio's processes."""
 
     def __init__(self, run: Callable[[int], NoReturn]) -> None:
-        """The child calls `run` with a pipe that it must keep open, because the end of that pipe reports its exit."""
+        """Fork, and call `run` in the child with the write end of a pipe.
+
+        The child must keep that descriptor open. The parent learns of the child's exit when the pipe is closed.
+        """
         self.returncode: int | None = None
         loop = asyncio.get_running_loop()
         self._exit: asyncio.Future[int] = loop.create_future()
         task = asyncio.current_task()
         assert task is not None
-        sys.stdout.flush()
+        sys.stdout.flush()  # otherwise the child would inherit the buffered output, and print it again
         reader, writer = os.pipe()
-        gc.freeze()  # scanning an object writes to it, which would copy the shared pages
-        # Until the child has reset the handlers, they would report its signals to the parent's event loop.
+        # The garbage collector writes to each object that it scans, which would copy the pages that the forks share.
+        gc.freeze()
+        # The child inherits the parent's signal handlers, which would pass the child's signals to the parent's event
+        # loop. The stop signals therefore stay blocked until the child has reset its handlers.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
-        asyncio._leave_task(loop, task)  # Python 3.14 records the running task for the thread, not for the loop
+        # Python 3.14 records the running task per thread, not per loop. If the child inherited a running task, its own
+        # event loop could not run any.
+        asyncio._leave_task(loop, task)
         try:
-            self.pid = os.fork() or contextvars.Context().run(run, writer)
+            self.pid = os.fork()
+            if self.pid == 0:
+                # This is the child. It starts without the parent's context variables, and `run` never returns.
+                contextvars.Context().run(run, writer)
         finally:
             asyncio._enter_task(loop, task)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
@@ -87,11 +135,13 @@ class Fork:
         loop.add_reader(reader, self._reap, reader)
 
     def _reap(self, reader: int) -> None:
+        """Collect the exit code of the child, whose pipe has just been closed."""
         self._exit.get_loop().remove_reader(reader)
         os.close(reader)
         try:
-            self.returncode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
-        except ChildProcessError:  # SIGCHLD is ignored, so the kernel has kept no status
+            _, status = os.waitpid(self.pid, 0)
+            self.returncode = os.waitstatus_to_exitcode(status)
+        except ChildProcessError:  # if this process ignores SIGCHLD, the kernel discards its children's exit statuses
             self.returncode = UNKNOWN_EXIT
         self._exit.set_result(self.returncode)
 
@@ -112,30 +162,23 @@ class Fork:
 Process = asyncio.subprocess.Process | Fork
 
 
-def _run(
-    main: Callable[[], None], argv: Sequence[str], first_argument: int, prepare: Callable[[], None], kept: set[int]
-) -> NoReturn:
-    """Run a program in a fork as a new interpreter would, and never return into the parent's code."""
+def _run(program: _Program, argv: Sequence[str], prepare: Callable[[], None], kept_descriptors: set[int]) -> NoReturn:
+    """Run a program in a fork as a new interpreter would. The process then exits, and never runs the parent's code."""
     code = 1
     try:
-        signal.set_wakeup_fd(-1)
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        signal.signal(signal.SIGINT, signal.default_int_handler)
+        _reset_signal_handlers()
         prepare()
-        # Inherited objects may still close their descriptors, so those numbers must stay taken.
-        with open(os.devnull, "rb") as placeholder:
-            for descriptor in set(map(int, os.listdir("/proc/self/fd"))) - {0, 1, 2, placeholder.fileno(), *kept}:
-                os.dup2(placeholder.fileno(), descriptor, inheritable=False)
-        _set_command_line(os.fsencode("\0".join([*argv, ""])))
-        with suppress(OSError):
-            Path("/proc/self/comm").write_text(Path(argv[0]).name)
-        sys.argv = list(argv[first_argument - 1 :])
+        _release_descriptors(kept_descriptors)
+        _rename_process(argv)
+        # As in a new interpreter, the program's own arguments start at `sys.argv[1]`.
+        sys.argv = list(argv[len(program.command) - 1 :])
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
         try:
-            main()
+            program.main()
             code = 0
         except SystemExit as stop:
             code = int(stop.code or 0)
+        # `os._exit` skips the interpreter's shutdown, so wait for the threads and run the exit handlers here.
         threading._shutdown()  # type: ignore[attr-defined]
         atexit._run_exitfuncs()
     except BaseException:
@@ -144,17 +187,87 @@ def _run(
         os._exit(code)
 
 
+def _reset_signal_handlers() -> None:
+    """Replace the signal handling of the parent's event loop with the defaults of a new interpreter."""
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def _release_descriptors(kept: set[int]) -> None:
+    """Release the files and sockets that the fork has inherited, except the standard descriptors and `kept`.
+
+    Each descriptor is redirected to /dev/null instead of being closed. An inherited Python object may still close its
+    descriptor later, and would close an unrelated file if the number had been reused by then.
+    """
+    with open(os.devnull, "rb") as placeholder:
+        opened = {int(name) for name in os.listdir("/proc/self/fd")}
+        for descriptor in opened - {0, 1, 2, placeholder.fileno(), *kept}:
+            os.dup2(placeholder.fileno(), descriptor, inheritable=False)
+
+
+def _rename_process(argv: Sequence[str]) -> None:
+    """Make `ps` and `top` show this process as if it had been started with `argv`."""
+    command_line = "".join(f"{argument}\0" for argument in argv)
+    _set_command_line(os.fsencode(command_line))
+    with suppress(OSError):
+        Path("/proc/self/comm").write_text(Path(argv[0]).name)
+
+
+class _MemoryMap(ctypes.Structure):
+    """Linux's `struct prctl_mm_map`, which holds the addresses of a process's memory regions."""
+
+    _fields_ = (
+        ("start_code", ctypes.c_uint64),
+        ("end_code", ctypes.c_uint64),
+        ("start_data", ctypes.c_uint64),
+        ("end_data", ctypes.c_uint64),
+        ("start_brk", ctypes.c_uint64),
+        ("brk", ctypes.c_uint64),
+        ("start_stack", ctypes.c_uint64),
+        ("arg_start", ctypes.c_uint64),
+        ("arg_end", ctypes.c_uint64),
+        ("env_start", ctypes.c_uint64),
+        ("env_end", ctypes.c_uint64),
+        ("auxv", ctypes.c_void_p),
+        ("auxv_size", ctypes.c_uint32),
+        ("exe_fd", ctypes.c_int32),
+    )
+
+
 def _set_command_line(text: bytes) -> bool:
-    """Change the command line that `ps` shows. Returns False in a kernel without CONFIG_CHECKPOINT_RESTORE."""
-    _command_lines.append(buffer := ctypes.create_string_buffer(text))
-    address = ctypes.addressof(buffer)
+    """Change the command line that `ps` shows for this process.
+
+    Return False if the kernel refuses, as it does if it was built without CONFIG_CHECKPOINT_RESTORE.
+    """
+    buffer = ctypes.create_string_buffer(text)
+    _command_line_buffers.append(buffer)
     libc = ctypes.CDLL(None)
     libc.sbrk.restype = ctypes.c_void_p
-    libc.prctl.argtypes = (ctypes.c_int, ctypes.c_ulong, ctypes.c_char_p, ctypes.c_ulong, ctypes.c_ulong)
-    # Without privileges, all of `struct prctl_mm_map` must be set at once. The fields are numbered as in proc(5).
-    fields = dict(enumerate(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split(), 3))
-    *segments, stack, env_start, env_end = (int(fields[number]) for number in (26, 27, 45, 46, 47, 28, 50, 51))
-    pack = struct.Struct("11QPIi").pack
-    heap_end = libc.sbrk(ctypes.c_long(0))  # read last, because an allocation can move it
-    layout = pack(*segments, heap_end, stack, address, address + len(text), env_start, env_end, 0, 0, -1)
-    return not libc.prctl(_PR_SET_MM, _PR_SET_MM_MAP, layout, len(layout), 0)
+    libc.prctl.argtypes = (ctypes.c_int, ctypes.c_ulong, ctypes.c_void_p, ctypes.c_ulong, ctypes.c_ulong)
+    # An unprivileged process cannot set only the address of its command line. It must set its whole memory map, so all
+    # other addresses are given their current values.
+    stat = _read_own_stat()
+    memory_map = _MemoryMap(
+        start_code=int(stat[26]),
+        end_code=int(stat[27]),
+        start_data=int(stat[45]),
+        end_data=int(stat[46]),
+        start_brk=int(stat[47]),
+        start_stack=int(stat[28]),
+        arg_start=ctypes.addressof(buffer),
+        arg_end=ctypes.addressof(buffer) + len(text),
+        env_start=int(stat[50]),
+        env_end=int(stat[51]),
+        exe_fd=-1,  # keep the link /proc/self/exe
+    )
+    # The end of the heap is read last, because any allocation can move it.
+    memory_map.brk = libc.sbrk(ctypes.c_long(0))
+    result: int = libc.prctl(_PR_SET_MM, _PR_SET_MM_MAP, ctypes.byref(memory_map), ctypes.sizeof(memory_map), 0)
+    return result == 0
+
+
+def _read_own_stat() -> dict[int, bytes]:
+    """Return the fields of /proc/self/stat that follow the process's name, by their numbers in proc(5)."""
+    _, _, after_name = Path("/proc/self/stat").read_bytes().rpartition(b")")
+    return dict(enumerate(after_name.split(), start=3))

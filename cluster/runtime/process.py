@@ -76,7 +76,10 @@ def raise_descriptor_limit(wanted: int) -> int:
 
 
 def lacks_descriptors(error: BaseException | None) -> bool:
-    """Whether an error or its cause is a lack of file descriptors. That says nothing about the file to be opened."""
+    """Whether an error, or an error that caused it, means that no file descriptors are left.
+
+    Such an error is no evidence that the file which could not be opened is missing or damaged.
+    """
     if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
         return True
     return error is not None and lacks_descriptors(error.__cause__)
@@ -199,7 +202,7 @@ def _is_late_tls_write(error: BaseException, context: dict[str, Any]) -> bool:
 
 
 def stop_event() -> asyncio.Event:
-    """Handle SIGTERM and SIGINT in the running loop, and return the event that they set."""
+    """Return an event that is set when the process gets SIGTERM or SIGINT. This installs the loop's signal handlers."""
     event = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, event.set)

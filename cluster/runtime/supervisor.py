@@ -30,7 +30,10 @@ RESTART_S = (0.5, 30.0)
 """Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
 
 LAST_STOP_S = 1.0
-"""Extra time for a child that stops last, and again for the shards after it. Service managers allow only 30 s."""
+"""Extra time to exit for a child with `stops_last`. The shards wait for such children, so they get twice this time.
+
+It is short because service managers commonly allow only 30 s for the whole stop.
+"""
 _CRASHES = (
     EXIT_FAILED,
     EXIT_DISK_FAILED,
@@ -39,10 +42,12 @@ _CRASHES = (
     -signal.SIGBUS,
     -signal.SIGABRT,
     -signal.SIGFPE,
-    -signal.SIGVTALRM,
+    -signal.SIGVTALRM,  # sent by the timer of `cluster.runtime.watchdog`
 )
+"""The exit codes after which a child's crash marker is created. A negative code is the signal that ended the child."""
 
-_watchers: set[asyncio.Task[None]] = set()
+_freeze_watchers: set[asyncio.Task[None]] = set()
+"""The running `kill_when_frozen` tasks. The event loop itself holds only weak references to tasks."""
 _log = structlog.get_logger()
 
 
@@ -57,7 +62,10 @@ class Child:
     crash_marker: Path | None = None
     """An empty file that is created if it crashes or hangs, so that its successor can verify its data."""
     stops_last: bool = False
-    """Whether it keeps working, in a requested stop, until the `restarted` children have exited."""
+    """Whether a requested stop signals this child only after the `restarted` children of `supervise` have exited.
+
+    The gateways of a single-node cluster use this to keep serving clients while the pusher finishes its deliveries.
+    """
 
 
 class OptionalChildren(Protocol):
@@ -80,10 +88,12 @@ async def supervise(
 ) -> int:
     """Run the children until SIGTERM or SIGINT, or until one of them exits. Return the node's exit code.
 
-    The children are signalled at the same time, because they order their own shutdown: a shard first hands over
-    leadership, then serves the node's gateways until they have finished their requests. A child that takes longer than
-    `stop_s` is killed. `on_stopping` is called before the children are signalled. The `restarted` children run
-    throughout, and are restarted like optional ones.
+    All children except those with `stops_last` are signalled at the same time, because they order their own shutdown.
+    A shard first hands over leadership, and then serves the node's gateways until they have finished their requests.
+    A child that takes longer than `stop_s` is killed; `LAST_STOP_S` extends that time if any child has `stops_last`.
+
+    `on_stopping` is called before the children are signalled. The `restarted` children run throughout, and are
+    restarted like optional ones.
     """
     loop = asyncio.get_running_loop()
     stopping = stop_event()
@@ -91,25 +101,33 @@ async def supervise(
     keepers: list[asyncio.Task[None]] = []
     restarters: list[asyncio.Task[int]] = []
     failure: asyncio.Future[int] = loop.create_future()
-    total_s = stop_s + 2 * LAST_STOP_S * any(child.stops_last for child in children)
+    last_child_stop_s = stop_s + LAST_STOP_S
+    shard_stop_s = stop_s
+    if any(child.stops_last for child in children):
+        shard_stop_s = stop_s + 2 * LAST_STOP_S
 
     async def stop(child: Child) -> None:
-        deadline_s = loop.time() + (stop_s + LAST_STOP_S if child.stops_last else total_s)
+        """Stop one of `children`. The time that it waits for the restarted children counts towards its deadline."""
+        allowed_s = last_child_stop_s if child.stops_last else shard_stop_s
+        deadline_s = loop.time() + allowed_s
         if child.stops_last and stopping.is_set():
             await asyncio.gather(*restarters, return_exceptions=True)
-        await _stop(child, running[child.name], round(deadline_s - loop.time(), 1))
+        remaining_s = round(deadline_s - loop.time(), 1)  # rounded, because `_stop` may log it
+        await _stop(child, running[child.name], remaining_s)
 
     try:
         for child in children:
             running[child.name] = await _start(child)
-        keepers = [asyncio.create_task(_keep_optional(optional, total_s, failure))] if optional is not None else []
+        if optional is not None:
+            keepers.append(asyncio.create_task(_keep_optional(optional, shard_stop_s, failure)))
         restarters = [asyncio.create_task(_keep_running(child, stop_s)) for child in restarted]
         code = await _watch(running, failure, stopping)
     finally:
         on_stopping()
         # After a failure, the keeper is already stopping its children, and must not be interrupted.
-        for keeper in () if failure.done() else keepers:
-            keeper.cancel()
+        if not failure.done():
+            for keeper in keepers:
+                keeper.cancel()
         for restarter in restarters:
             restarter.cancel()
         stops = (stop(child) for child in children if child.name in running)
@@ -118,10 +136,13 @@ async def supervise(
 
 
 async def _start(child: Child) -> Process:
+    """Start a child, and watch it until it exits, so that it is killed if it freezes."""
     process = await start(child.argv, _ignore_ctrl_c, child.descriptors)
-    _watchers.add(watcher := asyncio.create_task(kill_when_frozen(process.pid, child.name)))
-    watcher.add_done_callback(_watchers.discard)
-    asyncio.create_task(process.wait()).add_done_callback(lambda _: watcher.cancel())
+    watcher = asyncio.create_task(kill_when_frozen(process.pid, child.name))
+    _freeze_watchers.add(watcher)
+    watcher.add_done_callback(_freeze_watchers.discard)
+    exited = asyncio.create_task(process.wait())
+    exited.add_done_callback(lambda _: watcher.cancel())
     return process
 
 
@@ -167,7 +188,8 @@ async def _keep_running(child: Child, stop_s: float) -> int:
             await _stop(child, process, stop_s)
         if code == EXIT_DISK_FAILED:
             return code
-        delay_s = RESTART_S[0] if time.monotonic() - started_s > RESTART_S[1] else delay_s
+        if time.monotonic() - started_s > RESTART_S[1]:
+            delay_s = RESTART_S[0]
         _log.error("a child process exited: restarting it", process=child.name, code=code, delay_s=delay_s)
         await asyncio.sleep(delay_s)
         delay_s = min(2 * delay_s, RESTART_S[1])
@@ -179,6 +201,7 @@ def _ignore_ctrl_c() -> None:
 
 
 async def _watch(running: dict[str, Process], failure: asyncio.Future[int], stopping: asyncio.Event) -> int:
+    """Wait until a stop is requested, a child exits or an optional child fails. Return the node's exit code."""
     exits = {asyncio.create_task(process.wait()): name for name, process in running.items()}
     stop_requested = asyncio.create_task(stopping.wait())
     events: list[asyncio.Future[Any]] = [*exits, failure, stop_requested]
@@ -194,7 +217,7 @@ async def _watch(running: dict[str, Process], failure: asyncio.Future[int], stop
 
 
 async def _stop(child: Child, process: Process, stop_s: float) -> None:
-    """Stop a child unless it has exited, and leave its crash marker if it did not end well."""
+    """Stop a child unless it has exited, and create its crash marker if it has crashed or hung."""
     has_hung = False
     if process.returncode is None:
         process.terminate()

@@ -2,7 +2,8 @@
 
 Only the CPU time of the loop's thread counts. A slow disk, a busy machine or a paused VM never causes an exit.
 
-Native code that keeps the interpreter lock stops the watching thread too. A kernel timer of CPU time covers that case.
+A separate thread watches the loop. If native code is stuck while it holds the interpreter lock, that thread cannot run
+either. The thread therefore keeps restarting a kernel timer of the process's CPU time, whose signal ends the process.
 """
 
 from __future__ import annotations
@@ -42,7 +43,9 @@ def watchdog(is_exempt: Callable[[], bool] = lambda: False, limit_s: float = STU
         since_s = time.clock_gettime(clock)
         loop.call_soon_threadsafe(responded.set)
         while not stopped.wait(limit_s / _CHECKS_PER_LIMIT):
-            signal.setitimer(signal.ITIMER_VIRTUAL, 0 if is_exempt() else 2 * limit_s)
+            # The kernel timer has twice the limit, so it expires only if this thread cannot run. 0 turns it off.
+            timer_s = 0 if is_exempt() else 2 * limit_s
+            signal.setitimer(signal.ITIMER_VIRTUAL, timer_s)
             cpu_s = time.clock_gettime(clock)
             if responded.is_set() or is_exempt():
                 since_s = cpu_s
@@ -53,7 +56,8 @@ def watchdog(is_exempt: Callable[[], bool] = lambda: False, limit_s: float = STU
                 log.critical("the event loop is stuck: exiting", cpu_s=round(cpu_s - since_s), stack=stack)
                 os._exit(EXIT_FAILED)
 
-    faulthandler.register(signal.SIGVTALRM, chain=True)  # prints the stacks before the signal ends the process
+    # When the kernel timer expires, print the stacks of all threads before its signal ends the process.
+    faulthandler.register(signal.SIGVTALRM, chain=True)
     thread = threading.Thread(target=watch, name="watchdog", daemon=True)
     thread.start()
     try:
