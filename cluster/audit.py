@@ -1,4 +1,4 @@
-"""A node's audit log: which changes were made or denied, with which access key, from where, and with what result.
+"""A node's audit log: each change that was made or denied, with its access key, its client's address and its result.
 
 The log is a file of JSON lines, so that any tool can read or ship it. It is not part of the replicated state. It can
 therefore include refused requests, and can be written and read without a majority.

@@ -1,8 +1,13 @@
-"""Relays a gateway's `ConsumersRequest` to the gateways of all nodes, which have no connections to each other."""
+"""Collects the consumers of all gateways for the one gateway that lists them.
+
+Gateways have no connections to each other, but each is connected to every replica. A gateway therefore sends its
+`ConsumersRequest` to its node's replica, which relays the request to the other gateways and returns their reports.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 
 import msgspec
 
@@ -17,41 +22,76 @@ from trimaran.cluster.network.wire import (
 from trimaran.storage.levels import LIVE_CONSUMERS_LEVEL
 
 WAIT_S = 0.5
-"""How long the response waits for a gateway, which may be frozen or cut off."""
+"""How long the replica waits for the reports. A frozen or unreachable gateway must not block the response."""
 RELAYED_MAX = 20_000
-"""Consumers in one response, which must fit into a frame."""
+"""Maximum number of consumers in one response. It keeps the response within the size limit of a frame."""
+
+
+@dataclass(slots=True)
+class _RelayedRequest:
+    """A request that was passed on to the other gateways, and is waiting for their reports."""
+
+    sender: Connection
+    senders_number: int
+    """The number that the sender gave its request. The response must carry this number."""
+    reports: dict[Connection, ConsumersReport | None]
+    """The report of each gateway that was asked, or None while it is missing."""
+
+    @property
+    def consumer_count(self) -> int:
+        """The number of consumers in the reports so far."""
+        return sum(len(report.consumers) for report in self.reports.values() if report is not None)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every gateway that was asked has reported."""
+        return all(report is not None for report in self.reports.values())
 
 
 class ConsumersRelay:
-    """A replica's requests in flight: for each, its sender and number, and the reports of the other gateways."""
+    """Relays each `ConsumersRequest` that a replica receives, and responds with the collected reports."""
 
     def __init__(self) -> None:
-        self._number = 0
-        self._pending: dict[int, tuple[Connection, int, dict[Connection, ConsumersReport | None]]] = {}
+        self._last_number = 0
+        self._pending: dict[int, _RelayedRequest] = {}
+        """The requests in flight, by the relay's own numbers. The numbers of different senders could collide."""
 
     def ask(self, sender: Connection, request: ConsumersRequest, gateways: set[Connection]) -> None:
-        """Pass a request on to the other gateways that support it."""
-        self._number += 1
-        reports: dict[Connection, ConsumersReport | None] = {}
-        self._pending[self._number] = sender, request.number, reports
-        encoded = msgspec.msgpack.encode(msgspec.structs.replace(request, number=self._number))
-        for each in gateways - {sender}:
-            if each.peer is not None and each.peer.level_max >= LIVE_CONSUMERS_LEVEL and not each.peer.is_backup:
-                reports[each] = None
-                each.send(CONTROL_REQUEST, encoded)
-        asyncio.get_running_loop().call_later(WAIT_S if reports else 0, self._respond, self._number)
+        """Pass the request of `sender` on to the other `gateways`, and respond within `WAIT_S`."""
+        self._last_number += 1
+        number = self._last_number
+        asked = [gateway for gateway in gateways - {sender} if _can_report(gateway)]
+        self._pending[number] = _RelayedRequest(sender, request.number, reports=dict.fromkeys(asked))
+        encoded = msgspec.msgpack.encode(msgspec.structs.replace(request, number=number))
+        for gateway in asked:
+            gateway.send(CONTROL_REQUEST, encoded)
+        wait_s = WAIT_S if asked else 0
+        asyncio.get_running_loop().call_later(wait_s, self._respond, number)
 
     def add(self, gateway: Connection, report: ConsumersReport) -> None:
-        """Keep a report unless it is late or too much, and respond if it was the last one."""
-        if report.number in self._pending:
-            reports = self._pending[report.number][2]
-            if sum(len(each.consumers) for each in (report, *reports.values()) if each) <= RELAYED_MAX:
-                reports[gateway] = report
-            if all(reports.values()):
-                self._respond(report.number)
+        """Record a gateway's report, and respond if all reports have now arrived.
+
+        A report that would exceed `RELAYED_MAX` is dropped, and counts as missing.
+        """
+        relayed = self._pending.get(report.number)
+        if relayed is None:
+            return  # the report is late, and the response has been sent without it
+        if relayed.consumer_count + len(report.consumers) <= RELAYED_MAX:
+            relayed.reports[gateway] = report
+        if relayed.is_complete:
+            self._respond(report.number)
 
     def _respond(self, number: int) -> None:
-        if number in self._pending:
-            sender, senders_number, reports = self._pending.pop(number)
-            by_node = [(each.peer.name, report) for each, report in reports.items() if each.peer is not None]
-            sender.send(CONTROL_RESPONSE, msgspec.msgpack.encode(ConsumersResponse(senders_number, by_node)))
+        """Send the reports that have arrived to the request's sender, unless that has already been done."""
+        relayed = self._pending.pop(number, None)
+        if relayed is None:
+            return
+        by_node = [(each.peer.name, report) for each, report in relayed.reports.items() if each.peer is not None]
+        response = ConsumersResponse(relayed.senders_number, by_node)
+        relayed.sender.send(CONTROL_RESPONSE, msgspec.msgpack.encode(response))
+
+
+def _can_report(gateway: Connection) -> bool:
+    """Whether the peer answers a `ConsumersRequest`. Older releases and backup processes are not asked."""
+    peer = gateway.peer
+    return peer is not None and peer.level_max >= LIVE_CONSUMERS_LEVEL and not peer.is_backup

@@ -18,6 +18,7 @@ import structlog
 
 from trimaran.cluster.audit import AuditLog
 from trimaran.cluster.consumers import ConsumersRelay
+from trimaran.cluster.digests import Digests
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.connection import Connection
@@ -42,7 +43,6 @@ from trimaran.cluster.network.wire import (
     ControlRequest,
     ControlResponse,
     DigestRequest,
-    DigestResponse,
     GatewayHeartbeat,
     HandoverRequest,
     Hello,
@@ -71,7 +71,6 @@ from trimaran.cluster.replica.backup_source import refusal_of
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.cluster.runtime import garbage_collection
-from trimaran.storage.base.protocols import BackgroundRead, DamageError
 
 REPORT_S = 0.2
 """Interval between status checks, and the minimum interval between reports that differ only in their counters."""
@@ -84,8 +83,12 @@ SHARDED_REPORT_S = 0.9
 replica. With the delay of a status check, it stays below the silence at which gateways show a replica as unreachable.
 """
 MISSED_HEARTBEATS = 5
-"""A gateway of this node is reported as silent once it has missed this many. A stall of the replica counts as one."""
+"""Number of heartbeats in a row that a gateway of this node may miss. After one more, it is reported as silent.
+
+The replica counts intervals instead of seconds, so a long stall of the replica itself counts as one missed heartbeat.
+"""
 MISSED_AT_START = 30
+"""Like `MISSED_HEARTBEATS`, but before a gateway's first heartbeat. It allows time for the gateway to start."""
 DIGEST_POLL_S = 0.02
 """Interval at which a running digest is polled for completion."""
 
@@ -135,7 +138,7 @@ class Gateways:
         None. `add_member_error` explains why this node cannot add members, or is None if it can. `tick_soon()`
         schedules a tick now, and `tick_by(time)` schedules one no later than `time`. `audit` receives the gateways'
         audit records, and `key_usage` their uses of access keys. `capacity()` returns the free space and the ports for
-        further replicas on this node. `own_gateways` is the number of gateways that send heartbeats.
+        further replicas on this node. `own_gateways` is the number of this node's gateways, which send heartbeats.
         """
         self._node = node
         self._lifecycle = lifecycle
@@ -150,12 +153,13 @@ class Gateways:
         self._key_usage = key_usage
         self._capacity = capacity
         self._heartbeats_left = dict.fromkeys(range(own_gateways), MISSED_AT_START)
+        """How many more heartbeats each gateway of this node may miss, by its number. Negative if it is silent."""
         self._heartbeat_due_s = 0.0
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
         """The name of each gateway, and the metrics that it last reported."""
         self._local_reads: deque[tuple[Connection, LocalReadRequest]] = deque()
-        self._digests = _Digests(lifecycle, tick_soon)
+        self._digests = Digests(lifecycle, _respond, tick_soon)
         self._consumers = ConsumersRelay()
         self._checks: SelfChecks | None = None
         self._last: Report | None = None
@@ -242,10 +246,14 @@ class Gateways:
             leadership.heard_from(gateway)
             self._tick_soon()
 
-    def _check_silence(self, now_s: float) -> None:
+    def _count_missed_heartbeats(self, now_s: float) -> None:
+        """Once per interval, count a missed heartbeat for each gateway of this node. A heartbeat resets the count."""
         if now_s >= self._heartbeat_due_s:
             self._heartbeat_due_s = now_s + GATEWAY_HEARTBEAT_S
             self._heartbeats_left = {number: left - 1 for number, left in self._heartbeats_left.items()}
+
+    def _check_silence(self, now_s: float) -> None:
+        """On a leader, suspend the receives of the gateways that do not respond to pings (`cluster.presence`)."""
         if (leadership := self._lifecycle.replica.leadership) is None:
             return
         receives = leadership.receives
@@ -330,6 +338,7 @@ class Gateways:
         report = self._report()
         last = self._last
         now_s = time.monotonic()
+        self._count_missed_heartbeats(now_s)
         self._check_silence(now_s)
         is_recent = last is not None and now_s - self._last_s < self._interval_s(report)
         if last is not None and is_recent and _urgent_fields(report) == _urgent_fields(last):
@@ -351,7 +360,11 @@ class Gateways:
         return report
 
     def _interval_s(self, report: Report) -> float:
-        """Return the interval between routine reports. The controller follows a learner's progress closely."""
+        """Return the interval between routine reports.
+
+        A follower in a sharded cluster reports less often, unless it is not ready or is still copying a data shard.
+        The shard controller is waiting for the progress of such a copy.
+        """
         if report.serving or not (report.map_version or shard_of(self._node)):
             return REPORT_S
         is_copying = shard_of(self._node) and self._node not in self._lifecycle.replica.engine.memberships.latest.voters
@@ -396,6 +409,7 @@ class Gateways:
                 initialized_peers=sorted(each.name for each in hellos if each.initialized),
             )
         is_stopping = self._local_gone is not None
+        silent_gateways = [number for number, left in self._heartbeats_left.items() if left < 0]
         return msgspec.structs.replace(
             report,
             has_quorum=has_quorum,
@@ -403,7 +417,7 @@ class Gateways:
             not_ready_reason=reason,
             checks=self._checks,
             is_stopping=is_stopping,
-            silent_gateways=sum(left < 0 for left in self._heartbeats_left.values()),
+            silent_gateways=len(silent_gateways),
             commit_s=0 if isinstance(replica, RepairStub) else replica.engine.syncs.last_us // 1_000_000,
             connected_peers=sorted(replica.connected_peers),
         )
@@ -424,62 +438,23 @@ class Gateways:
 def _urgent_fields(report: Report) -> tuple[object, ...]:
     """Return the fields of a report whose changes must be sent to gateways immediately."""
     return (
-        *(report.leader, report.term, report.serving, report.has_quorum, report.not_ready_reason),
-        *(report.members_version, report.is_removed, report.access_index, report.cluster, report.full_reason),
-        *(report.level, report.map_version, report.store_state, report.fenced, report.calendar_offset_ms),
+        # Whether the replica can serve requests
+        report.leader,
+        report.term,
+        report.serving,
+        report.has_quorum,
+        report.not_ready_reason,
+        report.full_reason,
+        report.store_state,
+        # Which replicas the gateways must connect to
+        report.cluster,
+        report.members_version,
+        report.is_removed,
         report.connected_peers,
+        # Replicated state that the gateways cache or wait for
+        report.access_index,
+        report.level,
+        report.map_version,
+        report.fenced,
+        report.calendar_offset_ms,
     )
-
-
-class _Digests:
-    """Computes digests of this replica's state on request. One digest serves all requests that preceded its start."""
-
-    def __init__(self, lifecycle: Lifecycle, tick_soon: Callable[[], None]) -> None:
-        self._lifecycle = lifecycle
-        self._tick_soon = tick_soon
-        self._current: BackgroundRead | None = None
-        self._served: list[tuple[Connection, int]] = []
-        self._waiting: list[tuple[Connection, int]] = []
-        """Requests that are waiting for the next digest."""
-
-    @property
-    def is_running(self) -> bool:
-        """Whether a digest is being computed."""
-        return self._current is not None
-
-    def add(self, gateway: Connection, number: int) -> None:
-        """Queue a request."""
-        self._waiting.append((gateway, number))
-
-    def reset(self) -> None:
-        """Requeue all requests, because the store was replaced."""
-        self._waiting = self._served + self._waiting
-        self._served = []
-        self._current = None
-
-    def answer(self) -> None:
-        """Start a digest if requests are waiting, and respond to them when it has finished."""
-        if not (self._waiting or self._served):
-            return
-        store = None if isinstance(self._lifecycle.replica, RepairStub) else self._lifecycle.store
-        try:
-            if store is None:
-                raise DamageError("the store cannot be used")
-            if self._current is None:
-                self._current = store.start_digest()
-                self._served, self._waiting = self._waiting, []
-            if not self._current.ready:
-                return
-            found = self._current.result
-            answer = DigestResponse(0, found.applied[0], found.digest, found.records)
-        except DamageError as error:
-            answer = DigestResponse(0, 0, b"", 0, f"this replica is damaged: {error}")
-            self._served = self._served + self._waiting
-            self._waiting = []
-            if store is not None:
-                self._lifecycle.report_damage(error)
-                self._tick_soon()
-        self._current = None
-        for gateway, number in self._served:
-            _respond(gateway, msgspec.structs.replace(answer, number=number))
-        self._served = []

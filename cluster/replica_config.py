@@ -44,4 +44,4 @@ class ReplicaConfig(msgspec.Struct, frozen=True):
     storage_key: str = ""
     """The path of the key file, or empty."""
     gateways: int = 0
-    """The number of this node's gateways."""
+    """The number of gateway processes on this node. The replica expects heartbeats from each of them."""

@@ -70,8 +70,9 @@ class KeyUse:
         return "complete" if all(each.state == "current" for each in self.verdicts.values()) else "incomplete"
 
     def check_number(self, name: str) -> int:
-        """Return the number of the check that a node's state comes from, or 0 if that is unknown."""
-        return (self._checks[name] or SelfChecks()).number
+        """Return the sequence number of the latest self-check that the node `name` has published, or 0 if unknown."""
+        checks = self._checks[name]
+        return 0 if checks is None else checks.number
 
     def next_step(self, name: str) -> str | None:
         """Return the reason for a node's state, and the remedy."""

@@ -35,7 +35,7 @@ def find_full_stores(
 
 
 def describe_full_stores(reports: Iterable[Report]) -> str:
-    """Name the limits that the replicas of a shard have reached, without naming nodes. Empty if none is known."""
+    """Return why the replicas of a shard are out of space, or "" if no reason is known. The text names no node."""
     reasons = {each.full_reason for each in reports if each.full_reason and each.is_at_size_limit is not None}
     return "; ".join(sorted(reasons))
 

@@ -17,7 +17,10 @@ from trimaran.cluster.replica.readiness import NO_LEADER
 
 _CANNOT_VOTE: tuple[StoreState, ...] = ("partial", "empty", "new", "unusable")
 _WITHOUT_DATA_IN_0_2_0 = ("this replica started empty", "this replica was reset", "is empty and is waiting")
-"""Parts of the reason with which release 0.2.0, whose reports have no `store_state`, says that it cannot vote."""
+"""Phrases in `Report.not_ready_reason` which show that a replica of release 0.2.0 cannot vote.
+
+The reports of that release have no `store_state`, so the text is the only evidence.
+"""
 
 
 class Outage(NamedTuple):
@@ -163,7 +166,9 @@ def _store_state(report: Report | None) -> StoreState:
         return "intact"
     if report.store_state is not None:
         return report.store_state
-    return "partial" if any(text in (report.not_ready_reason or "") for text in _WITHOUT_DATA_IN_0_2_0) else "intact"
+    reason = report.not_ready_reason or ""
+    lacks_data = any(phrase in reason for phrase in _WITHOUT_DATA_IN_0_2_0)
+    return "partial" if lacks_data else "intact"
 
 
 def _list(names: Iterable[str]) -> str:

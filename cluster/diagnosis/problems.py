@@ -170,8 +170,8 @@ def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[F
     reachable = sum(node.reachable for node in voters)
     needed = len(voters) // 2 + 1
     if not unreachable or (reachable < needed and shard.trouble is None):
-        # If too few nodes are reachable but the replica is ready, it has a quorum, and the gateway is merely
-        # still connecting.
+        # A ready replica has a quorum. If this gateway nevertheless reaches fewer than a majority of the nodes, the
+        # gateway is still connecting, and there is nothing to report.
         return
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
     causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)

@@ -43,7 +43,8 @@ class Controller:
             shard_map = router.shard_map
             pause_s = BUSY_POLL_S
             if not shard_map.is_busy or not router.shard_0.is_on_leader:
-                self._runner = self._blocked = None
+                self._runner = None
+                self._blocked = None
             else:
                 try:
                     pause_s = await self._advance(shard_map)

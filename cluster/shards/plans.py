@@ -273,7 +273,10 @@ async def _idle_map(router: ShardRouter) -> ShardMap:
 
 
 async def start_plan(router: ShardRouter, version: int, planned: Sequence[Task], drained: Sequence[str]) -> bool:
-    """Hand a plan to the controller. Returns False if it already runs. Raises `ChangeError` and `ClusterError`."""
+    """Store a plan in the shard map, so that the controller carries it out. Raises `ChangeError` and `ClusterError`.
+
+    Returns True if the plan was started, and False if the same plan is already running.
+    """
     current = await router.read_map(timeout_ms=TIMEOUT_MS)
     if current.version > version and _is_running(current, planned):
         return False
@@ -299,7 +302,8 @@ def _is_running(shard_map: ShardMap, planned: Sequence[Task]) -> bool:
 async def cancel_plan(router: ShardRouter, version: int | None = None) -> bool:
     """Drop the planned tasks, and undo the current one unless it has been decided. Raises `ClusterError`.
 
-    Returns False if there is nothing to cancel. With a `version`, raises `ChangeError` if the map has another.
+    Returns False if there is nothing to cancel. If `version` is given and the shard map has a different version,
+    nothing is cancelled, and `ChangeError` is raised.
     """
     shard_map = await router.read_map(timeout_ms=TIMEOUT_MS)
     while version in (None, shard_map.version):
