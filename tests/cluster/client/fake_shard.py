@@ -53,6 +53,7 @@ class FakeShard:
 
     def __init__(self) -> None:
         self.seen: list[tuple[int, int]] = []
+        self.forgets: list[Forget] = []
         self.on_operation: ControlResponse = self.done
         self.on_control_request: Callable[[Connection, ControlRequest], None] = self.tell
         self.term = 1
@@ -70,7 +71,9 @@ class FakeShard:
             self.report(connection)
         elif kind == OPERATIONS:
             for item, _ in decode_items(payload):
-                if not isinstance(item.operation, Forget):
+                if isinstance(item.operation, Forget):
+                    self.forgets.append(item.operation)
+                else:
                     self.seen.append((item.session, item.seq))
                     self.on_operation(connection, item)
         elif kind == CONTROL_REQUEST:

@@ -11,13 +11,13 @@ import pytest
 
 from tests.cluster.client.fake_shard import FakeShard, connected
 from tests.waiting import eventually
-from trimaran.cluster.client.client import ShardClient
+from trimaran.cluster.client.client import FORGET_AFTER, ShardClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import OUTCOMES, REPORT, MemberReport, Report
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.command import Done
-from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, encode_outcome
+from trimaran.storage.operations.entry import ITEM_HEADER, Forget, Item, Keyed, Operation, encode_outcome
 from trimaran.storage.operations.levels import FindIdempotencyKey
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue, PutQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
@@ -60,6 +60,27 @@ async def test_unanswered_operation_is_resent_with_the_same_id(
     assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
     assert len(shard.seen) == 2
     assert len(set(shard.seen)) == 1
+
+
+async def test_outcome_is_not_forgotten_before_the_gateway_has_it(shard: FakeShard, client: ShardClient) -> None:
+    """The gateway may have to resend the unanswered operation, and the replicas must then recognize it."""
+    for _ in range(FORGET_AFTER - 2):
+        await client.submit(PurgeQueue("q"), timeout_ms=5000)
+    unanswered = []
+    shard.on_operation = lambda connection, item: unanswered.append((connection, item))
+    waiting = [asyncio.ensure_future(client.submit(PurgeQueue("q"), timeout_ms=5000)) for _ in range(4)]
+    await eventually(lambda: len(unanswered) == 4, poll_s=0)
+    shard.on_operation = shard.done
+    for connection, item in unanswered[:3]:
+        shard.done(connection, item)
+    await asyncio.gather(*waiting[:3])
+    connection, last = unanswered[3]
+
+    for _ in range(3):
+        await client.submit(PurgeQueue("q"), timeout_ms=5000)
+    assert shard.forgets == [Forget(last.seq)]
+    shard.done(connection, last)
+    await waiting[3]
 
 
 async def test_waiting_request_fails_when_the_majority_is_lost(
