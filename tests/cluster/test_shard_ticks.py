@@ -92,8 +92,13 @@ class Leader:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[DiskCluster]:
-    cluster = DiskCluster(tmp_path)
+def names() -> str:
+    return "abc"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, names: str) -> Iterator[DiskCluster]:
+    cluster = DiskCluster(tmp_path, names)
     with patch("time.monotonic", lambda: cluster.now_s):
         cluster.start()
         cluster.run_until(lambda: any(replica.report().serving for replica in cluster.replicas.values()))
@@ -164,6 +169,35 @@ def test_lingering_request_is_proposed_after_a_response_tick_without_further_inp
     leader.loop.iterate()
     leader.loop.iterate()
     assert leader.replica.engine.journal.last_index == last_index + 1
+
+
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_send_is_answered_by_short_ticks_and_a_full_tick_follows_soon(cluster, leader):
+    with patch.object(leader.lifecycle, "tick", wraps=leader.lifecycle.tick) as full_tick:
+        seq = leader.send()
+        leader.loop.iterate()
+        leader.followers_acknowledge()
+        leader.read_sockets()
+        leader.loop.iterate()
+        assert (type(cluster.answer(seq)), full_tick.call_count) == (Sent, 0)
+        cluster.now_s += 1.1 * cluster.tuning.defer_s
+        leader.loop.iterate()  # the timer
+        leader.loop.iterate()  # the tick
+        assert full_tick.call_count == 1
+
+
+def test_responses_to_heartbeats_cause_no_tick(cluster, leader):
+    cluster.now_s += cluster.tuning.heartbeat_s + 0.01
+    leader.ticks.tick_soon()
+    leader.loop.iterate()
+    leader.loop.iterate()
+    leader.followers_acknowledge()
+    assert [target for _, target, _ in cluster._mail] == [leader.name] * 2
+    commits = []
+    with leader.slow_commits(lambda: commits.append(cluster.now_s)):
+        leader.read_sockets()
+        leader.loop.iterate()
+    assert commits == []
 
 
 def test_timer_runs_the_heartbeats_of_an_idle_leader_until_it_is_stopped(cluster, leader):

@@ -1,5 +1,7 @@
 """What each entry point of a replica does, as its gateways and its peers see it."""
 
+from math import inf
+
 import pytest
 
 from tests.cluster.memory_cluster import MemoryCluster
@@ -12,9 +14,10 @@ from trimaran.cluster.raft.messages import AppendEntries, ResetRequest, Snapshot
 from trimaran.cluster.replica.parts import BACKLOG_ELECTION_DELAY_S
 from trimaran.cluster.replica.replica import POLL_S
 from trimaran.cluster.replica.reset import ELECTION_DELAY_S, REPLICA_DAMAGED
+from trimaran.cluster.replica.timekeeping import REFERENCE_META
 from trimaran.storage.block import encode_block
 from trimaran.storage.operations.access_keys import CreateAccessKey
-from trimaran.storage.operations.entry import encode_item
+from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import Refused
@@ -65,6 +68,7 @@ OBSTACLES = {
     "backup": lambda leader: leader.parts.backups.holds.begin("backup"),
     "handover": lambda leader: leader.engine.leader_role.transfer(),
     "damage": lambda leader: leader.parts.health.mark_damaged("bad"),
+    "no confirmation": lambda leader: setattr(leader.engine.leader_role, "confirmed_since", lambda: -inf),
     "upgrade": lambda leader: vars(leader.parts.levels).update(is_founding=True, level=leader.parts.levels.level - 1),
 }
 
@@ -76,11 +80,25 @@ def test_tick_proposes_a_waiting_request(cluster, leader, entry_point):
 
 
 @pytest.mark.parametrize("entry_point", TICKS)
-@pytest.mark.parametrize("obstacle", ["backup", "handover", "damage"])
+@pytest.mark.parametrize("obstacle", ["backup", "handover", "damage", "no confirmation"])
 def test_tick_proposes_nothing_while_the_leader_must_not(cluster, leader, obstacle, entry_point):
     cluster.ask(Send("jobs", 1), BLOCK)
     OBSTACLES[obstacle](leader)
     assert entries_proposed_by(leader, entry_point) == 0
+
+
+def test_request_waits_for_the_first_level_of_a_new_cluster(cluster, leader):
+    cluster.ask(Send("jobs", 1), BLOCK)
+    OBSTACLES["upgrade"](leader)
+    assert entries_proposed_by(leader, "tick") == 1, "only the raise of the level"
+
+
+@pytest.mark.parametrize(("is_connected", "entries"), [(True, 1), (False, 0)])
+def test_membership_change_is_dropped_with_its_gateway(leader, is_connected, entries):
+    leader.requests.change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
+    if not is_connected:
+        leader.requests.forget_gateway("gateway")
+    assert entries_proposed_by(leader, "tick") == entries
 
 
 def test_request_that_a_backup_held_is_due_at_the_end_of_the_hold(cluster, leader):
@@ -171,6 +189,17 @@ def test_acknowledgement_makes_a_tick_due_without_one_running(cluster, leader):
     assert leader.has_work
     leader.short_tick()
     assert not leader.has_work
+
+
+def test_confirmation_of_a_read_makes_a_tick_due(cluster, leader):
+    cluster.now_s += 0.001
+    seq = cluster.ask(GetQueue("jobs"))
+    leader.tick()
+    assert not leader.has_work
+    followers_acknowledge(cluster, leader)
+    assert leader.has_work
+    leader.short_tick()
+    assert cluster.answer(seq) is not None
 
 
 @pytest.mark.parametrize("event", ["cancel", "forget_gateway"])
@@ -292,6 +321,19 @@ def test_conflict_is_raised_unless_the_host_handles_it(leader, follower):
     leader.deliver(follower.name, rival)
     with pytest.raises(ConflictError):
         leader.tick()
+
+
+def test_clock_reference_is_stored_with_the_first_entry_after_cluster_time_fell_back(cluster, leader, follower):
+    """A restart would otherwise resume at a later time than the leader's, and end leases early."""
+    follower.tick()
+    store, journal = cluster.stores[follower.name], follower.engine.journal
+    before = store.meta(REFERENCE_META)
+    entries = [(journal.last_term, encode_entry(1, []))]
+    earlier_ms = leader.parts.clock.now_ms() - 1000
+    term = journal.last_term
+    follower.deliver(leader.name, AppendEntries(term, journal.last_index, term, entries, 0, earlier_ms, 0.0))
+    follower.short_tick()
+    assert store.crashed().meta(REFERENCE_META) != before
 
 
 def test_commit_time_is_measured_only_for_ticks_with_entries(cluster, leader, monkeypatch):
