@@ -10,7 +10,7 @@ from trimaran.cluster.leader.holds import HOLD_S
 from trimaran.cluster.metrics import ProcessMetrics
 from trimaran.cluster.network.wire import BackupLogRequest, LocalReadRequest, MemberChangeRequest, ScrubResponse
 from trimaran.cluster.raft.journal import ConflictError
-from trimaran.cluster.raft.messages import AppendEntries, ResetRequest, SnapshotRejected
+from trimaran.cluster.raft.messages import AppendEntries, Digest, ResetRequest, SnapshotRejected
 from trimaran.cluster.replica.parts import BACKLOG_ELECTION_DELAY_S
 from trimaran.cluster.replica.replica import POLL_S
 from trimaran.cluster.replica.reset import ELECTION_DELAY_S, REPLICA_DAMAGED
@@ -307,6 +307,28 @@ def test_rejected_snapshot_makes_its_source_scrub(cluster, leader, follower):
     leader.deliver(follower.name, SnapshotRejected(leader.engine.core.current_term))
     assert entries_proposed_by(leader, "tick") == 1
     assert leader.parts.scrub.counters.bytes > 0
+
+
+def test_digest_is_sent_again_to_a_peer_that_reconnects(cluster, leader, follower):
+    leader.requests.begin_scrub(1)
+    cluster.run(0.3)
+    follower.connected(leader.name, True)
+    follower.tick()
+    assert [node for _, node, message in cluster._mail if type(message) is Digest] == [leader.name]
+
+
+def test_reelected_leader_does_not_wait_for_the_scrub_marker_of_its_earlier_term(cluster, leader):
+    leader.requests.begin_scrub(1)
+    cluster.block(leader.name)
+    cluster.run(2.0)
+    cluster.heal()
+    cluster.run(0.5)
+    cluster.replicas[cluster.leader].engine.leader_role.transfer(leader.name)
+    cluster.run(0.3)
+    assert (cluster.leader, leader.report().scrub.passes) == (leader.name, 0)
+    leader.requests.begin_scrub(2)
+    cluster.run(0.3)
+    assert leader.report().scrub.passes == 1
 
 
 def test_conflict_is_raised_unless_the_host_handles_it(leader, follower):
