@@ -12,7 +12,7 @@ PAGE = "docs/operate/containers.md"
 PROJECT_PAGE = "docs/start/docker.md"
 BUILD = block(PAGE, "Containers", "docker build")
 CHOOSE_KEY = block(PAGE, "Containers", "export")
-EXAMPLE = block("README.md", "Trimaran", language="python")
+EXAMPLE = block("README.md", "With Python", language="python")
 EXAMPLE_OUTPUT = "{'item': 'sloop', 'oars': 2}"
 BOTO3 = """
 import boto3
@@ -61,7 +61,7 @@ def use_from_the_host(terminal):
 
 
 def test_docker_run_gives_a_broker_that_the_host_can_use(terminal):
-    assert "Installing build dependencies" not in terminal.type(block("README.md", "Trimaran", "docker build"))
+    assert "Installing build dependencies" not in terminal.type(block("README.md", "With Docker", "docker build"))
     (terminal.folder / "example.py").write_text(EXAMPLE)
     inside = "docker exec -i -e TRIMARAN_KEY trimaran python - < example.py"
     assert EXAMPLE_OUTPUT in terminal.type(inside), "the client waits for the starting node"

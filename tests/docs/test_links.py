@@ -38,7 +38,7 @@ def test_readme_leads_to_every_manual_page_through_the_home_page():
 
 def test_home_page_has_the_sample_of_the_readme():
     """tests/examples runs the README's sample."""
-    (sample,) = re.findall(r"```python\n.*?```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+    sample, _ = re.findall(r"```python\n.*?```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
     assert sample in (ROOT / "docs/index.md").read_text(encoding="utf-8")
 
 

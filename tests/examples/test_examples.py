@@ -116,7 +116,7 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 
 async def test_readme_sample_runs(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    program, _ = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     async with gateway() as node:
         monkeypatch.setenv("TRIMARAN_URL", f"http://127.0.0.1:{node.port}")
         await asyncio.to_thread(exec, program, {})

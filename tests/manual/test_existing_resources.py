@@ -96,18 +96,18 @@ def test_check_rejects_a_sample_that_resets_a_queue(trimaran_client, sample):
         check_page(trimaran_client, f"```\n{sample}\n```")
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/start/quickstart.md", "docs/use/sns.md", "docs/use/sqs.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/use/sns.md", "docs/use/sqs.md"])
 def test_first_program_keeps_existing_resources(trimaran_client, page):
     program = next(block.text for block in code_blocks((ROOT / page).read_text()) if block.language == "python")
     program = program.replace(NODES, trimaran_client.url).replace("http://127.0.0.1:7700", trimaran_client.url)
     assert_keeps_existing(trimaran_client, lambda: exec(program, {}))
 
 
-def test_quick_start_with_boto3_needs_no_aws_settings(trimaran_client, monkeypatch, capsys):
+def test_readme_with_boto3_needs_no_aws_settings(trimaran_client, monkeypatch, capsys):
     for name in ("AWS_DEFAULT_REGION", "AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.delenv(name, raising=False)
-    blocks = code_blocks((ROOT / "docs/start/quickstart.md").read_text())
-    (program,) = (block.text for block in blocks if "boto3" in block.text)
+    blocks = code_blocks((ROOT / "README.md").read_text())
+    (program,) = (block.text for block in blocks if "import boto3" in block.text)
     exec(program.replace("http://127.0.0.1:7700", trimaran_client.url), {})
     assert "ahoy" in capsys.readouterr().out.splitlines()
     assert trimaran_client.queue("mails").info()["counts"]["acked"] == 1
