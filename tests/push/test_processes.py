@@ -215,7 +215,10 @@ async def test_validator_of_aws_accepts_https_deliveries_to_a_boto3_subscription
 async def test_first_webhook_page_works_as_written(tmp_path):
     (port,), log = free_ports(1), tmp_path / "hook.log"
     page = (ROOT / "docs/start/webhooks.md").read_text().replace("8000", str(port))
-    create, program, _, send, schedule = (block.text for block in code_blocks(page))
+    create, created, program, _, send, sent, verified, schedule, scheduled = (block.text for block in code_blocks(page))
+
+    def masked(output):
+        return re.sub(r"whsec_\S+|\d+ ms|message \d|\d{4}-[\d:.T-]+Z", "…", output)
 
     async def shell(script):
         process = await asyncio.create_subprocess_exec(
@@ -231,20 +234,18 @@ async def test_first_webhook_page_works_as_written(tmp_path):
     async with Cluster(tmp_path, 1, (*ALLOW, *LONG_TIMEOUTS)) as cluster:
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         environment = os.environ | {"TRIMARAN_URL": cluster.nodes["n1"].url, "PATH": path, "HOME": str(tmp_path)}
-        environment["WEBHOOK_SECRET"] = re.search(r"whsec_\S+", await shell(create))[0]
+        printed = await shell("exec 2>&1\n" + create)
+        assert masked(printed) == masked(created)
+        environment["WEBHOOK_SECRET"] = re.search(r"whsec_\S+", printed)[0]
         with log.open("w") as output:
             handler = await asyncio.create_subprocess_exec(
                 sys.executable, "-uc", program, env=environment, stdout=output
             )
         try:
             await eventually(partial(has_printed, "Running on"), "the handler listens")
-            await shell(
-                "trimaran send mails 'one sloop'\n"
-                + send
-                + schedule
-                + schedule.replace('--cron "* * * * *"', "--every 1s")
-            )
-            texts = ("trimaran.test", "one sloop", "Welcome aboard", "Digest")
+            assert masked(await shell(send + schedule)) == masked(sent + scheduled)
+            await shell("trimaran send mails 'one sloop'\n" + schedule.replace('--cron "* * * * *"', "--every 1s"))
+            texts = (*verified.splitlines(), "one sloop", "Digest")
             await eventually(partial(has_printed, *texts), "all are verified")
         finally:
             handler.kill()
