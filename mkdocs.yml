@@ -42,6 +42,7 @@ nav:
           - use/queues.md
           - use/http.md
           - use/ordering.md
+          - use/retries.md
           - use/dead-letters.md
           - use/inspecting.md
           - use/message-lifetime.md

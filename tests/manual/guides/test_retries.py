@@ -1,0 +1,143 @@
+"""The samples of docs/use/retries.md run, and its table of defaults agrees with the code."""
+
+import re
+import shlex
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from tests.client.pages import read_page
+from tests.manual.guides.runner import blocks
+from tests.manual.pages import ROOT
+from trimaran.api.aws.sns.delivery_policies import _RetryPolicy
+from trimaran.api.push.target import DEFAULT_BACKOFF
+from trimaran.cli.main import run
+from trimaran.client import failure_delays
+from trimaran.client.client import RETRY_TIMEOUT_S
+from trimaran.storage.rules.dead_letters import backoff_ms
+from trimaran.storage.settings import Backoff, QueueSettings
+from trimaran.tasks import retries
+from trimaran.tasks.queue_setup import DEFAULT_QUEUE_SETTINGS
+
+PAGE = "retries.md"
+QUEUE_ATTEMPTS = QueueSettings().attempts_max
+
+
+def table(heading):
+    """Return the cells of the first table under a heading, by row, with the header first."""
+    text = re.search(r"(^\|.*\n)+", read_page(PAGE).partition(f"## {heading}\n")[2], re.MULTILINE)[0]
+    return [line.strip("| ").split(" | ") for line in text.splitlines() if not line.startswith("|-")]
+
+
+def defaults(name):
+    """Return the attempts, first delay, growth, longest delay and jitter in the one row that has `name`."""
+    (row,) = [row for row in table("Defaults") if name in row[0].partition("](#celery")[0]]
+    return row[1:6]
+
+
+def duration(seconds):
+    for unit, size in (("days", 86400), ("h", 3600), ("min", 60)):
+        if seconds >= size:
+            return f"{seconds / size:g} {unit}"
+    return f"{seconds:g} s" if seconds else "None"
+
+
+def fixed(attempts, delay_s):
+    return [str(attempts or "Unlimited"), duration(delay_s), "None", duration(delay_s), "None"]
+
+
+def doubling(attempts, backoff):
+    assert backoff.kind == "exponential"
+    first, longest = duration(backoff.base_ms / 1000), duration(backoff.max_ms / 1000)
+    return [str(attempts or "Unlimited"), first, "Doubles", longest, f"Up to {backoff.jitter_percent}% shorter"]
+
+
+def typescript_ms(file, pattern):
+    return int(re.search(pattern + r" ([\d_]+)", (ROOT / "clients/typescript/src" / file).read_text())[1])
+
+
+def test_retry_defaults_of_queues_tasks_and_push_are_those_of_the_code():
+    of_task_queue = Backoff(**DEFAULT_QUEUE_SETTINGS["backoff"])
+    of_worker = Backoff(
+        base_ms=1000 * retries.DEFAULT_BACKOFF_S,
+        max_ms=1000 * retries.BACKOFF_MAX_S,
+        jitter_percent=round(100 * retries.JITTER),
+    )
+    sns = _RetryPolicy()
+    (sns_delay_s,) = set(sns.delays_s)
+    expected = {
+        "without `backoff`": fixed(QUEUE_ATTEMPTS, backoff_ms(QueueSettings(), 1, 1, 1)),
+        "`backoff={}`": doubling(QUEUE_ATTEMPTS, Backoff()),
+        "TypeScript": fixed(QUEUE_ATTEMPTS, typescript_ms("settler.ts", "const RETRY_DELAY_MS =") / 1000),
+        "its application created": doubling(DEFAULT_QUEUE_SETTINGS["attempts_max"], of_task_queue),
+        "without retry settings": doubling(QUEUE_ATTEMPTS, of_worker),
+        "Push": doubling(QUEUE_ATTEMPTS, DEFAULT_BACKOFF),
+        "SNS": fixed(sns.num_retries + 1, sns_delay_s),
+    }
+    assert {name: defaults(name) for name in expected} == expected
+
+
+async def test_retry_defaults_of_a_python_handler_are_those_of_the_code():
+    nodes = SimpleNamespace(request=AsyncMock(return_value=SimpleNamespace(document={"settings": {}})))
+    chooser = failure_delays.FailureDelays(nodes, "", None)
+    delays_s = [await chooser.after(attempt, 3600) for attempt in range(1, 30)]
+    first_s, second_s, *_, longest_s = filter(None, delays_s)
+    first = f"{duration(first_s)}, from the {delays_s.index(first_s) + 1}th failure"
+    assert second_s == 2 * first_s
+    assert defaults("Python") == ["Unlimited", first, "Doubles", duration(longest_s), "None"]
+
+
+def test_retry_timeouts_of_requests_are_those_of_the_code():
+    typescript_s = typescript_ms("settings.ts", r"options.retryTimeoutMs \?\?") / 1000
+    (limit,) = [row[-1] for row in table("Retries of a request") if row[0] == "The limit"]
+    assert re.findall(r"(\d+) seconds", limit) == [f"{RETRY_TIMEOUT_S:g}", f"{typescript_s:g}"]
+
+
+@pytest.mark.extended
+def test_retry_defaults_of_the_frameworks_are_those_of_their_code():
+    from celery.app.task import Task
+    from dramatiq.middleware import Retries
+    from taskiq import SimpleRetryMiddleware
+
+    from trimaran.django import task_options
+
+    theirs = Retries()
+    first, longest = duration(theirs.min_backoff / 1000), duration(theirs.max_backoff / 1000)
+    assert defaults("dramatiq") == [str(theirs.max_retries + 1), first, "Doubles", longest, "Up to 100% longer"]
+    assert defaults("Celery") == fixed(Task.max_retries + 1, Task.default_retry_delay)
+    assert defaults("taskiq") == fixed(SimpleRetryMiddleware().default_retry_count, 0)
+    django_attempts = task_options.__kwdefaults__["attempts"]
+    assert defaults("Django") == doubling(django_attempts, Backoff(**DEFAULT_QUEUE_SETTINGS["backoff"]))
+
+
+@pytest.mark.extended
+def test_retries_docs_first_sample_prints_what_the_page_shows(client, capsys):
+    exec(blocks(PAGE, "python")[0], names := {})
+    names["client"].close()
+    times = re.compile(r"\d+\.\d s")
+    assert times.sub("", capsys.readouterr().out) == times.sub("", blocks(PAGE, "text")[0])
+    assert client.queue("mails").info()["counts"]["acked"] == 1
+
+
+@pytest.mark.slow
+def test_retries_docs_commands_give_the_delays_that_the_page_shows(client):
+    queue = client.queue("mails").create()
+    backoffs = []
+    for command in blocks(PAGE, "sh"):
+        assert not run(shlex.split(command)[1:])
+        backoffs.append(queue.info()["settings"].get("backoff"))
+
+    def delays(backoff):
+        settings = QueueSettings(backoff=Backoff(**backoff))
+        return [duration(backoff_ms(settings, attempt, 1, 2) / 1000) for attempt in range(1, 6)]
+
+    assert delays(backoffs[1] | {"jitter_percent": 0}) == table("Wait between attempts")[1][1:]
+    assert delays(backoffs[2]) == ["30 s"] * 5
+
+
+def test_retries_docs_task_has_the_delays_that_the_page_names(monkeypatch):
+    exec(blocks(PAGE, "python", "Tasks")[0], names := {})
+    monkeypatch.setattr(retries, "JITTER", 0)
+    policy = names["notify"].retry
+    assert [policy.delay_s(attempt) / 60 for attempt in range(1, 8)] == [0.5, 1, 2, 4, 8, 10, 10]
