@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import sys
 from types import ModuleType
-from typing import Any
 
 import pytest
 
@@ -17,7 +16,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.extended
 def test_tasks_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    programs = re.findall(r"```python\n(.*?)```", read_page("tasks.md"), re.DOTALL)
+    page = read_page("tasks.md")
+    programs = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     module = [program for program in programs if "@app.task" in program or "app.middleware" in program]
     *others, tests = [program for program in programs if program not in module]
     shop = ModuleType("shop")
@@ -28,16 +28,24 @@ def test_tasks_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch:
         with pytest.raises(shop.TaskFailed, match="no such customer"):
             shop.charge.enqueue(0).result(timeout=10)
         assert client.queue("videos").info()["delayed"] == 1, "the other was cancelled"
-    output = capsys.readouterr().out.splitlines()
-    assert output[:2] == ["Ahoy, Ann!", "Ahoy, Bob!"]
-    assert "'code': 'delayed'" in output[2]
+    shown = "".join(re.findall(r"```text\n(.*?)```", page, re.DOTALL))
+    timestamp = re.compile(r"\d{4}-[\dT:.-]+Z")
+    assert timestamp.sub("", capsys.readouterr().out) == timestamp.sub("", shown)
+    assert shop.greet("Bob") == "Ahoy, Bob!"
     exec(tests, vars(shop))
 
 
-def test_workflows_docs_samples_print_what_their_comments_say(capsys: pytest.CaptureFixture[str]) -> None:
-    module, *others = re.findall(r"```python\n(.*?)```", read_page("workflows.md"), re.DOTALL)
-    names: dict[str, Any] = {}
-    exec(module, names)
-    with InMemoryCluster(names["app"]):
-        exec("\n".join(others), names)
-    assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*  # (.*)", "\n".join(others))
+def test_workflows_docs_samples_print_what_the_page_shows(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page = read_page("workflows.md")
+    programs = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    shop = ModuleType("shop")
+    monkeypatch.setitem(sys.modules, "shop", shop)
+    exec("\n".join(program for program in programs if "@app.task" in program), vars(shop))
+    with InMemoryCluster(shop.app):
+        exec("\n".join(program for program in programs if "@app.task" not in program), {})
+    assert capsys.readouterr().out == "".join(re.findall(r"```text\n(.*?)```", page, re.DOTALL))
+    (alias,) = re.findall(r"```py\n(.*?)```", page, re.DOTALL)
+    exec(alias, vars(shop))
+    assert shop.app.tasks["fetch"].function is shop.download.function

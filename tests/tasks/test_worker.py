@@ -187,7 +187,9 @@ async def test_hooks_of_the_workers_page_run(capsys):
     async with InMemoryCluster(app):
         await hopeless.aenqueue(7)
         await asyncio.wait_for(failed.wait(), TIMEOUT_S)
-    assert capsys.readouterr().out.splitlines() == [
+    output = capsys.readouterr().out
+    assert f"```text\n{output}```" in page
+    assert output.splitlines() == [
         "opening the connection pool",
         "hopeless {'number': 7} failed: DeadLetter('no wind')",
         "closing the connection pool",
