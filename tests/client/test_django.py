@@ -61,6 +61,7 @@ def request_and_let_it_end(*args):
 app.client.request = request_and_let_it_end
 assert str(greet.get_result(result.id).status) == "SUCCESSFUL", "it has ended while it was asked for"
 assert ended(result).return_value == "Ahoy, Ann!" and result.attempts == 1 and result.args == ["Ann"]
+exec(OUTCOME)
 assert result.enqueued_at <= result.started_at <= result.finished_at
 assert greet.get_result(result.id) == result
 assert ended(tasks.count.enqueue(1, other=2)).return_value == [1, 3]
@@ -134,7 +135,7 @@ def test_django_docs_samples_run(tmp_path: Path, option: str) -> None:
 
 def run_scenario(client: TestClient, directory: Path, option: str) -> None:
     page = read_page("django.md")
-    settings, tasks, use, options, tests = re.findall(
+    settings, tasks, use, outcome, later, options, tests = re.findall(
         r"```python\n(.*?)```", page.replace(NODES, client.url), re.DOTALL
     )
     settings += 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3"}}\nINSTALLED_APPS = ["shop"]\n'
@@ -149,8 +150,8 @@ def run_scenario(client: TestClient, directory: Path, option: str) -> None:
     (directory / "shop/tasks.py").write_text(tasks + options + MORE)
     (directory / "shop/tests.py").write_text(tests)
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(directory)}
-    scenario = SCENARIO.replace("exec(USE)", use)
-    run_python(environment, "-c", scenario)
+    scenario = SCENARIO.replace("exec(USE)", use + later).replace("exec(OUTCOME)", outcome)
+    assert f"```text\n{run_python(environment, '-c', scenario).stdout}```" in page
     if option == "QUEUE_SETTINGS":
         sent = client.queue("default").info()["counts"]["sent"]
         assert "Ran 1 test" in run_python(environment, "-m", "django", "test", "shop").stderr

@@ -43,7 +43,7 @@ async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None
         shop, other = open_shop("fastapi.md", client.url, monkeypatch)
         async with InMemoryCluster(shop.tasks):
             status, result = await ask(shop.web, "POST", "/videos/7")
-            assert status == 202
+            assert (status, result) == (202, {"job": 1})
             assert await ask(shop.web, "GET", f"/jobs/{result['job']}") == (200, {"file": "7.mp4"})
             assert (await ask(shop.web, "GET", "/jobs/999"))[0] == 404
             cancelled = await shop.render.using(delay=60).aenqueue(8)

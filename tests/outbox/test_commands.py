@@ -24,7 +24,8 @@ from trimaran.outbox.sqlalchemy import outbox_table
 
 pytestmark = pytest.mark.slow
 
-MODULE, USE, WEB = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[2:]
+MODULE, USE, WEB = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[:3]
+(OUTPUT,) = re.findall(r"```text\n(.*?)```", read_page("outbox.md"), re.DOTALL)
 ALEMBIC_ENV = """
 from alembic import context
 context.configure(**context.config.attributes)
@@ -153,7 +154,7 @@ async def test_outbox_docs_samples_run_with_the_relay_of_a_worker(project, clien
     (port,) = free_ports(1)
     with started(*TRIMARAN, "work", "shop:app", "--http", f"127.0.0.1:{port}") as worker:
         await asyncio.to_thread(exec, USE, {})
-        assert capsys.readouterr().out.splitlines()[-2:] == re.findall(r"print\(.*# (.*)", USE)
+        assert capsys.readouterr().out.splitlines()[-2:] == OUTPUT.splitlines()
         exec(WEB, variables := {})
         _, response = await ask(variables["web"], "POST", "/orders/3")
         await variables["sessions"].kw["bind"].dispose()

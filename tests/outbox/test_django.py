@@ -18,7 +18,7 @@ from trimaran.outbox.sqlalchemy import outbox_table
 
 pytestmark = pytest.mark.extended
 
-SETTINGS, USE = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[:2]
+SETTINGS, USE = re.findall(r"```python\n(.*?)```", read_page("outbox.md"), re.DOTALL)[3:]
 MIGRATE = "import django.core.management; django.setup(); django.core.management.call_command('migrate', verbosity=0)\n"
 
 
