@@ -41,11 +41,14 @@ def client() -> Iterator[TestClient]:
 
 
 @pytest.mark.slow
-def test_dramatiq_docs_samples_run(client: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dramatiq_docs_samples_run(
+    client: TestClient, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     shop, others = open_shop("dramatiq.md", client.url, monkeypatch)
     variables: dict[str, Any] = {}
     with worker(shop.broker):
         exec(others, variables)
+        assert capsys.readouterr().out == "Ahoy, Ann!\n"
         queue = client.queue("default")
         assert [item["state"] for item in queue.find(variables["later"].message_id)] == ["delayed"]
         with pytest.raises(ResultTimeout):

@@ -41,7 +41,9 @@ async def worker(broker: Any) -> AsyncIterator[None]:
 
 
 @pytest.mark.slow
-async def test_taskiq_docs_samples_run(client: AsyncTestClient, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_taskiq_docs_samples_run(
+    client: AsyncTestClient, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     shop, others = open_shop("taskiq.md", client.url, monkeypatch)
     variables: dict[str, Any] = {}
     exec(others.replace("await broker.shutdown()", ""), variables)
@@ -52,6 +54,7 @@ async def test_taskiq_docs_samples_run(client: AsyncTestClient, monkeypatch: pyt
 
     async with worker(shop.broker):
         await variables["main"]()
+        assert capsys.readouterr().out == "Ahoy, Ann!\n"
         (later,) = await shop.broker.queue.peek()
         assert (later["state"], later["priority"]) == ("delayed", 9)
         assert not await shop.broker.result_backend.is_result_ready(later["key"])

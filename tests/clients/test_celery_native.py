@@ -60,6 +60,7 @@ def use(shop: ModuleType, samples: list[str]) -> None:
     variables: dict[str, Any] = {}
     for sample in samples:
         exec(sample, variables)
+    assert variables["greeting"] == "Ahoy, Ann!"
     assert shop.stumble.delay().get(timeout=PATIENCE_S) == 2
 
 
@@ -68,7 +69,7 @@ async def test_celery_documentation_examples_work_when_a_node_is_killed(
 ) -> None:
     leader = await admin.leader()
     other, third = (node for node in cluster.nodes if node != leader)
-    application, sending, cancelling, *_ = samples(cluster, admin, [leader, other])
+    application, sending, options, cancelling, *_ = samples(cluster, admin, [leader, other])
     (tmp_path / "shop.py").write_text(application + MORE)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setenv("TRIMARAN_KEY", f"{admin.id}:{admin.secret}")
@@ -92,7 +93,7 @@ async def test_celery_documentation_examples_work_when_a_node_is_killed(
         await eventually(is_there, "the worker answers")
         first, second = await asyncio.to_thread(times, [high, low])
         assert first < second, "priority counts"
-        await asyncio.to_thread(use, shop, [sending, cancelling])
+        await asyncio.to_thread(use, shop, [sending, options, cancelling])
         await asyncio.to_thread(delay, countdown=3600)
         assert (await cluster_counts(admin, third))["delayed"] == 1, "it waits in the cluster, not in the worker"
         await admin.ok(third, "POST", "/v1/queues/celery/purge")
