@@ -212,6 +212,27 @@ async def test_validator_of_aws_accepts_https_deliveries_to_a_boto3_subscription
     assert json.loads(output) == ["valid"] * 4 + ["The message signature is invalid."]
 
 
+async def test_push_guide_shows_the_output_and_the_request_of_its_commands(tmp_path, hook):
+    page = (ROOT / "docs/use/push.md").read_text().replace("http://localhost:8000", hook.url)
+    first, output, request, *others = code_blocks(page)
+    script = "".join(block.text for block in (first, *others) if block.language == "sh")
+    async with Cluster(tmp_path, 1, (*ALLOW, *LONG_TIMEOUTS)) as cluster:
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        environment = os.environ | {"TRIMARAN_URL": cluster.nodes["n1"].url, "PATH": path, "HOME": str(tmp_path)}
+        process = await asyncio.create_subprocess_exec(
+            "sh", "-ec", script, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
+        printed = (await process.communicate())[0].decode()
+        assert process.returncode == 0, printed
+        await hook.wait_for(2)  # the message and the trial request
+    assert re.sub(r"whsec_\S+", "whsec_…", printed).startswith(output.text)
+    (post,) = (each for each in hook.posts if each.headers["trimaran-message-id"] == "1")
+    start, *headers, _, body = request.text.splitlines()
+    assert (f"POST {post.target}", post.body.decode()) == (start, body)
+    for name, value in (header.split(": ") for header in headers):
+        assert post.headers[name] == value or name.startswith("webhook-")
+
+
 async def test_first_webhook_page_works_as_written(tmp_path):
     (port,), log = free_ports(1), tmp_path / "hook.log"
     page = (ROOT / "docs/start/webhooks.md").read_text().replace("8000", str(port))
