@@ -125,6 +125,7 @@ nav:
           - reference/input.md
       - Releases:
           - reference/compatibility.md
+          - reference/upgrade-notes.md
           - reference/older-releases.md
   - Internals:
       - Cluster:

@@ -18,7 +18,7 @@ def complaint(release, found, allowed):
             "Restore each one, if need be as an undocumented alias; mark an HTTP field as LEGACY, or use the alias "
             "in tests/releases/surface/requests.py. Only if the old behaviour was wrong or unsafe, add the name before "
             "` -- ` to tests/releases/intended.toml with the reason, and the upgrade step to "
-            "docs/reference/compatibility.md.",
+            "docs/reference/upgrade-notes.md.",
         ]
     if stale:
         lines += [f"These no longer differ from {release}; remove them from tests/releases/intended.toml:", *stale]
