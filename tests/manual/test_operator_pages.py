@@ -131,15 +131,20 @@ async def manage_access_keys(site: Site) -> None:
 
 async def monitor(site: Site) -> None:
     page = Page("monitoring.md")
-    assert '"ready"' in site.run(page.take("Health checks"))
-    site.run(page.take("doctor"))
+    assert site.run(page.take("Health checks")).startswith(page.take("Health checks", "text").partition("…")[0])
+    assert f"`{site.run(page.take('doctor')).strip()}`" in page.text
+    page.take("doctor", "text")  # needs a stopped node
     site.run(page.take("Stuck work"))
     assert "93600000" in site.run("trimaran queues show ledger --json")
     site.run("trimaran queues delete ledger --yes")
-    assert "orders" in site.run(page.take("top"))
+    top = site.run(page.take("top"))
+    assert "orders" in top
+    assert columns(page.take("top", "text"), "queue") == columns(top, "queue")
     key_id, secret = created_key(site.run(page.take("Prometheus"))).split(":")
-    site.run(page.take("Alerts"))
-    assert "shop-*" in site.run(page.take("Audit log"))
+    assert site.run(page.take("Alerts")) == page.take("Alerts", "text")
+    audit = site.run(page.take("Audit log"))
+    assert "shop-*" in audit
+    assert columns(page.take("Audit log", "text"), "time") == columns(audit, "time")
 
     site.placeholders |= {"MONITOR_ID": key_id, "MONITOR_SECRET": secret}
     prometheus = yaml.safe_load(site.localize(page.take("Prometheus", "yaml")))
@@ -150,6 +155,11 @@ async def monitor(site: Site) -> None:
     assert [status for status, _ in scrapes] == [200, 200, 200]
     assert any('trimaran_queue_messages{queue="orders"' in text for _, text in scrapes)
     assert not page.unused
+
+
+def columns(output: str, first: str) -> list[str]:
+    """Return the words in the header of the table whose first column is `first`."""
+    return next(words for line in output.splitlines() if (words := line.split())[:1] == [first])
 
 
 def created_key(output: str) -> str:
