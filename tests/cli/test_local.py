@@ -128,6 +128,8 @@ async def test_local_restarts_a_killed_node_and_stops_all_on_sigterm(local: Loca
         return "n1 exited with code -9: restarting it" in local.output.read_text() and local.ready(0)
 
     await eventually(restarted, "n1 is back")
+    (new_group,) = re.findall(r"n1 now runs as process group (\d+)", local.output.read_text())
+    assert members(int(new_group))
     local.process.send_signal(signal.SIGTERM)
     assert await asyncio.to_thread(local.process.wait, 20) == 0
     await all_gone(groups)

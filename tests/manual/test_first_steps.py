@@ -201,12 +201,14 @@ def test_tutorial_prints_what_it_shows(reader: Reader) -> None:
     assert start == "make run\n"
     assert "\n".join(masked(welcome.strip("…\n"))) in "\n".join(masked(reader.screen("cluster")))
     groups = dict(re.findall(r"(n\d) .* process group (\d+)", reader.screen("cluster")))
-    killed = frozen = ""
+    killed = ""
     terms = []
 
     for commands, shown in steps:
         if not commands:
-            assert shown.replace("n3", killed) in reader.screen("cluster")
+            assert masked(shown.replace("n3", killed)) == masked(reader.screen("cluster"))[-2:]
+            groups |= dict(re.findall(r"(n\d) now runs as process group (\d+)", reader.screen("cluster")))
+            reader.own_values["-7792"] = f"-{groups['n2']}"
             continue
         if "redrive start" in commands:
             page = reader.browse("/console/dead-letters")
@@ -218,12 +220,10 @@ def test_tutorial_prints_what_it_shows(reader: Reader) -> None:
                 eventually_blocking(lambda: has_numbers(client), "the load has begun")
             killed, term = leader_and_term(reader.type("trimaran cluster"))
             assert "Running" in reader.type("jobs"), "the load has not ended"
-            frozen = "n3" if killed == "n2" else "n2"
             terms = [term]
-            reader.own_values |= {"-7793": f"-{groups[killed]}", "-7792": f"-{groups[frozen]}"}
-            reader.own_values[":7701"] = f":{reader.port + int(frozen[1]) - 1}"
+            reader.own_values["-7793"] = f"-{groups[killed]}"
         assert set(re.findall(r"kill .* (\S+)", commands)) <= set(reader.own_values), "only our nodes get signals"
-        output = reader.follow(commands, shown.replace("n2", frozen) if "doctor" in commands else shown)
+        output = reader.follow(commands, shown)
         if commands == "trimaran cluster\n":
             terms.append(leader_and_term(output)[1])
 

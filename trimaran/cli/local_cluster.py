@@ -272,6 +272,8 @@ async def _watch(cluster: list[LocalNode], stopping: asyncio.Event) -> None:
             if code is not None and time.monotonic() - node.started_s > RESTART_S:
                 print_stderr(f"{node.name} exited with code {code}: restarting it")
                 await node.start()
+                assert node.process is not None
+                print_stderr(f"{node.name} now runs as process group {node.process.pid}")
         try:
             async with asyncio.timeout(0.5):
                 await stopping.wait()
