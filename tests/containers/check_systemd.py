@@ -30,7 +30,7 @@ PREPARE_WORKER = commands("deploy.md", "6. Run the workers", "keys create")
 START_WORKER = commands("deploy.md", "6. Run the workers", "systemctl")
 USE_CREDENTIAL = commands("deploy.md", "Keep the storage key in a credential")
 ENABLE_BACKUPS = commands("deploy.md", "Backups")
-assert PERFORMED.issuperset(instructions("deploy.md")), "the page says that the tests run all its blocks"
+assert PERFORMED.issuperset(instructions("deploy.md")), "testing.md says that the tests run all its blocks"
 
 INIT_WITH_SEAL_KEY = commands("backup.md", "Restore a cluster", "init")
 RESTORE_FIRST = commands("backup.md", "Restore a cluster", "--at")

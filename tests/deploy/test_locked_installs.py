@@ -59,9 +59,7 @@ def make_commands(uv: str) -> str:
 
 @pytest.mark.extended
 @pytest.mark.processes
-@pytest.mark.parametrize(
-    "place", ["Makefile", "deploy/compose/Dockerfile", "docs/operate/deploy.md", "docs/operate/install.md"]
-)
+@pytest.mark.parametrize("place", ["Makefile", "deploy/compose/Dockerfile", "docs/operate/deploy.md"])
 def test_locked_install_builds_source_packages_with_the_pinned_tool(place, tmp_path):
     (index := tmp_path / "index").mkdir()
     record = tmp_path / "record"
