@@ -93,6 +93,7 @@ nav:
           - operate/kubernetes.md
           - operate/load-balancers.md
           - operate/definitions.md
+          - operate/ownership.md
           - operate/checklist.md
       - Security:
           - operate/tls.md

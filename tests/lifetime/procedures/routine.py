@@ -32,7 +32,7 @@ REDRIVE = commands("runbooks.md", "TrimaranGivenUp", "retry")
 EXPORT = commands("definitions.md", "Configuration as code")
 PRUNE = commands("definitions.md", "Delete resources")
 (BILLING,) = (
-    block.text for block in code_blocks((PAGES / "definitions.md").read_text()) if block.text.startswith("scope")
+    block.text for block in code_blocks((PAGES / "ownership.md").read_text()) if block.text.startswith("scope")
 )
 follows("load-balancers.md", "Prepare the nodes", steps=2)
 
