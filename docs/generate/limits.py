@@ -156,4 +156,9 @@ def blocks() -> list[str]:
     for heading, entries in _SECTIONS.items():
         rows = [(name, value if isinstance(value, str) else f"{value:,}") for name, value in entries.items()]
         page += [f"## {heading}", table(("Item", "Limit"), rows)]
-    return page
+    overhead = prose(f"""Besides its body and attributes, a stored message takes about
+        {size(limits.MESSAGE_OVERHEAD_BYTES)} if it has a `key` or a `group`. A [quota](../operate/quotas.md) on stored
+        bytes counts exactly this overhead for every message, and you can use it to
+        [size a disk](../operate/checklist.md#sizing). On disk, a message that has neither and was sent in a batch takes
+        less. The last remaining message of a batch takes up to 4 KiB.""")
+    return [*page, "## Storage overhead", overhead]
