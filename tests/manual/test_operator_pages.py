@@ -24,6 +24,11 @@ pytestmark = pytest.mark.extended
 CONFIG, UNIT = "/etc/trimaran/trimaran.toml", "/etc/systemd/system/trimaran.service"
 KEY_ID = "TRIABCDEFGHIJKLMNOPQ"
 START_S = 90.0
+VARYING = re.compile(
+    r"\d{4}-\d\d-\d\d(?:[T ]\d\d:[\d:.]+Z?)?|\b[0-9a-f]{8}(?:[0-9a-f]{8})?\b|\b\d+\.0\.0\.(?=\d)|(?<=\.\d):\d+"
+    r"|─+|(?<=^0 )n\d[ \d]+$|\b3,6\d\d\b|\b36\d\b"
+)
+"""Times, ids, addresses, ports, table rules, the leader's row, and the days that a certificate has left."""
 
 
 class Page:
@@ -40,6 +45,22 @@ class Page:
         self.unused.remove(found[0])
         return found[0].text
 
+    def shows(self, heading: str, output: str) -> str:
+        """Assert that `output` has each line of the next text block under a heading, and return `output`."""
+        printed = comparable_lines(output)
+        for line in comparable_lines(self.take(heading, "text")):
+            start, *rest = line.split("…")
+            # An ellipsis shortens an id, whose first characters are random too.
+            parts = [re.sub(r"\w{7}$", "", start), *rest] if rest else [start]
+            pattern = ".*".join(map(re.escape, parts))
+            assert any(re.fullmatch(pattern, each) for each in printed), f"{line!r} is not in:\n{output}"
+        return output
+
+
+def comparable_lines(text: str) -> list[str]:
+    """Return the lines that are not empty, without their padding and the values that differ between runs."""
+    return [VARYING.sub("*", " ".join(line.split())) for line in text.splitlines() if line.strip()]
+
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
@@ -55,13 +76,17 @@ async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -
     manage_quotas(site)
     await manage_access_keys(site)
     await monitor(site)
+    apply_definitions(site)
+    prepare_worker(site)
+    page = Page("single-sign-on.md")
+    page.shows("Trust an issuer", site.run(page.take("Trust an issuer")))
 
 
 async def deploy(site: Site) -> None:
     page = Page("deploy.md")
     assert "deploy/systemd/trimaran.service" in page.take("Install")
     site.run("# On every node\ninstall -d -m 700 /etc/trimaran")
-    site.run(page.take("copy the nodes' files"))
+    page.shows("copy the nodes' files", site.run(page.take("copy the nodes' files")))
     page.take("Start the nodes")
     for name in NODES:
         site.write(name, CONFIG, Path(site.localize(CONFIG, name)).read_text())
@@ -74,22 +99,41 @@ async def deploy(site: Site) -> None:
 
         await eventually(is_ready, f"{node.name} is ready", START_S)
 
-    site.placeholders["ID:SECRET"] = created_key(site.run(page.take("admin key")))
-    assert site.run(page.take("admin key")).count("voter") == 3
-    application_key = created_key(site.run(page.take("Connect an application")))
+    site.placeholders["ID:SECRET"] = created_key(page.shows("admin key", site.run(page.take("admin key"))))
+    show_cluster, outputs = page.take("admin key"), []
+
+    def is_in_sync() -> bool:
+        outputs.append(site.run(show_cluster))
+        return outputs[-1].count("in sync") == 3
+
+    await eventually(is_in_sync, "the followers have the first key")
+    assert page.shows("admin key", outputs[-1]).count("voter") == 3
+    application_key = created_key(page.shows("Connect an application", site.run(page.take("Connect an application"))))
     site.placeholders |= {"APP_ID:APP_SECRET": application_key, KEY_ID: application_key.partition(":")[0]}
-    assert "first order" in site.run(page.take("Connect an application"))
+    assert "first order" in page.shows("Connect an application", site.run(page.take("Connect an application")))
     assert (await get(site, f"{site.nodes[0].url}/v1/queues"))[0] == 401
     assert json.loads(site.run("trimaran queues show orders --json"))["settings"]["attempts_max"] == 5
     for heading in (*["Run the workers"] * 3, "credential", "Backups"):  # these need systemd
         page.take(heading)
+    page.take("Run the workers", "text")  # `prepare_worker` compares it
+    assert "worker started" in page.take("Run the workers", "text")
+    assert (await get(site, f"{site.nodes[0].url}/readyz"))[1] == Page("load-balancers.md").take(
+        "nginx", "json"
+    ).strip()
+    Page("encryption.md").shows("Check the keys", await encryption_status(site))
     assert not page.unused
+
+
+async def encryption_status(site: Site) -> str:
+    command = Page("encryption.md").take("Check the keys")
+    await eventually(lambda: site.run(command).count("is current since") == 2, "the cluster has recorded both keys")
+    return site.run(command)
 
 
 async def renew_certificate(site: Site) -> None:
     page, issued = Page("tls.md"), site.home(WORKSTATION) / "trimaran-certs/n1/node.crt"
     old = issued.read_text()
-    site.run(page.take("Renew"))
+    page.shows("Renew", site.run(page.take("Renew")))
     assert issued.read_text() != old
 
     async def serves_new_certificate() -> bool:
@@ -101,15 +145,18 @@ async def renew_certificate(site: Site) -> None:
 
 def manage_quotas(site: Site) -> None:
     page = Page("quotas.md")
-    output = site.run(page.take("Set a quota"))
+    output = page.shows("Set a quota", site.run(page.take("Set a quota")))
     assert "0 of 100" in output
     assert "0 of 20" in output
+    site.run("trimaran quotas set 'tiny-*' --queues 1; trimaran queues create tiny-a")
+    page.shows("exceeded", site.run("! trimaran queues create tiny-b 2>&1"))
+    site.run("trimaran quotas delete 'tiny-*'; trimaran queues delete tiny-a --yes")
     assert not page.unused
 
 
 async def manage_access_keys(site: Site) -> None:
     page = Page("access-keys.md")
-    listed = site.run(page.take("Create, list and revoke"))
+    listed = page.shows("Create, list and revoke", site.run(page.take("Create, list and revoke")))
     assert "billing" in listed
     assert site.placeholders[KEY_ID] not in site.run("trimaran keys list")
     assert '"orders"' in site.run(page.take("Authenticate"))
@@ -117,6 +164,8 @@ async def manage_access_keys(site: Site) -> None:
     created = site.run(page.take("Trust"))
     assert "It has no secret" in created
     assert "refunds" in site.run(page.take("Edit a key").replace(KEY_ID, re.search("TRI[A-Z2-7]{17}", created)[0]))
+    billing = re.search("TRI[A-Z2-7]{17}", listed)[0]
+    page.shows("Edit a key", site.run(Page("access-keys.md").take("Edit a key").replace(KEY_ID, f"{billing} 2>&1")))
 
     def reports_unknown_issuer() -> bool:
         return "which no node has" in site.run("trimaran doctor || true")
@@ -124,7 +173,7 @@ async def manage_access_keys(site: Site) -> None:
     await eventually(reports_unknown_issuer)
     site.run(f"trimaran keys revoke {re.search('TRI[A-Z2-7]{17}', created)[0]}")
     await eventually(lambda: not reports_unknown_issuer(), "every node has checked the keys again")
-    assert "rotated" in site.run(page.take("Rotate the SNS"))
+    assert "rotated" in page.shows("Rotate the SNS", site.run(page.take("Rotate the SNS")))
     assert site.run(page.take("Configure the first key") + "stat -c %a admin.key").strip() == "600"
     assert not page.unused
 
@@ -150,6 +199,32 @@ async def monitor(site: Site) -> None:
     assert [status for status, _ in scrapes] == [200, 200, 200]
     assert any('trimaran_queue_messages{queue="orders"' in text for _, text in scrapes)
     assert not page.unused
+
+
+def apply_definitions(site: Site) -> None:
+    page, file = Page("definitions.md"), site.home(WORKSTATION) / "queues.toml"
+    export, _, apply = page.take("Configuration as code").splitlines()
+    site.run(export)
+    edited = file.read_text().replace("attempts_max = 5", "attempts_max = 3")
+    file.write_text(edited + '[queues.mails]\nlease = "2m"\n')
+    page.shows("Configuration as code", site.run(apply))
+    site.run("trimaran send mails hello")
+    file.write_text(edited)
+    page.shows("Delete resources", site.run(f"{page.take('Delete resources').strip()} --yes"))
+
+    page = Page("ownership.md")
+    file.with_name("billing.toml").write_text(page.take("each team", "toml"))
+    site.run("trimaran topics create shop-events; trimaran queues create billing-old")
+    page.shows("each team", site.run("trimaran diff billing.toml --prune 2>&1 || test $? = 5"))
+    assert not page.unused
+
+
+def prepare_worker(site: Site) -> None:
+    page = Page("deploy.md")
+    _, prepare = page.take("Run the workers"), page.take("Run the workers")
+    application = code_blocks((ROOT / "docs/use/tasks-in-production.md").read_text())[0].text
+    (site.home(WORKSTATION) / "shop.py").write_text(application)
+    page.shows("Run the workers", site.run(prepare.partition("scp ")[0]))
 
 
 def created_key(output: str) -> str:
