@@ -94,6 +94,7 @@ nav:
           - operate/kubernetes.md
           - operate/load-balancers.md
           - operate/definitions.md
+          - operate/ownership.md
           - operate/checklist.md
       - Security:
           - operate/tls.md
