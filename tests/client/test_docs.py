@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.client.pages import NODES, programs
+from tests.client.pages import NODES, programs, read_page
 from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
@@ -19,7 +19,8 @@ def test_python_docs_samples_run(capsys: pytest.CaptureFixture[str], monkeypatch
         )  # Unlike `receive`, this terminates.
         program += "\nprint(len([mail for mail in mails.peek() if 'schedule' not in mail]))\nclient.close()"
         exec(compile(program, "python.md", "exec", dont_inherit=True), {"__name__": "page"})
-    output = capsys.readouterr().out.splitlines()
+    first, *output = capsys.readouterr().out.splitlines()
+    assert f"```text\n{first}\n```" in read_page("python.md")
     assert output[:2] == ["sloop at attempt 1", "raft at attempt 1"]
     assert output[2] == "it floats"
     assert "'code': 'delayed'" in output[3]

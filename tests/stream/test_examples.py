@@ -31,7 +31,7 @@ pytestmark = pytest.mark.extended
 
 __all__ = ["chromium"]
 
-CLIENT, SCRIPT, PAGE = (
+SCRIPT, CLIENT, PAGE = (
     block.text for block in code_blocks((ROOT / "docs/use/streams.md").read_text()) if block.language in ("js", "html")
 )
 KEY = "TRIBROWSERBROWSER001"
