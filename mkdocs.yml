@@ -47,7 +47,7 @@ nav:
           - use/message-lifetime.md
           - use/transactions.md
           - use/lost-consumers.md
-          - use/producers-and-consumers.md
+          - use/troubleshooting.md
       - Messaging patterns:
           - use/topics.md
           - use/filters.md
