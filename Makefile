@@ -65,7 +65,7 @@ MAKEFLAGS += --no-print-directory
 
 ##@ Everyday work
 
-COMMON := run|run-shipping|lint|check|test|test-remaining|docs|reference|bench|clean
+COMMON := run|run-shipping|lint|check|test|test-remaining|docs|reference|bench|dist|clean
 help: ## List the common targets
 	@echo "Common targets"
 	@$(MAKE) help-all | grep -E '^  ($(COMMON)) '
@@ -224,6 +224,14 @@ bench: $(VENV)/ready ## Run a benchmark (NAME, ARGS); `make bench NAME=` lists t
 	@$(BIN)/python -m benchmarks "$(NAME)" $(ARGS)
 
 ##@ Maintenance
+
+# Only the command line sets the tag. Any Helm can package the chart, so one is installed only if the machine has none.
+TAG =
+.PHONY: dist
+dist: $(VENV)/ready ## Build the packages of a release, with checksums, in dist/ (TAG)
+	@$(INSTALLER) typescript $(if $(shell command -v helm),,helm)
+	@echo "==> building the packages"
+	@$(BIN)/python -m deploy.release --tag="$(TAG)"
 
 # Locked versions change only if UPGRADE is set: make lock UPGRADE="--upgrade-package aiohttp"
 LOCK := uv pip compile --quiet --universal --python-version 3.11 --no-annotate --generate-hashes \

@@ -179,7 +179,8 @@ def plan(names: Collection[str]) -> list[Step]:
     for package in sorted(package for package in wanted if not (programs.folder(package) / "bin").exists()):
         action = partial(install_from_conda, programs.folder(package), package)
         steps.append(Step(f"{package}: from conda-forge, into {home}", action, requires("micromamba")))
-    for project in (each for each in npm.PROJECTS if "javascript" in names and not npm.is_installed(each)):
+    projects = npm.PROJECTS if "javascript" in names else (npm.CLIENT,) if "typescript" in names else ()
+    for project in (each for each in projects if not npm.is_installed(each)):
         description = f"JavaScript packages: from npm, into {os.path.relpath(project)}"
         obstacle = requires("npm") if npm.has_node() else f"this needs Node.js {npm.NODE_MIN} or newer"
         steps.append(Step(description, partial(install_javascript, project), obstacle))
@@ -228,6 +229,7 @@ def carry_out(steps: list[Step]) -> None:
 
 def main() -> None:
     groups = {"all": EVERYTHING, "chaos": tuple(programs.CHAOS), "terraform": ("terraform",)}
+    groups["typescript"] = ("typescript",)  # the part of "javascript" that builds the client
     groups["containers"] = ("trees", "chromium", "curl", "git", "nsenter", "unshare")
     parser = argparse.ArgumentParser(prog="python -m tests.installer", description=__doc__)
     parser.add_argument("names", nargs="+", choices=(*groups, *EVERYTHING), help="groups or single programs")

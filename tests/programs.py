@@ -2,8 +2,8 @@
 
 - PostgreSQL, PgBouncer, Redis, nginx, HAProxy, uWSGI, promtool: in `.venv/programs/`, unpacked from Debian's packages.
   This requires `apt-get`.
-- Helm, kubectl, the Kubernetes control plane, etcd, Compose, RabbitMQ: in `.venv/programs/`, from conda-forge. This
-  requires micromamba.
+- Helm, kubectl, the Kubernetes control plane, etcd, Compose, RabbitMQ, actionlint: in `.venv/programs/`, from
+  conda-forge. This requires micromamba.
 - The test suites of kombu and dramatiq: in `.venv/share/`.
 - The oldest SQLAlchemy that the outbox supports: in `.venv/sqlalchemy-2.0.0/`.
 - The oldest Celery and kombu that the transport supports: in `.venv/celery-5.4.0/`.
@@ -51,6 +51,7 @@ UNPACKED = {
 """Programs from Debian packages that are unpacked into `HOME`. Installing the packages would start servers."""
 
 CONDA = {
+    "actionlint": "actionlint=1.7.12",
     "docker-compose": "docker-compose=5.5.1",
     "etcd": "etcd=3.4.16",
     "helm": "kubernetes-helm=4.2.0",

@@ -1,38 +1,52 @@
-"""Builds the project and installs it into fresh environments, without a network."""
+"""Installs the project into fresh environments, without a network."""
 
 import asyncio
-import shutil
 import subprocess
 import sys
 import venv
-from collections.abc import Iterator
+import zlib
+from collections.abc import Iterable, Iterator
 from importlib.metadata import Distribution, distribution, distributions
 from pathlib import Path
 
 from packaging.requirements import Requirement
 
+from deploy import release
 from tests.processes.nodes import Cluster
 
 ROOT = Path(__file__).parents[2]
-FILES = ("pyproject.toml", "MANIFEST.in", "README.md", "LICENSE", "requirements-build.lock", "requirements-node.lock")
-FOLDERS = ("trimaran", "api", "cluster", "storage")
+LINKED_FOLDERS = release.PYTHON_FOLDERS[1:]
+NEW_FILES = ("api/new/__init__.py", "storage/log/new/deeper/module.py", "trimaran/new/__init__.py")
+"""Subpackages that no configuration names, one of them without `__init__.py`."""
 
 
 def copy_sources(target: Path) -> Path:
-    """Copy the files that a build reads, uncommitted changes included. Links stay links."""
-    for name in FOLDERS:
-        shutil.copytree(ROOT / name, target / name, symlinks=True, ignore=shutil.ignore_patterns("__pycache__", ".*"))
-    for name in FILES:
-        shutil.copy(ROOT / name, target)
-    return target
+    """Copy the files that a build of the Python package reads."""
+    return release.copy_sources(ROOT, release.PYTHON_SOURCES, target)
 
 
-def build(kind: str, source: Path) -> Path:
-    """Build a "wheel" or an "sdist"; return its file."""
-    program = f"from setuptools.build_meta import build_{kind}; build_{kind}('dist')"
-    subprocess.run([sys.executable, "-c", program], cwd=source, check=True)
-    (built,) = (source / "dist").iterdir()
-    return built
+def add_files(folder: Path, names: Iterable[str]) -> None:
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).touch()
+
+
+def files(folder: Path) -> dict[str, int]:
+    """Digests by relative path of all files below `folder`, without links and bytecode."""
+    found = (path for path in folder.rglob("*") if path.is_file() and "__pycache__" not in path.parts)
+    return {str(path.relative_to(folder)): zlib.crc32(path.read_bytes()) for path in found}
+
+
+def package_files(source: Path) -> dict[str, int]:
+    """The files that belong in the installed package."""
+    linked = {f"{top}/{name}": digest for top in LINKED_FOLDERS for name, digest in files(source / top).items()}
+    return files(source / "trimaran") | linked
+
+
+def assert_installed(environment: Path, expected: dict[str, int]) -> None:
+    """Check that the installed package has exactly these files, and that none of its folders is installed beside it."""
+    assert files(packages(environment) / "trimaran") == expected
+    assert not [name for name in LINKED_FOLDERS if (packages(environment) / name).exists()]
 
 
 def install(source: Path | str, extra: str, environment: Path, *options: str) -> Path:

@@ -1,20 +1,29 @@
-"""Every ordinary way to install gives the whole package, which sends and receives outside the checkout."""
+"""Every ordinary way to install from the sources gives the whole package, which works outside the checkout.
+
+test_dist.py installs the wheel and the source package.
+"""
 
 import os
 import re
 import shutil
 import subprocess
-import zlib
 
 import pytest
 
-from tests.deploy.installing import FOLDERS, ROOT, build, copy_sources, install, node, packages
+from tests.deploy.installing import (
+    NEW_FILES,
+    ROOT,
+    add_files,
+    assert_installed,
+    copy_sources,
+    install,
+    node,
+    package_files,
+)
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes]
 needs_git = pytest.mark.needs("git")
 
-NEW_FILES = ("api/new/__init__.py", "storage/log/new/deeper/module.py", "trimaran/new/__init__.py")
-"""Subpackages that no configuration names, one of them without `__init__.py`."""
 SEND_AND_RECEIVE = """
 import subprocess, sys
 from trimaran.testing import InMemoryCluster
@@ -23,7 +32,7 @@ with InMemoryCluster() as client:
     client.queue("orders", str).create().send("one sloop")
     subprocess.run([sys.argv[1], "receive", "orders", "--ack", "--url", client.url], check=True)
 """
-"""Uses the installed server, client and command. A node's processes start in test_wheel.py and the editable install."""
+"""Uses the installed server, client and command. A node's processes start in test_dist.py and the editable install."""
 
 
 @pytest.fixture
@@ -32,9 +41,7 @@ def source(tmp_path, monkeypatch):
         monkeypatch.delenv(name)
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
     folder = copy_sources(tmp_path / "source")
-    for name in NEW_FILES:
-        (folder / name).parent.mkdir(parents=True)
-        (folder / name).touch()
+    add_files(folder, NEW_FILES)
     return folder
 
 
@@ -49,26 +56,6 @@ def committed(source):
     git(source, "add", ".")
     git(source, "commit", "--quiet", "--message", "Sources")
     return source
-
-
-def files(folder):
-    """Digests by relative path of all files below `folder`, without links and bytecode."""
-    found = (path for path in folder.rglob("*") if path.is_file() and "__pycache__" not in path.parts)
-    return {str(path.relative_to(folder)): zlib.crc32(path.read_bytes()) for path in found}
-
-
-def package_files(source):
-    """The files that belong in the installed package."""
-    linked = {f"{top}/{name}": digest for top in FOLDERS[1:] for name, digest in files(source / top).items()}
-    return files(source / "trimaran") | linked
-
-
-def wheel(source, _):
-    return build("wheel", source)
-
-
-def sdist(source, _):
-    return build("sdist", source)
 
 
 def git_url(source, _):
@@ -87,21 +74,14 @@ def zip_archive(source, _):
     return source.parent / "main.zip"
 
 
-@pytest.mark.parametrize(
-    "way",
-    [
-        pytest.param(zip_archive, marks=needs_git),
-        *(pytest.param(way, marks=pytest.mark.extended) for way in (wheel, sdist)),
-        *(pytest.param(way, marks=[needs_git, pytest.mark.extended]) for way in (git_url, git_url_without_symlinks)),
-    ],
-)
+@needs_git
+@pytest.mark.parametrize("way", [zip_archive, git_url, git_url_without_symlinks])
 def test_install_is_complete_and_sends_and_receives(way, source, tmp_path, monkeypatch):
     expected = package_files(source)
     environment = install(way(source, monkeypatch), "server", tmp_path / "venv")
     shutil.rmtree(source)
-    assert files(packages(environment) / "trimaran") == expected
-    assert not [name for name in FOLDERS[1:] if (packages(environment) / name).exists()]
-    if way not in (zip_archive, wheel):
+    assert_installed(environment, expected)
+    if way is not zip_archive:
         return  # the same bytes behave alike, and compiling them takes seconds
     argv = [environment / "bin/python", "-I", "-c", SEND_AND_RECEIVE, environment / "bin/trimaran"]
     assert "one sloop" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
@@ -126,4 +106,4 @@ def test_dockerfile_copies_all_that_the_package_needs(source, tmp_path):
         *names, target = line.split()
         assert set(names) <= set(admitted)
         subprocess.run(["cp", "-RP", *names, stage / target], cwd=source, check=True)
-    assert files(packages(install(stage, "", tmp_path / "venv")) / "trimaran") == package_files(source)
+    assert_installed(install(stage, "", tmp_path / "venv"), package_files(source))

@@ -1,4 +1,4 @@
-"""Installs the TypeScript client as a user does: from the tarball of `npm pack`, outside the checkout."""
+"""Installs the TypeScript client as a user does: from the tarball that `make dist` builds, outside the checkout."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
+from deploy import release
 from tests.client.pages import read_page
 from tests.clients import npm
 
@@ -30,6 +31,11 @@ def lint() -> str:
     return run(npm.CLIENT, "npm", "run", "lint")
 
 
+def install_tarball(tarball: Path, project: Path) -> None:
+    (project / "package.json").write_text(json.dumps({"type": "module"}))
+    run(project, "npm", "install", "--offline", "--no-audit", "--no-fund", tarball)
+
+
 @cache
 def application() -> Path:
     """Return a project with only the client installed, and the compiled tests and samples of the manual.
@@ -39,13 +45,8 @@ def application() -> Path:
     npm.need()
     root = Path(tempfile.mkdtemp(prefix="trimaran-typescript-"))
     atexit.register(shutil.rmtree, root, ignore_errors=True)
-    # Packing a copy lets several test processes do it at once.
-    source = shutil.copytree(npm.CLIENT, root / "source", ignore=shutil.ignore_patterns("node_modules", "dist"))
-    (source / "node_modules").symlink_to(TOOLS)
-    tarball = source / run(source, "npm", "pack", "--silent").strip()
-    project = shutil.copytree(source / "test", root / "application")
-    (project / "package.json").write_text(json.dumps({"type": "module"}))
-    run(project, "npm", "install", "--offline", "--no-audit", "--no-fund", tarball)
+    project = shutil.copytree(npm.CLIENT / "test", root / "application")
+    install_tarball(release.build_npm_package(release.ROOT, root / "build"), project)
     traced = project / "traced" / "node_modules"
     shutil.copytree(project / INSTALLED, traced / "trimaran")
     (traced / "@opentelemetry").symlink_to(TOOLS / "@opentelemetry")

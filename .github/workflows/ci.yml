@@ -1,0 +1,40 @@
+# This file only calls the Makefile's targets, so that every step can be repeated on any Linux machine.
+name: CI
+
+on: push
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      # One commit is enough: the tests that read git's history belong to `make test-remaining`.
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make test
+
+  dist:
+    if: github.ref_type == 'tag'
+    needs: test
+    runs-on: ubuntu-24.04 # This image has Node.js and Helm.
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make dist TAG="$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v7
+        with:
+          name: trimaran-${{ github.ref_name }}
+          path: dist/
+          if-no-files-found: error
