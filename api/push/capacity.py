@@ -46,13 +46,14 @@ class Capacity:
     def __init__(self, requests_max: int = REQUESTS_MAX, bytes_max: int = BYTES_MAX) -> None:
         self._requests_max = requests_max
         self._bytes_max = bytes_max
-        self.requests = self.bytes = 0
+        self.requests = 0
+        self.bytes = 0
         self._turns = itertools.count()
         self._idle: OrderedDict[Share, _Waiter] = OrderedDict()
         self._busy: OrderedDict[Share, _Waiter] = OrderedDict()
         """The waiting targets without and with requests in flight."""
         self._first_receives: set[Share] = set()
-        """The targets that had nothing in flight when their current receive began. Those use the reserved half."""
+        """The targets that had nothing in flight when their current receive began. They use the reserved half."""
 
     async def reserve(self, share: Share, wanted: int) -> int:
         """Reserve a receive and from 1 to `wanted` requests, and return their number. Then call `end_receive`."""

@@ -65,16 +65,18 @@ class BoundedHandler(ResponseHandler):
         super().set_exception(*error)
 
     def close(self) -> None:
-        """Discard the unsent bytes of a request that has no response. They could arrive after a later request.
+        """Close the connection. Reset it if the request has unsent bytes and no response has begun.
 
-        That resets the connection, so it is not done if all have arrived: the endpoint may still write its response.
+        After a normal close, the kernel would keep sending those bytes, and they could arrive after a later request.
+        A request that was sent completely is not reset, because the endpoint may still be writing its response.
         """
         if self.transport and not self._bytes_read and (opened := self.transport.get_extra_info("socket")):
             with suppress(ImportError, OSError, ValueError):
                 import fcntl  # these modules do not exist on Windows
                 import termios
 
-                if any(fcntl.ioctl(opened.fileno(), termios.TIOCOUTQ, bytes(4))):
+                unsent_count = fcntl.ioctl(opened.fileno(), termios.TIOCOUTQ, bytes(4))
+                if any(unsent_count):
                     opened.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                     self.abort()
         super().close()

@@ -52,8 +52,12 @@ class Consumer:
         self._changed = asyncio.Event()
         self._job_ended = asyncio.Event()
         self._leasing = asyncio.Lock()
-        """A receive that leases is not cancelled, because the process may exit before its messages are released."""
-        self._is_stopped = self._is_reporting = False
+        """Held during a receive that leases messages, so that `run` does not cancel the receive.
+
+        The process might exit before it has released the messages of a cancelled receive.
+        """
+        self._is_stopped = False
+        self._is_reporting = False
 
     async def run(self) -> None:
         """Deliver until `stop`, and then wait until the requests in flight have been settled."""
@@ -107,19 +111,24 @@ class Consumer:
         """Return the number of messages to lease now."""
         concurrency = target.record.settings.concurrency
         free = concurrency - self._jobs.held(target)
-        # A crash uses an attempt of every leased message, so a message with only one is not leased before its turn.
-        if target.window.gap_s or target.info.attempts_max == 1:
-            allowed = target.window.allowed(time.monotonic())
-            passing = self._jobs.postponed // 4 if allowed and target.window.pace.gap_s else 0  # to reach new messages
-            return max(0, min(free, allowed + passing))
+        # Lease nothing ahead while requests are spaced out. The same holds if messages have only one attempt, because a
+        # crash uses an attempt of every leased message.
+        if target.flow.interval_s or target.info.attempts_max == 1:
+            allowed = target.flow.allowed(time.monotonic())
+            if allowed and target.flow.limiter.is_limiting:
+                # New messages may wait behind many retries that will be postponed. Lease more, to reach them sooner.
+                allowed += self._jobs.postponed // 4
+            return max(0, min(free, allowed))
         ahead_s = min(PREFETCH_RECEIVES * self._receive_s, PREFETCH_S_MAX)
         ahead = min(int(ahead_s / self._jobs.request_s) * concurrency, PREFETCH_MAX)
-        # Wait until half of the messages ahead are used, so that the receives are few.
-        return free + ahead if free + ahead > ahead // 2 and target.window.allowed(time.monotonic()) else 0
+        # Wait until half of the messages that were leased ahead have started, so that fewer receives are needed.
+        if free + ahead <= ahead // 2 or not target.flow.allowed(time.monotonic()):
+            return 0
+        return free + ahead
 
     async def _wait_until_wanted(self, target: Target) -> int:
         while True:
-            wait_s = target.window.next_request_s - time.monotonic()
+            wait_s = target.flow.next_start_s - time.monotonic()
             if wanted := self._wanted(target):
                 self._report_soon()  # a pause may have ended, which changes the target's health
                 return wanted

@@ -17,12 +17,13 @@ import msgspec
 
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.push.capacity import COPIES, Capacity, Share
+from trimaran.api.push.deferred import DeferredMessages
 from trimaran.api.push.failed_responses import seal_response
 from trimaran.api.push.payloads import Message
+from trimaran.api.push.rate_samples import Request
 from trimaran.api.push.responses import OVERLOAD_STATUSES, Kind, Result
-from trimaran.api.push.retries import Retries
+from trimaran.api.push.retries import RetryBudget
 from trimaran.api.push.sender import Destination, Sender
-from trimaran.api.push.set_aside import SetAside
 from trimaran.api.push.settler import Settler
 from trimaran.api.push.target import Target
 
@@ -34,8 +35,8 @@ PREFETCH_WAIT_S = 1.0
 """A message that has found no slot within this time is returned to its queue."""
 TICK_S = 1.0
 UNCONFIRMED_DELAY_MS = 60_000
-SET_ASIDE_MAX = 100_000
-"""The number of messages that a node remembers as set aside, divided among its targets in an outage."""
+DEFERRED_MAX = 100_000
+"""The number of deferred messages that a node remembers. Its targets that are in an outage share this number."""
 NOT_SENT = "no request was sent"
 
 
@@ -47,11 +48,13 @@ class Job(msgspec.Struct, eq=False):
     message: Message
     token: int
     leased_s: float
-    """When its receive or its latest extension was submitted."""
+    """When the message's receive, or the latest extension of its lease, was submitted."""
     size: int = 0
-    is_repeat: bool = False
-    is_judged: bool = False
+    is_retry: bool = False
+    """Whether an earlier request for the message has failed."""
     started_s: float = 0.0
+    request: Request | None = None
+    """The rate limiter's record of the request; None until the job starts."""
     task: asyncio.Task[None] | None = None
 
     @property
@@ -79,54 +82,55 @@ class Jobs:
         self._tasks = tasks
         self._on_end = on_end
         self.share = Share()
-        self.set_aside = SetAside()
-        self._retries = Retries()
+        self.deferred = DeferredMessages()
+        self._retries = RetryBudget()
         self.postponed = 0
-        """The number of retries that were postponed since the last new message."""
+        """The number of retries that the retry budget has postponed since a first attempt was last received."""
         self.request_s = PREFETCH_WAIT_S
-        """The duration of recent requests. It follows a rise at once, and a fall slowly."""
+        """An estimate of a request's duration. It rises at once after a slow request, and falls gradually."""
         self._running: dict[tuple[str, int, str], Job] = {}
         self._waiting = deque[Job]()
         self._in_flight = Counter[str]()
-        """By URL, so that the hanging requests to a replaced one do not delay its successor."""
+        """The requests in flight for each URL. After the URL changes, requests to the old one take no slots."""
         self._ticking: asyncio.Task[None] | None = None
         self._brought_forward_s = 0.0
         self._target: Target | None = None
-        """The current version; None once the consumer has stopped."""
+        """The current version of the target; None once the consumer has stopped."""
 
     def held(self, target: Target) -> int:
         """Return the number of jobs that have one of the target's slots, or wait for one."""
         return self._in_flight[target.url] + len(self._waiting)
 
     def serve(self, target: Target) -> None:
-        """Continue with a version of the target. If it was resumed or repaired, the messages set aside are retried."""
+        """Continue with a version of the target. Unless that version is in an outage, retry the deferred messages."""
         self._target = target
         self._return_waiting()
-        if not target.window.is_in_outage:
-            self.set_aside.allow_early_retries()
+        if not target.flow.breaker.is_in_outage:
+            self.deferred.allow_early_retries()
 
     def add(self, jobs: list[Job]) -> None:
         """Start jobs, as far as there are free slots. The others wait for one."""
         for job in jobs:
             if (running := self._running.get(job.key)) is not None:
-                # Its lease has ended while the cluster was unavailable. The request continues under the new one.
+                # The message's lease ended while the cluster was unavailable. Its request goes on under the new one.
                 running.token = job.token
                 continue
             message = job.message
-            job.is_repeat = message.delivery.attempt > 1 or message.id in self.set_aside or message.id in self._retries
-            delay_ms = self._retries.wait_ms(job.target, self.held(job.target)) if job.is_repeat else 0
-            self.postponed = self.postponed + bool(delay_ms) if job.is_repeat else 0
+            job.is_retry = self._has_failed_before(message)
+            delay_ms = self._retries.take_turn(job.target, self.held(job.target)) if job.is_retry else 0
+            if not job.is_retry:
+                self.postponed = 0
+            elif delay_ms:
+                self.postponed += 1
             if delay_ms or self._target is None:
                 self._settler.nack(job.token, message.id, delay_ms, NOT_SENT, is_attempt=False)
                 continue
             job.size = COPIES * len(job.message.stored.data)
             self._capacity.add(self.share, 1, job.size)
-            window = job.target.window  # its rate may have fallen since the receive
-            if (
-                not self._waiting
-                and self._has_slot(job)
-                and (not window.pace.gap_s or window.allowed(time.monotonic()))
-            ):
+            # The receive may have leased more messages than a limited rate allows to start now.
+            flow = job.target.flow
+            is_within_rate = not flow.limiter.is_limiting or flow.allowed(time.monotonic()) > 0
+            if not self._waiting and self._has_slot(job) and is_within_rate:
                 self._start(job)
             else:
                 self._waiting.append(job)
@@ -146,6 +150,10 @@ class Jobs:
             assert job.task is not None
             job.task.cancel()
 
+    def _has_failed_before(self, message: Message) -> bool:
+        # A failure in an outage or with a Retry-After uses no attempt, so the attempt's number is not enough.
+        return message.delivery.attempt > 1 or message.id in self.deferred or self._retries.was_throttled(message.id)
+
     # --- slots --------------------------------------------------------------------------------------------------------
 
     def _has_slot(self, job: Job) -> bool:
@@ -153,8 +161,8 @@ class Jobs:
 
     def _start(self, job: Job) -> None:
         job.started_s = time.monotonic()
-        is_suspect = job.is_repeat and self._retries.success_share <= 0.5
-        job.is_judged = job.target.window.start(job.started_s, is_suspect=is_suspect)
+        is_likely_to_fail = job.is_retry and self._retries.success_share <= 0.5
+        job.request = job.target.flow.record_start(job.started_s, is_likely_to_fail=is_likely_to_fail)
         self._in_flight[job.target.url] += 1
         self._running[job.key] = job
         job.task = self._tasks.create_task(self._deliver(job))
@@ -162,7 +170,7 @@ class Jobs:
     def _start_waiting(self) -> None:
         while self._waiting:
             job = self._waiting[0]
-            if job.target.window.gap_s:
+            if job.target.flow.interval_s:
                 self._return_waiting()
             elif self._has_slot(job):
                 self._start(self._waiting.popleft())
@@ -187,10 +195,11 @@ class Jobs:
             if job.destination.endpoint.sns and self._is_withheld(job):
                 return
             headers, body = await target.payload(job.destination, message)
-            job.size += (growth := len(body) - len(message.stored.data))
+            growth = len(body) - len(message.stored.data)
+            job.size += growth
             self._capacity.add(self.share, 0, growth)
             started_s = time.monotonic()
-            if started_s > start_by_s or target.window.is_closed(started_s):
+            if started_s > start_by_s or target.flow.is_suspended(started_s):
                 self._settler.nack(job.token, message.id, 0, NOT_SENT, is_attempt=False)
                 return
             deadline_s = started_s + timeout_s
@@ -228,25 +237,26 @@ class Jobs:
         message = job.message
         now_s = time.monotonic()
         self.request_s = max(now_s - started_s, 0.9 * self.request_s, 1e-4)
-        if job.is_judged:
-            target.window.pace.record(job.started_s, now_s, is_refused=result.status in OVERLOAD_STATUSES)
-        self._retries.record(message.id, result, now_s - started_s, is_repeat=job.is_repeat)
-        is_attempt = target.window.record(result, message.id, now_s, is_repeat=job.is_repeat)
+        assert job.request is not None
+        is_refused = result.status in OVERLOAD_STATUSES
+        target.flow.limiter.record_end(job.request, now_s, is_refused=is_refused, is_retry=job.is_retry)
+        self._retries.record(message.id, result, now_s - started_s, is_retry=job.is_retry)
+        is_attempt = target.flow.record_result(result, message.id, now_s, is_retry=job.is_retry)
         is_last = is_attempt and 0 < target.info.attempts_max <= message.delivery.attempt
-        is_in_outage = target.window.is_in_outage and result.kind is not Kind.REJECTED
+        is_in_outage = target.flow.breaker.is_in_outage and result.kind is not Kind.REJECTED
         if is_last or not is_in_outage:
-            self.set_aside.remove(message.id, has_succeeded=result.kind is Kind.DELIVERED)
+            self.deferred.remove(message.id, has_succeeded=result.kind is Kind.DELIVERED)
         if result.kind is Kind.DELIVERED:
             self._settler.ack(job.token, message.id, result.reason if target.info.keeps_history else "")
         elif target.record.is_pending and is_last:
             # Discard a confirmation request after its last attempt, because it must not reach the dead-letter queue.
             self._settler.ack(job.token, message.id)
         else:
-            delay_ms = target.retry_delay_ms(job.token, message, result, is_repeat=job.is_repeat)
+            delay_ms = target.retry_delay_ms(job.token, message, result, is_retry=job.is_retry)
             if is_in_outage and result.kind.has_reached_endpoint and not (is_last or result.pause_ms):
                 about = message.delivery.about
                 has_group = bool(about and about.group)
-                delay_ms = self.set_aside.add(message.id, started_s, now_s, delay_ms, has_group=has_group)
+                delay_ms = self.deferred.add(message.id, started_s, now_s, delay_ms, has_group=has_group)
             note = seal_response(self._context.seal_file, target.record.queue, message.id, result)
             self._settler.nack(job.token, message.id, delay_ms, result.reason, is_attempt=is_attempt, note=note)
 
@@ -257,7 +267,7 @@ class Jobs:
             self._ticking.cancel()
 
     async def _keep_ticking(self) -> None:
-        while self._running or self.set_aside:
+        while self._running or self.deferred:
             await asyncio.sleep(TICK_S)
             now_s = time.monotonic()
             if self._waiting and now_s - self._waiting[0].leased_s > PREFETCH_WAIT_S:
@@ -265,7 +275,7 @@ class Jobs:
                 self._return_waiting()
                 self._on_end()
             await self._extend_leases(now_s)
-            if self.set_aside and self._target is not None:
+            if self.deferred and self._target is not None:
                 await self._bring_forward(self._target, now_s)
         self._ticking = None
 
@@ -277,15 +287,15 @@ class Jobs:
                 job.leased_s = now_s
 
     async def _bring_forward(self, target: Target, now_s: float) -> None:
-        self.set_aside.prune(now_s, SET_ASIDE_MAX // max(20, len(target.outages)))
+        self.deferred.prune(now_s, DEFERRED_MAX // max(20, len(target.outages)))
         for job in self._running.values():
-            if job.message.id in self.set_aside:
-                self.set_aside.note_running(job.message.id, now_s - job.started_s)
-        # A message that is tried early must not take the slot of one that has not been tried.
-        is_full = target.window.is_in_outage and self.held(target) >= target.record.settings.concurrency
-        is_trying = any(job.message.id in self.set_aside for job in self._running.values())
-        may_try = not (is_full or is_trying) and now_s >= self._brought_forward_s + target.window.gap_s
-        message_ids = self.set_aside.to_bring_forward(now_s, may_try=may_try)
+            if job.message.id in self.deferred:
+                self.deferred.note_running(job.message.id, now_s - job.started_s)
+        # An early retry of a deferred message must not take the slot of a message that has not been tried yet.
+        is_full = target.flow.breaker.is_in_outage and self.held(target) >= target.record.settings.concurrency
+        is_trying = any(job.message.id in self.deferred for job in self._running.values())
+        may_try = not (is_full or is_trying) and now_s >= self._brought_forward_s + target.flow.interval_s
+        message_ids = self.deferred.to_bring_forward(now_s, may_try=may_try)
         if message_ids and await self._settler.retry_now(message_ids):
             self._brought_forward_s = now_s
-            self.set_aside.brought_forward(message_ids, now_s)
+            self.deferred.brought_forward(message_ids, now_s)

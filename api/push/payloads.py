@@ -85,9 +85,9 @@ def _content_headers(properties: Properties, body: bytes) -> dict[str, str]:
     texts = {name: value for name, value in properties.attributes.items() if isinstance(value, str)}
     given = texts.get("content-type", "")
     detected = "application/octet-stream" if properties.binary else _type_of_text(body)
-    # The attribute of a JSON document may describe something else, such as the file that the document announces.
-    is_of_body = detected != _JSON or "json" in given.lower() or "ce-specversion" in texts
-    headers = {"content-type": given if is_of_body and _MEDIA_TYPE.fullmatch(given) else detected}
+    # If the body is JSON, the attribute "content-type" may describe something else, such as a file that the body names.
+    describes_body = detected != _JSON or "json" in given.lower() or "ce-specversion" in texts
+    headers = {"content-type": given if describes_body and _MEDIA_TYPE.fullmatch(given) else detected}
     if "ce-specversion" in texts:
         headers |= {name: quote(text, _UNESCAPED) for name, text in texts.items() if _EVENT_HEADER.fullmatch(name)}
     return headers

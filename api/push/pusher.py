@@ -12,12 +12,12 @@ from weakref import WeakSet
 
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.push.capacity import Capacity
+from trimaran.api.push.circuit_breaker import CircuitBreaker
 from trimaran.api.push.consumer import Consumer
 from trimaran.api.push.payloads import SnsFormat
 from trimaran.api.push.sender import Sender
 from trimaran.api.push.stored_targets import all_pages
 from trimaran.api.push.target import Target
-from trimaran.api.push.window import Window
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.process import cancel_all
 from trimaran.storage.levels import PUSH_LEVEL
@@ -42,12 +42,12 @@ class Pusher:
         self._sender = sender
         self._sns = sns
         self.capacity = Capacity()
-        self._outages = WeakSet[Window]()
+        self._outages = WeakSet[CircuitBreaker]()
         self._consumers: dict[int, dict[str, Consumer]] = {}
-        """By shard and queue."""
+        """The current consumers, by shard and queue."""
         self._versions: dict[int, tuple[int, int, int]] = {}
         self._running: dict[asyncio.Task[None], Consumer] = {}
-        """Also has the stopped consumers that are finishing their requests."""
+        """All consumers by their tasks, including stopped ones that are still finishing their requests."""
 
     async def run(self) -> None:
         """Follow the leaders and the targets until cancelled."""

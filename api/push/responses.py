@@ -42,15 +42,15 @@ class Result(msgspec.Struct, frozen=True):
     reason: str
     status: int | None = None
     pause_ms: int = 0
-    """The pause that the endpoint has asked for."""
+    """The Retry-After of a 429 or 503, which may pause the whole target."""
     delay_ms: int = 0
-    """The delay that it has asked for, for this message alone."""
+    """The Retry-After of any other failure, which delays only this message."""
     excerpt: str = ""
     """The start of a failed response's body, if the operator allows that."""
 
 
 OVERLOAD_STATUSES = (429, 503)
-"""The rate limits of nginx respond with 503 by default."""
+"""The statuses with which an endpoint refuses a request under overload. The rate limits of nginx use 503."""
 _KINDS = {
     **dict.fromkeys(range(200, 300), Kind.DELIVERED),
     **dict.fromkeys((400, 409, 413, 422), Kind.REJECTED),
@@ -68,8 +68,9 @@ def result_of(status: int, retry_after: str, now_s: float) -> Result:
         reason += ": redirects are not followed"
     kind = _KINDS.get(status, Kind.FAILED)
     wait_ms = _wait_ms(retry_after.strip(), now_s) if retry_after and kind not in (Kind.DELIVERED, Kind.GONE) else 0
-    is_pause = status in OVERLOAD_STATUSES
-    return Result(kind, reason, status, pause_ms=wait_ms * is_pause, delay_ms=wait_ms * (not is_pause))
+    if status in OVERLOAD_STATUSES:
+        return Result(kind, reason, status, pause_ms=wait_ms)
+    return Result(kind, reason, status, delay_ms=wait_ms)
 
 
 def _wait_ms(retry_after: str, now_s: float) -> int:

@@ -14,7 +14,7 @@ from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack
 
 LEASE_MS = 10_000
-"""The length of a short lease, and the time by which that of a FIFO message outlasts the request's timeout."""
+"""The length of a lease. In a FIFO queue, a lease lasts this long plus the request's timeout."""
 RETRY_S = 0.25
 """Pause between the attempts of a settlement while the cluster is unavailable."""
 
@@ -44,7 +44,7 @@ class Settler:
     def nack(
         self, token: int, message_id: int, delay_ms: int, reason: str, *, is_attempt: bool, note: str = ""
     ) -> None:
-        """Return a message to its queue. Only an extension can store a note without an ack."""
+        """Return a message to its queue. A nack cannot store a note, so an extension stores it first."""
         claims = [Claim(token, message_id, 1)]
         noting = [Extend(self._queue, claims, LEASE_MS, notes={message_id: note})] if note else []
         nack = Nack(self._queue, claims, delay_ms, reason, unseen=not is_attempt)

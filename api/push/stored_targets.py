@@ -10,7 +10,10 @@ CHANGE_ATTEMPTS = 20
 """Attempts to change a target. An attempt fails only if a concurrent change succeeds."""
 UNREADABLE = "the target was encrypted with another seal key"
 SLOWED = "slowed down: the endpoint responds 429 or 503 at a higher rate"
-"""Stored as the reason of an active target, so that every release shows it. Never change it."""
+"""The stored reason of an active target whose rate is limited. Nodes recognize a slowed target by this exact text.
+
+It is a reason rather than a new field, so that nodes of every release show it. Never change it.
+"""
 
 
 async def all_pages(read_after: Callable[[str], Awaitable[PushTargetList]]) -> list[PushTargetInfo]:

@@ -1,4 +1,4 @@
-"""One version of a push target: its decrypted endpoint, its window, and the requests for its messages."""
+"""One version of a push target: its decrypted endpoint, its flow control, and the requests for its messages."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ import time
 from collections.abc import MutableSet
 
 from trimaran.api.gateway.context import GatewayContext
+from trimaran.api.push.circuit_breaker import CircuitBreaker
 from trimaran.api.push.endpoints import open_endpoint
+from trimaran.api.push.flow_control import FlowControl
 from trimaran.api.push.payloads import Message, Payload, SnsEncoder, SnsFormat, webhook_payload
 from trimaran.api.push.responses import Kind, Result
 from trimaran.api.push.sender import Destination
 from trimaran.api.push.stored_targets import SLOWED, UNREADABLE
-from trimaran.api.push.window import Window
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.push.commands import ReportPushHealth
 from trimaran.storage.operations.push.queries import PushTargetInfo
@@ -23,29 +24,31 @@ from trimaran.storage.rules.dead_letters import backoff_ms
 from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff, QueueSettings
 
 DEFAULT_BACKOFF = Backoff(base_ms=5 * SECOND_MS, max_ms=60 * MINUTE_MS)
-"""For a queue without a backoff, which would otherwise retry immediately."""
+"""The backoff for a queue that has none. A failed message would otherwise be retried immediately."""
 THROTTLED_DELAY_MS_MAX = 10 * SECOND_MS
-"""The part of a Retry-After that delays the message itself, in case the pusher dies before it has stored the target's
-pause. Only that pause lasts longer, because a resume can end it.
+"""The longest delay of a message whose Retry-After has paused the whole target.
+
+The delay protects the endpoint if the pusher dies before it has stored the pause. It is short because resuming the
+target ends only the pause, and not the delays of messages.
 """
 
 
 class Target:
-    """A change replaces this object, so the late results of the earlier version do not affect the new one."""
+    """One version of a target. A change creates a new object, which late results of the old version do not affect."""
 
     def __init__(
-        self, context: GatewayContext, sns: SnsFormat, info: PushTargetInfo, outages: MutableSet[Window]
+        self, context: GatewayContext, sns: SnsFormat, info: PushTargetInfo, outages: MutableSet[CircuitBreaker]
     ) -> None:
-        """`outages` has the windows of all the node's targets that are in an outage."""
+        """`outages` has the circuit breakers of all the node's targets that are in an outage."""
         self._context = context
         self.sns = sns
         self.info = info
         self.record = info.target
         self.outages = outages
-        self.window = Window(info.target.health, time.monotonic(), time.time_ns() // 1_000_000, outages)
+        self.flow = FlowControl(info.target.health, time.monotonic(), time.time_ns() // 1_000_000, outages)
         self.is_fifo: bool | None = None
         """None until `prepare` has succeeded."""
-        self._reported = (info.target.health.state, info.target.health.reason, self.window.paused_until_s)
+        self._reported = (info.target.health.state, info.target.health.reason, self.flow.paused_until_s)
         self._destination: Destination | None = None
         self._sns_encoder: SnsEncoder | None = None
 
@@ -61,13 +64,13 @@ class Target:
             if endpoint is None:
                 self._record(Result(Kind.BLOCKED, UNREADABLE))
                 return None
-            if self.window.reason == UNREADABLE:
+            if self.flow.reason == UNREADABLE:
                 self._record(Result(Kind.DELIVERED, ""))
             self._destination = Destination(endpoint)
         return self._destination
 
     def _record(self, result: Result) -> None:
-        self.window.record(result, 0, time.monotonic(), is_repeat=False)
+        self.flow.record_result(result, 0, time.monotonic(), is_retry=False)
 
     async def prepare(self, destination: Destination) -> None:
         """Get the queue's kind and the current key of SNS, before messages are leased. Raises `ClusterError`."""
@@ -86,7 +89,7 @@ class Target:
             return webhook_payload(self.record, destination.endpoint, message)
         return await asyncio.to_thread(self._sns_encoder, self.record.queue, destination.endpoint, message)
 
-    def retry_delay_ms(self, token: int, message: Message, result: Result, *, is_repeat: bool) -> int:
+    def retry_delay_ms(self, token: int, message: Message, result: Result, *, is_retry: bool) -> int:
         """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
         attempt = message.delivery.attempt
         sns = self._destination.endpoint.sns if self._destination else None
@@ -96,8 +99,9 @@ class Target:
             settings = QueueSettings(backoff=self.info.backoff or DEFAULT_BACKOFF)
             delay_ms = backoff_ms(settings, attempt, token, message.id)
         pause_ms = result.pause_ms
-        if pause_ms and self.window.is_closed(time.monotonic()):  # a repeat lets other messages come first
-            pause_ms = pause_ms + SECOND_MS if is_repeat else min(pause_ms, THROTTLED_DELAY_MS_MAX)
+        if pause_ms and self.flow.is_suspended(time.monotonic()):
+            # A retry returns just after the target's pause, so that other messages are tried first.
+            pause_ms = pause_ms + SECOND_MS if is_retry else min(pause_ms, THROTTLED_DELAY_MS_MAX)
         return max(delay_ms, result.delay_ms, pause_ms)
 
     @property
@@ -107,13 +111,15 @@ class Target:
 
     async def report(self) -> None:
         """Store the health. Raises `ClusterError`."""
-        state, reason, paused_until_s = health = self._health()
+        health = self._health()
+        state, reason, paused_until_s = health
         pause_ms = max(0, int(1000 * (paused_until_s - time.monotonic())))
         report = ReportPushHealth(self.record.queue, self.record.version, state, reason, pause_ms)
         await self._context.router.submit(report, timeout_ms=self._context.timeout_ms)
         self._reported = health
 
     def _health(self) -> tuple[TargetState, str, float]:
-        state = self.window.state(now_s := time.monotonic())
-        is_slowed = state == "active" and self.window.is_slowed(now_s)
-        return state, SLOWED if is_slowed else self.window.reason, self.window.paused_until_s
+        now_s = time.monotonic()
+        state = self.flow.state(now_s)
+        is_slowed = state == "active" and self.flow.is_slowed(now_s)
+        return state, SLOWED if is_slowed else self.flow.reason, self.flow.paused_until_s

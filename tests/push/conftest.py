@@ -15,7 +15,7 @@ from trimaran.api.app import HttpServer
 from trimaran.api.aws.sns.http_payloads import SnsPayloads
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.http.settings import HttpSettings
-from trimaran.api.push import consumer, jobs, pusher, window
+from trimaran.api.push import circuit_breaker, consumer, flow_control, jobs, pusher
 from trimaran.api.push.allow_list import AllowList
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.sender import Sender
@@ -84,8 +84,10 @@ class PushNode:
 async def node(tmp_path, monkeypatch, request):
     monkeypatch.setattr(pusher, "POLL_S", 0.01)
     monkeypatch.setattr(consumer, "REPORT_INTERVAL_S", 0.01)
-    monkeypatch.setattr(window, "OUTAGE_GAP_S", (0.005, 0.02))
-    monkeypatch.setattr(window, "CHARGE_INTERVAL_S", (0.005, 0.02))
+    monkeypatch.setattr(circuit_breaker, "BACKOFF_S_MIN", 0.005)
+    monkeypatch.setattr(circuit_breaker, "BACKOFF_S_MAX", 0.02)
+    monkeypatch.setattr(flow_control, "ATTEMPT_INTERVAL_S_MIN", 0.005)
+    monkeypatch.setattr(flow_control, "ATTEMPT_INTERVAL_S_MAX", 0.02)
     monkeypatch.setattr(jobs, "TICK_S", 0.05)
     errors, started = [], PushNode(tmp_path / "seal.key", **getattr(request, "param", {}))
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))

@@ -13,11 +13,11 @@ class Mixture(NamedTuple):
     """The share of bad messages."""
     failure: object = 429
     period: int = 0
-    """So many messages have one run of good ones, and then one of bad ones. With 0 they are shuffled."""
+    """The number of messages in one run of good ones plus one run of bad ones. With 0, the messages are shuffled."""
     per_s: int = 0
     """The rate of arrivals; 0 for a backlog."""
     limit: tuple = ("", 0, 429)
-    """Its kind ("rate", "window" of a second, or "slots"), its size, and the response beyond it."""
+    """The endpoint's limit: its kind ("rate", "window" of a second, or "slots"), its size, and its refusal."""
     handler_s: float = 0.02
     count: int = 300
 

@@ -151,22 +151,21 @@ def test_message_that_always_gets_retry_after_pauses_the_others_at_most_twice(ru
 @pytest.mark.parametrize(
     ("mixture", "wait_s", "refusals"),
     [
-        # The comments have the mean waits with the pushers of 0.3.0 and 0.4.0, counted up to 90 seconds.
-        (Mixture(1, (429, "20")), 0.7, 0),  # 40, 18
-        (Mixture(33, 429), 0.7, 0),  # 0.5, 50
-        (Mixture(33, (429, "20")), 1.5, 0),  # 82, 82
-        (Mixture(90, 429), 3, 0),  # 70, 46
-        (Mixture(90, RESET), 3, 0),  # 70, 3.4
-        (Mixture(50, HANG), 25, 0),  # 75, 49
-        (Mixture(50, 503, period=40), 1, 0),  # 79, 5
-        (Mixture(50, (429, "20"), period=40), 1, 0),  # 79, 79
-        (Mixture(90, 500, period=100), 0.7, 0),  # 60, 14
-        (Mixture(33, 429, per_s=10), 0.5, 0),  # 0.1, 33
-        (Mixture(20, HANG, per_s=10), 0.7, 0),  # 23, 1.5
-        (Mixture(50, 500, period=40, per_s=20), 0.1, 0),  # 71, 1.2
-        (Mixture(0, limit=("window", 20, (429, "1"))), 9, 450),  # 7.5, 7.6
-        (Mixture(33, 429, limit=("rate", 50, 429)), 12, 200),  # 16, 56
-        (Mixture(10, (429, "20"), limit=("slots", 3, 503), handler_s=0.2), 18, 150),  # 82, 79
+        (Mixture(1, (429, "20")), 0.7, 0),
+        (Mixture(33, 429), 0.7, 0),
+        (Mixture(33, (429, "20")), 1.5, 0),
+        (Mixture(90, 429), 3, 0),
+        (Mixture(90, RESET), 3, 0),
+        (Mixture(50, HANG), 25, 0),
+        (Mixture(50, 503, period=40), 1, 0),
+        (Mixture(50, (429, "20"), period=40), 1, 0),
+        (Mixture(90, 500, period=100), 0.7, 0),
+        (Mixture(33, 429, per_s=10), 0.5, 0),
+        (Mixture(20, HANG, per_s=10), 0.7, 0),
+        (Mixture(50, 500, period=40, per_s=20), 0.1, 0),
+        (Mixture(0, limit=("window", 20, (429, "1"))), 9, 450),
+        (Mixture(33, 429, limit=("rate", 50, 429)), 12, 200),
+        (Mixture(10, (429, "20"), limit=("slots", 3, 503), handler_s=0.2), 18, 150),
     ],
 )
 def test_mixture_with_bad_messages_delays_good_ones_little_and_respects_a_limit(run, mixture, wait_s, refusals):
@@ -280,7 +279,7 @@ def test_target_reaches_its_concurrency_beside_many_busy_ones(run):
 
 
 def test_many_dead_endpoints_share_one_rate_of_probes(run, monkeypatch):
-    monkeypatch.setattr("trimaran.api.push.window.PROBES_PER_S_MAX", 2)
+    monkeypatch.setattr("trimaran.api.push.circuit_breaker.NODE_PROBES_PER_S_MAX", 2)
 
     async def story(world):
         for number in range(20):

@@ -1,11 +1,14 @@
 """The messages of one queue that an endpoint has failed during an outage.
 
-They mostly keep their attempts, so their backoff does not grow, and they would be tried again and again at the head of
-the queue. Each is therefore *set aside* for as long as it has been failing. One of them at a time is brought
-forward. If it succeeds, or runs much longer than it took to fail, the endpoint was at fault, and all are. That never
-shortens a message's own backoff.
+A failure in an outage rarely uses an attempt, so the message's backoff does not grow. The same messages would be
+retried again and again at the head of the queue. Each one is therefore *deferred*: it is delayed for as long as it has
+already been failing.
 
-The list is only in memory. Without it, the messages wait until their delays end.
+To notice a recovery, the pusher *brings forward* one deferred message at a time, which means that it ends the delay
+early. If that request succeeds, or runs much longer than the failed one did, the endpoint was at fault. All deferred
+messages are then brought forward, but none before its own backoff has ended.
+
+The list is only in memory. After a restart or a change of leader, the messages wait until their delays end.
 """
 
 from __future__ import annotations
@@ -16,9 +19,9 @@ from trimaran.storage.limits import PUSH_PAUSE_MS_MAX
 from trimaran.storage.settings import MINUTE_MS
 
 SETTLED_S = 0.5
-"""The time within which a nack has normally been applied. Only then can its delay be ended."""
+"""The time within which a nack has normally been applied. A message cannot be brought forward before that."""
 FORWARD_MAX = 1000
-"""The number of messages that are brought forward at once. Leases are not extended meanwhile."""
+"""The most messages that are brought forward at once. No lease is extended meanwhile, so the step must be short."""
 OVERDUE_S = 60.0
 """A message that has not returned this long after its delay is forgotten. Another consumer may have taken it."""
 
@@ -29,11 +32,11 @@ class _Entry(msgspec.Struct):
     backoff_end_s: float
     due_s: float
     is_cleared: bool = False
-    """Whether there is evidence that the endpoint has caused its failure."""
+    """Whether there is evidence that the endpoint has caused the message's failure."""
 
 
-class SetAside:
-    """By message id, in the order of their latest failures. Times are monotonic seconds."""
+class DeferredMessages:
+    """The deferred messages by id, in the order of their latest failures. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._entries: dict[int, _Entry] = {}
@@ -45,10 +48,12 @@ class SetAside:
         return message_id in self._entries
 
     def add(self, message_id: int, started_s: float, now_s: float, backoff_ms: int, *, has_group: bool) -> int:
-        """Record a failure, and return the message's delay. One with a group may block it, and waits less."""
+        """Record a failure, and return the message's delay. A message that may block its group waits less."""
         known = self._entries.pop(message_id, None)
         since_s = started_s if known is None else known.failing_since_s
-        delay_ms = max(backoff_ms, min(round(1000 * (now_s - since_s)), MINUTE_MS if has_group else PUSH_PAUSE_MS_MAX))
+        failing_ms = round(1000 * (now_s - since_s))
+        deferral_ms_max = MINUTE_MS if has_group else PUSH_PAUSE_MS_MAX
+        delay_ms = max(backoff_ms, min(failing_ms, deferral_ms_max))
         backoff_end_s = now_s + max(backoff_ms / 1000, SETTLED_S)
         self._entries[message_id] = _Entry(since_s, now_s - started_s, backoff_end_s, now_s + delay_ms / 1000)
         return delay_ms
@@ -59,7 +64,7 @@ class SetAside:
             self.allow_early_retries()
 
     def note_running(self, message_id: int, running_s: float) -> None:
-        """Record that a request for a message of the list is still in flight."""
+        """Record that a deferred message is in flight. Running much longer than its failure counts as a success."""
         if running_s > 2 * self._entries[message_id].failed_after_s + 1:
             self.remove(message_id, has_succeeded=True)
 
@@ -70,12 +75,15 @@ class SetAside:
                 entry.is_cleared = True
 
     def to_bring_forward(self, now_s: float, *, may_try: bool) -> list[int]:
-        """Return the messages whose delays should end now: those that are cleared, or else one if `may_try`."""
+        """Return the messages whose delays should end now: all after a recovery, and otherwise one if `may_try`."""
         waiting = [each for each, entry in self._entries.items() if entry.backoff_end_s <= now_s < entry.due_s]
-        return [each for each in waiting if self._entries[each].is_cleared][:FORWARD_MAX] or waiting[:may_try]
+        cleared = [each for each in waiting if self._entries[each].is_cleared]
+        if cleared:
+            return cleared[:FORWARD_MAX]
+        return waiting[:1] if may_try else []
 
     def brought_forward(self, message_ids: list[int], now_s: float) -> None:
-        """Record that these delays have ended, unless the messages have failed again meanwhile."""
+        """Record that the delays of these messages have ended. Skip a message that has failed again meanwhile."""
         for entry in filter(None, map(self._entries.get, message_ids)):
             if entry.backoff_end_s <= now_s:
                 entry.due_s = now_s

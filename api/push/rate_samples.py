@@ -1,0 +1,100 @@
+"""The measurements of the rate limiter: how many requests an endpoint has accepted and refused.
+
+Here a request is *refused* if its response has the status 429 or 503. Every other request counts as *accepted*, even if
+it fails, because the endpoint had the capacity for it. Times are monotonic seconds.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+import msgspec
+
+DURATION_S_MIN = 0.01
+"""The least duration that a sample is taken to have. It keeps a single burst from suggesting a huge rate."""
+REFUSAL_LATENCY_MARGIN = 1.5
+"""A request counts as accepted once it has run this many times as long as recent refusals took.
+
+The limiter would otherwise wait for the response to a request that runs for minutes.
+"""
+REFUSAL_LATENCY_DECAY = 0.95
+"""Each refusal shrinks the remembered latency by this factor, so that one slow refusal is soon forgotten."""
+PENDING_MAX = 10_000
+"""The number of requests that may wait to be counted. It bounds the memory if refusals are very slow."""
+
+
+class Request(msgspec.Struct):
+    """One request, as the rate limiter sees it."""
+
+    started_s: float
+    interval_s: float
+    """The time since the start of the target's previous request."""
+    has_ended: bool = False
+    is_refused: bool = False
+
+
+class Sample(msgspec.Struct):
+    """The counts of some consecutive requests."""
+
+    accepted: int = 0
+    refused: int = 0
+    duration_s: float = 0.0
+    ends_with_refusal: bool = False
+
+    @property
+    def size(self) -> int:
+        """The number of requests."""
+        return self.accepted + self.refused
+
+    @property
+    def accepted_share(self) -> float:
+        """The fraction of the requests that were accepted."""
+        return self.accepted / self.size
+
+    @property
+    def accepted_per_s(self) -> float:
+        """The rate at which the endpoint accepted requests."""
+        return self.accepted / max(self.duration_s, DURATION_S_MIN)
+
+    def add(self, request: Request) -> None:
+        """Count the next request."""
+        if request.is_refused:
+            self.refused += 1
+        else:
+            self.accepted += 1
+        self.duration_s += request.interval_s
+        self.ends_with_refusal = request.is_refused
+
+
+class PendingRequests:
+    """The requests that have not been counted yet, in the order of their starts.
+
+    An endpoint usually refuses a request much faster than it handles one. A sample that followed the order of the
+    responses would therefore contain too many refusals.
+    """
+
+    def __init__(self) -> None:
+        self._requests = deque[Request]()
+        self._refusal_latency_s = 0.0
+
+    def append(self, request: Request) -> None:
+        """Add a request that has just started."""
+        self._requests.append(request)
+
+    def clear(self) -> None:
+        """Forget all requests."""
+        self._requests.clear()
+
+    def record_refusal(self, latency_s: float) -> None:
+        """Record how long a refusal took."""
+        self._refusal_latency_s = max(latency_s, REFUSAL_LATENCY_DECAY * self._refusal_latency_s)
+
+    def pop_decided(self, now_s: float) -> Request | None:
+        """Remove and return the oldest request, if it has ended or has run for too long to be refused."""
+        if not self._requests:
+            return None
+        oldest = self._requests[0]
+        may_be_refused = now_s - oldest.started_s <= REFUSAL_LATENCY_MARGIN * self._refusal_latency_s
+        if not oldest.has_ended and may_be_refused and len(self._requests) <= PENDING_MAX:
+            return None
+        return self._requests.popleft()
