@@ -132,3 +132,9 @@ def test_blocked_request_begins_an_outage_at_once_and_uses_no_attempt(flow):
     record(flow, 200)
     assert not flow.record_result(Result(Kind.BLOCKED, "not allowed"), 1, 0, is_retry=False)
     assert (flow.state(0), flow.allowed(0), flow.allowed(1)) == ("probing", 0, 1)
+
+
+def test_failed_retries_do_not_open_the_breaker_of_a_new_target(flow):
+    for number in range(20):
+        record(flow, 500, number, is_retry=True)
+    assert (flow.state(0), flow.interval_s) == ("probing", 0)

@@ -143,3 +143,10 @@ def test_limiter_does_not_wait_for_a_request_that_never_ends(client):
     client.limiter.record_start(client.now_s)
     client.send(endpoint, 5)
     assert client.limiter.has_found_overload
+
+
+def test_limiter_ends_a_probe_that_meets_only_refusals(client):
+    client.send(quota(20), 1.5)
+    assert client.limiter.is_limiting
+    client.send(pattern("x"), 2)
+    assert not client.limiter.is_limiting
