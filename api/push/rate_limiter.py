@@ -49,10 +49,14 @@ SAMPLE_S = 1.0
 """The least duration of a full sample. Many quotas are renewed each second, and a sample must see a whole period."""
 SAMPLE_ACCEPTED = 10
 """The least number of accepted requests in a full sample. It keeps chance from deciding at low rates."""
-SEVERE_OVERLOAD = 1 / 3
+SEVERE_OVERLOAD = 0.4
 """A sample ends early if its accepted share is below this fraction of the baseline. That saves many refusals."""
 SEVERE_ACCEPTED = 3
 """The least number of accepted requests in a sample that ends early. Fewer would not give a usable rate."""
+MANY_REFUSALS = 30
+"""The least number of refusals in a sample that ends early, or starts a probe without a limit. Fewer may be chance."""
+QUOTA_RUN = 6
+"""The number of consecutive accepted requests that suggests a quota, if most of a sample is refused."""
 IDLE_S = 1.0
 """A longer time between two requests is idle time. Samples leave it out, because it would lower the accepted rate."""
 
@@ -61,8 +65,6 @@ UNLIMITED_TOLERANCE = 0.8
 
 The margin keeps occasional refusals from slowing the target.
 """
-UNLIMITED_REFUSALS = 20
-"""The least number of refusals that starts a rate probe without a limit. It keeps chance from starting one."""
 LIMITED_TOLERANCE = 0.95
 """With a limit, an accepted share below this fraction of the baseline shows overload.
 
@@ -78,7 +80,7 @@ PROBE_RATE_RATIO = 0.95
 """The rate of a probe as a fraction of the accepted rate. The margin keeps overload out of the baseline."""
 PROBE_WAIT_S = 1.0
 """How long a rate probe ignores refusals before its first accepted request. A used-up quota refuses at any rate."""
-PROBE_GAIN = 0.15
+PROBE_GAIN = 0.2
 """The least rise of the accepted share that confirms overload. A smaller rise may be chance."""
 BASELINE_LIFETIME_S = 60.0
 """How long a baseline is used. An outdated one would hide overload after the bad messages have gone."""
@@ -209,7 +211,7 @@ class RateLimiter:
             return
         if not self._shows_overload(sample, UNLIMITED_TOLERANCE):
             self.discard_sample()
-        elif begins_run and sample.refused >= UNLIMITED_REFUSALS:
+        elif begins_run and sample.refused >= MANY_REFUSALS:
             # Requests that start together reach the endpoint in any order. Count the rest of them, because the endpoint
             # may have accepted some that started after the refused one.
             while (later := self._pending.pop_decided(now_s)) is not None:
@@ -223,8 +225,11 @@ class RateLimiter:
             return
         sample.add(request)
         if sample.size >= SAMPLE_ACCEPTED and sample.accepted_share < trigger.accepted_share + PROBE_GAIN:
-            # The messages cause the refusals. Both samples therefore measure the baseline.
+            # The messages cause the refusals, so both samples measure the baseline. Near a known limit, the trigger may
+            # also contain overload, which must not lower the baseline.
             baseline = (sample.accepted + trigger.accepted) / (sample.size + trigger.size)
+            if self.has_found_overload:
+                baseline = max(baseline, sample.accepted_share)
             self._end_probe(baseline, probe.previous_rate_per_s, now_s)
         elif sample.accepted > max(SAMPLE_ACCEPTED, trigger.accepted):
             # A probe needs more accepted requests than its trigger had, so it cannot fit between two runs of bad ones.
@@ -249,7 +254,8 @@ class RateLimiter:
     def _is_complete(self, sample: Sample) -> bool:
         if sample.accepted >= SAMPLE_ACCEPTED and sample.duration_s >= SAMPLE_S:
             return True
-        return sample.accepted >= SEVERE_ACCEPTED and sample.accepted_share < SEVERE_OVERLOAD * self._baseline
+        is_large_enough = sample.accepted >= SEVERE_ACCEPTED and sample.refused >= MANY_REFUSALS
+        return is_large_enough and sample.accepted_share < SEVERE_OVERLOAD * self._baseline
 
     def _shows_overload(self, sample: Sample, tolerance: float) -> bool:
         standard_deviation = math.sqrt(self._baseline * (1 - self._baseline) / sample.size)
@@ -271,9 +277,7 @@ class RateLimiter:
 
     def _begin_probe(self, trigger: Sample, now_s: float) -> None:
         self._probe = _Probe(trigger, self.rate_per_s, now_s)
-        # A sample with n accepted requests may span only n - 1 of the intervals between them. Assume the lower rate.
-        lower_rate_per_s = trigger.accepted_per_s * (trigger.accepted - 1) / trigger.accepted
-        self._set_rate(PROBE_RATE_RATIO * lower_rate_per_s)
+        self._set_rate(_probe_rate_per_s(trigger))
 
     def _end_probe(self, baseline: float, rate_per_s: float, now_s: float) -> None:
         self._probe = None
@@ -284,3 +288,14 @@ class RateLimiter:
     def _set_rate(self, rate_per_s: float) -> None:
         self.rate_per_s = max(rate_per_s, RATE_PER_S_MIN)
         self.discard_sample()
+
+
+def _probe_rate_per_s(trigger: Sample) -> float:
+    """Return a rate at which the endpoint is not overloaded, given a sample that shows overload."""
+    # A sample with n accepted requests may span only n - 1 of the intervals between them. Assume the lower rate.
+    rate_per_s = trigger.accepted_per_s * (trigger.accepted - 1) / trigger.accepted
+    # A quota per second accepts its requests in one run. If the sample covers only a part of that second, its accepted
+    # rate is far too high. The length of the run is then the quota.
+    if trigger.accepted_share < SEVERE_OVERLOAD and trigger.longest_accepted_run >= QUOTA_RUN:
+        rate_per_s = min(rate_per_s, trigger.longest_accepted_run)
+    return PROBE_RATE_RATIO * rate_per_s

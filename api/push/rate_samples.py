@@ -17,6 +17,8 @@ REFUSAL_LATENCY_MARGIN = 1.5
 
 The limiter would otherwise wait for the response to a request that runs for minutes.
 """
+REFUSAL_WAIT_S_MIN = 0.01
+"""The least time before a running request counts as accepted. It keeps a busy machine from hiding fast refusals."""
 REFUSAL_LATENCY_DECAY = 0.95
 """Each refusal shrinks the remembered latency by this factor, so that one slow refusal is soon forgotten."""
 PENDING_MAX = 10_000
@@ -40,6 +42,9 @@ class Sample(msgspec.Struct):
     refused: int = 0
     duration_s: float = 0.0
     ends_with_refusal: bool = False
+    longest_accepted_run: int = 0
+    """The largest number of consecutive accepted requests."""
+    current_accepted_run: int = 0
 
     @property
     def size(self) -> int:
@@ -60,8 +65,11 @@ class Sample(msgspec.Struct):
         """Count the next request."""
         if request.is_refused:
             self.refused += 1
+            self.current_accepted_run = 0
         else:
             self.accepted += 1
+            self.current_accepted_run += 1
+            self.longest_accepted_run = max(self.longest_accepted_run, self.current_accepted_run)
         self.duration_s += request.interval_s
         self.ends_with_refusal = request.is_refused
 
@@ -94,7 +102,8 @@ class PendingRequests:
         if not self._requests:
             return None
         oldest = self._requests[0]
-        may_be_refused = now_s - oldest.started_s <= REFUSAL_LATENCY_MARGIN * self._refusal_latency_s
+        wait_s = max(REFUSAL_LATENCY_MARGIN * self._refusal_latency_s, REFUSAL_WAIT_S_MIN)
+        may_be_refused = now_s - oldest.started_s <= wait_s
         if not oldest.has_ended and may_be_refused and len(self._requests) <= PENDING_MAX:
             return None
         return self._requests.popleft()

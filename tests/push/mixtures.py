@@ -20,6 +20,8 @@ class Mixture(NamedTuple):
     """The endpoint's limit: its kind ("rate", "window" of a second, or "slots"), its size, and its refusal."""
     handler_s: float = 0.02
     count: int = 300
+    phase_s: float = 0
+    """How much of the limit's first window has already passed when the messages are sent."""
 
 
 class Endpoint:
@@ -28,7 +30,7 @@ class Endpoint:
         self.refusals = self._running = self._free_s = self._second = self._used = 0
 
     def _admits(self):
-        (kind, size, _), now_s = self._mixture.limit, self._clock()
+        (kind, size, _), now_s = self._mixture.limit, self._clock() + self._mixture.phase_s
         if kind == "rate":
             if now_s < self._free_s:
                 return False

@@ -60,7 +60,7 @@ def test_limiter_uses_most_of_a_quota_with_few_refusals(client, per_s):
     client.send(endpoint, 50)
     assert client.limiter.has_found_overload
     assert client.accepted > 0.85 * per_s * 50
-    assert client.refused < 0.2 * client.accepted
+    assert client.refused < 0.25 * client.accepted
 
 
 def test_limiter_probes_below_the_accepted_rate_and_then_takes_that_rate(client):

@@ -177,6 +177,17 @@ def test_mixture_with_bad_messages_delays_good_ones_little_and_respects_a_limit(
     run(story)
 
 
+@pytest.mark.parametrize("refusal", [429, (429, "1")], ids=["plain", "Retry-After"])
+@pytest.mark.parametrize("phase_s", [0, 0.3])
+def test_quota_of_twenty_a_second_refuses_few_requests(run, refusal, phase_s):
+    async def story(world):
+        wait_s, refused = await measure(world, Mixture(0, limit=("window", 20, refusal), phase_s=phase_s))
+        assert wait_s < 8.5
+        assert refused <= 180
+
+    run(story)
+
+
 @pytest.mark.parametrize("interval_s", [0.5, 7])
 @pytest.mark.parametrize("limit", [("rate", 5, 429), ("slots", 0, 500)], ids=["limited customer", "bad messages"])
 def test_new_messages_pass_retries(run, limit, interval_s):
