@@ -152,8 +152,8 @@ def test_message_that_always_gets_retry_after_pauses_the_others_at_most_twice(ru
     ("mixture", "wait_s", "refusals"),
     [
         (Mixture(1, (429, "20")), 0.7, 0),
-        (Mixture(33, 429), 0.7, 0),
-        (Mixture(33, (429, "20")), 1.5, 0),
+        (Mixture(33, 429), 0.5, 0),
+        (Mixture(33, (429, "20")), 0.5, 0),
         (Mixture(90, 429), 3, 0),
         (Mixture(90, RESET), 3, 0),
         (Mixture(50, HANG), 25, 0),
@@ -163,8 +163,8 @@ def test_message_that_always_gets_retry_after_pauses_the_others_at_most_twice(ru
         (Mixture(33, 429, per_s=10), 0.5, 0),
         (Mixture(20, HANG, per_s=10), 0.7, 0),
         (Mixture(50, 500, period=40, per_s=20), 0.1, 0),
-        (Mixture(0, limit=("window", 20, (429, "1"))), 9, 450),
-        (Mixture(33, 429, limit=("rate", 50, 429)), 12, 200),
+        (Mixture(0, limit=("window", 20, (429, "1"))), 8.5, 180),
+        (Mixture(33, 429, limit=("rate", 50, 429)), 6, 150),
         (Mixture(10, (429, "20"), limit=("slots", 3, 503), handler_s=0.2), 18, 150),
     ],
 )
