@@ -32,10 +32,15 @@ class Removed:
 
 
 def restore_renamed_attributes():
-    """Add the former names of private attributes that a release's assertions read."""
+    """Add the former names of private attributes that a release's assertions and helpers use."""
     from trimaran.api.app import HttpServer
+    from trimaran.cluster.raft.engine import Engine
+    from trimaran.cluster.replica.replica import Replica
 
     HttpServer._shortcuts = property(lambda server: server._route_cache)
+    Engine.last_index = property(lambda engine: engine.journal.last_index)
+    Replica.backups = property(lambda replica: replica.parts.backups)
+    Replica.forget_gateway = property(lambda replica: replica.requests.forget_gateway)
 
 
 def tolerant_import(name, globals=None, locals=None, fromlist=(), level=0):  # noqa: A002
