@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import re
+import sys
+from types import ModuleType
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 import yaml
 
-from tests.client.pages import open_shop, read_page
+from tests.client.pages import read_page
+from trimaran import Unavailable
 from trimaran.testing import InMemoryCluster
 
 
@@ -40,7 +43,11 @@ async def ask(web: Any, method: str, path: str, content: Any = None) -> tuple[in
 @pytest.mark.slow
 async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async with InMemoryCluster() as client:
-        shop, other = open_shop("fastapi.md", client.url, monkeypatch)
+        monkeypatch.setenv("TRIMARAN_URL", client.url)
+        module, other = re.findall(r"```python\n(.*?)```", read_page("fastapi.md"), re.DOTALL)
+        shop = ModuleType("shop")
+        monkeypatch.setitem(sys.modules, "shop", shop)
+        exec(module, vars(shop))
         async with InMemoryCluster(shop.tasks):
             status, result = await ask(shop.web, "POST", "/videos/7")
             assert (status, result) == (202, {"job": 1})
@@ -50,6 +57,8 @@ async def test_fastapi_docs_samples_run(monkeypatch: pytest.MonkeyPatch) -> None
             await cancelled.cancel()
             status, result = await ask(shop.web, "GET", f"/jobs/{cancelled.id}")
             assert (status, "cancelled" in result["error"]) == (200, True)
+        response = await shop.web.exception_handlers[Unavailable](None, None)
+        assert response.status_code == 503
         variables: dict[str, Any] = {}
         exec(other, variables)
         assert await ask(variables["web"], "POST", "/orders", {"item": "sloop"}) == (200, {"message": 1})

@@ -78,4 +78,4 @@ def test_pytest_plugin_provides_the_fixtures_and_passes_their_docs_page(server: 
         link(library, server)
     (tmp_path / "test_page.py").write_text(programs("use/testing.md"))
     argv = [server / "bin/python", "-m", "pytest"]
-    assert " 5 passed" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=120).stdout
+    assert " 7 passed" in subprocess.run(argv, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=120).stdout

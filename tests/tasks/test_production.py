@@ -402,3 +402,15 @@ def test_manual_shows_what_the_command_prints(needs):
     assert len(shown) == 3
     for flags, output in shown:
         assert needs(names["app"], flags) == output
+
+
+@pytest.mark.slow
+def test_manual_retries_a_failed_job(operator):
+    commands = re.findall(r"^trimaran message .*", read_page("tasks-in-production.md"), re.MULTILINE)
+    app, ship = shop(queues=DEAD_LETTERS)
+    with InMemoryCluster(app) as client:
+        ship.enqueue(0)
+        client.run_until_idle()
+        listed, shown, _ = [operator(client, command) for command in commands]
+        client.run_until_idle()
+        assert ("ship(order=0)" in listed, "Traceback" in shown, app.runs) == (True, True, [0, 0])
