@@ -1,6 +1,7 @@
 """The bridges of docs/use/migrating.md, from a real RabbitMQ and from a second cluster's SQS API."""
 
 import json
+import shlex
 import signal
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -11,8 +12,9 @@ import pika
 import pytest
 from pika import BasicProperties
 
-from tests.manual.guides.runner import create_queue
+from tests.manual.guides.runner import blocks, create_queue
 from tests.waiting import eventually_blocking
+from trimaran.cli.main import run
 from trimaran.testing import InMemoryCluster
 
 pytestmark = [pytest.mark.extended, pytest.mark.processes, pytest.mark.filterwarnings("ignore:BlockingConnection")]
@@ -287,6 +289,19 @@ def test_sqs_bridge_keeps_traces_and_the_values_of_numbers_in_a_queue_that_other
     assert [moved[name] for name in attributes] == expected
     assert [message["Attributes"]["AWSTraceHeader"] for message in traced] == traces
     assert moved["AWSTraceHeader"] == ("String", root)
+
+
+def test_moved_dead_letters_are_redriven_only_with_a_destination(old, sqs, client, programs, orders):
+    url = sqs.create_queue(QueueName="old-dead")["QueueUrl"]
+    sqs.send_message(QueueUrl=url, MessageBody="failed")
+    dead = client.queue("orders-dead").create(dedup_window=3600)
+    programs.start("sqs_bridge.py", url, "orders-dead")
+    programs.wait_until(lambda: bodies(dead) == ["failed"])
+    assert not run(["redrive", "start", "orders-dead", "--wait", "--url", client.url])
+    assert bodies(dead) == ["failed"]
+    (redrive,) = blocks(PAGE, "sh", "6. Move the remaining messages")
+    assert not run([*shlex.split(redrive)[1:], "--url", client.url])
+    assert (bodies(dead), bodies(orders)) == ([], ["failed"])
 
 
 def test_sqs_bridge_exits_at_a_full_queue_and_leaves_the_message(old, sqs, programs, orders):
