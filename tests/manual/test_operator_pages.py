@@ -16,7 +16,8 @@ import pytest
 import yaml
 
 from tests.manual.pages import ROOT, code_blocks
-from tests.manual.site import NODES, WORKSTATION, Site
+from tests.manual.site import BIN, NODES, WORKSTATION, Site
+from tests.processes.nodes import Node, free_ports
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.extended
@@ -78,6 +79,7 @@ async def test_operator_pages_deploy_and_operate_a_secured_cluster(site: Site) -
     await monitor(site)
     apply_definitions(site)
     prepare_worker(site)
+    await get_purged_queue_back(site)
     page = Page("single-sign-on.md")
     page.shows("Trust an issuer", site.run(page.take("Trust an issuer")))
 
@@ -235,6 +237,41 @@ def prepare_worker(site: Site) -> None:
     application = code_blocks((ROOT / "docs/use/tasks-in-production.md").read_text())[0].text
     (site.home(WORKSTATION) / "shop.py").write_text(application)
     page.shows("Run the workers", site.run(prepare.partition("scp ")[0]))
+
+
+async def get_purged_queue_back(site: Site) -> None:
+    page, home = Page("backup.md"), site.home(WORKSTATION)
+
+    def contents() -> list[dict]:
+        listed = map(json.loads, site.run("trimaran message list orders --json").splitlines())
+        return [{name: each[name] for name in each.keys() - {"message_id", "timestamp"}} for each in listed]
+
+    site.run("trimaran send orders $'two\\nlines' -a colour=red --group g --key k --priority 9")
+    site.run(r"printf '\xff' | trimaran send orders -")
+    before = contents()
+    assert len(before) == 2
+    site.placeholders |= {"/mnt/backups": str(home / "backups"), "s3://bucket/prod": str(home / "backups")}
+    site.run(f"# On n1\ncd {home}\n{page.take('Take a backup')}")
+    site.run("trimaran queues purge orders --yes")
+    await eventually(lambda: "purged=2" in site.run("trimaran audit --action purge"), "the purge is recorded")
+    assert columns(page.take("Find the time", "text"), "time") == columns(site.run("trimaran audit"), "time")
+
+    restore, serve = page.take("Fork production").splitlines()
+    site.run(restore)
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    fork = Node("fork", home / "fork", site.directory / "fork.log", http="", raft="")
+    fork.argv = [str(BIN / "trimaran"), *serve.replace("./", f"{home}/").split()[1:], "--http", address]
+    site.nodes.append(fork)
+    fork.start()
+
+    async def is_ready() -> bool:
+        return (await get(site, f"http://{address}/readyz"))[0] == 200
+
+    await eventually(is_ready, "the fork is ready", START_S)
+    site.placeholders["http://127.0.0.1:7700"] = f"http://{address}"
+    site.run(re.search("`(trimaran cluster resume --url .*?)`", page.text)[1] + " --yes")
+    site.run(f"python - <<'END'\n{page.take('Get a purged queue back', 'python')}END")
+    assert contents() == before
 
 
 def created_key(output: str) -> str:
