@@ -86,7 +86,9 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    if name.startswith("Async"):  # Import aiohttp now, so that the first request does not stall the event loop.
+    if name.startswith("Async"):
+        # The asyncio classes need aiohttp, which is slow to import. Import it now, so that the import does not stall
+        # the event loop during the first request.
         import_module("trimaran.client.preloading").preload()
     module = next((module for module, names in _MODULES.items() if name in names), "trimaran.client.errors")
     return getattr(import_module(module), name)

@@ -49,13 +49,14 @@ class TrimaranBroker(Broker):
     """A dramatiq broker backed by a Trimaran cluster.
 
     Args:
-        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
-            with `TRIMARAN_TOKEN_FILE`.
+        urls: Comma-separated node URLs. Defaults to the environment variable `TRIMARAN_URL`. If that is not set, the
+            addresses of the development cluster that `trimaran local` starts are used.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to the environment variable `TRIMARAN_KEY`.
+            Alternatively, set `TRIMARAN_KEY_ID` and `TRIMARAN_TOKEN_FILE` to use a `TemporaryKey`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         middleware: dramatiq middleware. Defaults to dramatiq's standard set.
-        **options: Arguments of the Redis and RabbitMQ brokers, such as `namespace`. Any that has no effect here
-            logs a warning.
+        **options: The arguments that dramatiq's Redis and RabbitMQ brokers accept, such as `namespace`. A warning is
+            logged for each argument that has no effect in Trimaran.
     """
 
     def __init__(
@@ -131,7 +132,7 @@ class TrimaranBroker(Broker):
 
 
 class _Proxy(MessageProxy):
-    """A message that keeps its last exception, for which dramatiq has no public getter."""
+    """A dramatiq message that remembers the last exception of its actor. dramatiq has no public way to read that."""
 
     last_error: BaseException | None = None
 
@@ -145,7 +146,11 @@ class _Proxy(MessageProxy):
 
 
 class _Consumer(Consumer):
-    """Passes up to `prefetch` messages to dramatiq at a time. The prefetcher keeps the rest, and can release them."""
+    """Passes messages to dramatiq, which holds at most `prefetch` of them at a time.
+
+    Any further messages that were fetched stay in the prefetcher's buffer, from where they can be returned to the
+    queue.
+    """
 
     def __init__(self, queue: Queue[Any], prefetch: int, timeout: int) -> None:
         self._queue = queue
@@ -159,7 +164,9 @@ class _Consumer(Consumer):
         """The messages that worker threads have finished, and that the event loop has yet to ack."""
         self._is_acking = False
         self._starting = LOOP.start(self._prefetcher.start("dramatiq"))
-        with suppress(TimeoutError):  # In an outage, dramatiq's thread must stay free to notice a shutdown.
+        # Wait only briefly for the start. During an outage, a longer wait would keep dramatiq's consumer thread from
+        # noticing a shutdown.
+        with suppress(TimeoutError):
             self._starting.result(self._timeout_s)
 
     def __next__(self) -> MessageProxy | None:
@@ -189,9 +196,12 @@ class _Consumer(Consumer):
         return None
 
     def _take_back(self, proxy: Any) -> AsyncMessage[Any] | None:
-        """Return the message behind a proxy that dramatiq has finished with, so that another can be passed on.
+        """Record that dramatiq has finished with `proxy`, and return the Trimaran message that the proxy stands for.
 
-        Returns None if an earlier consumer received the message. That consumer released it when it was closed.
+        This makes room to pass another message to dramatiq.
+
+        Returns None if the proxy came from an earlier `_Consumer`, which dramatiq has since closed. Closing that
+        consumer already returned the message to the queue.
         """
         message = self._passed.pop(proxy.receipt, None)
         if not self._wakeup.is_set():
@@ -209,9 +219,10 @@ class _Consumer(Consumer):
             LOOP.start(self._keep_acking())
 
     async def _keep_acking(self) -> None:
-        """Ack the finished messages every `ACK_INTERVAL_S`, until an interval passes in which none finishes.
+        """Ack the finished messages every `ACK_INTERVAL_S`. Stop after an interval in which no message has finished.
 
-        The worker threads thus need not wake the event loop for each message, which costs more than a short task.
+        While this coroutine runs, the worker threads need not wake the event loop for each ack. Waking the loop takes
+        longer than running a short task.
         """
         while self._finished:
             self._is_acking = True
@@ -221,8 +232,8 @@ class _Consumer(Consumer):
                     await self._prefetcher.refill()
                     await asyncio.sleep(ACK_INTERVAL_S)
             finally:
-                # A worker thread may append a message just before this line. It still sees `_is_acking` as True, and
-                # starts no new run, so the outer loop checks again.
+                # A worker thread may append a message to `_finished` just before this line. That thread sees that
+                # `_is_acking` is True, and does not start this coroutine again. The outer loop picks up such a message.
                 self._is_acking = False
 
     async def _ack_finished(self) -> None:
@@ -235,7 +246,8 @@ class _Consumer(Consumer):
         if (received := self._take_back(message)) is not None:
             reason = "rejected" if error is None else f"{type(error).__name__}: {describe_error(error, format)}"
             received.traceback = "" if error is None else format_traceback(error)
-            # dramatiq logs an exception itself, unless the actor declares it as expected. Do not log it again.
+            # Do not log an actor's exception here. Either dramatiq has already logged the exception, or the actor
+            # declares the exception as expected.
             received.logs_failure = error is None
             in_background(self._dead_letter(received, reason))
 

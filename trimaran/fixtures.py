@@ -36,7 +36,7 @@ def trimaran_grants() -> Sequence[str] | None:
 
 @pytest.fixture
 def trimaran_definitions() -> str | PathLike[str] | None:
-    """Override this fixture to return the path of your definitions file. It is applied before each test."""
+    """Override this fixture to return the path of a file for `trimaran apply`. The file is applied before each test."""
     return None
 
 
@@ -50,8 +50,8 @@ def trimaran_client(
 ) -> Iterator[TestClient]:
     """Provide a client for an empty in-process cluster.
 
-    The fixture sets `TRIMARAN_URL`, so that the clients which your code creates use this cluster too. With
-    `trimaran_grants`, it also sets `TRIMARAN_KEY` to a key with those grants.
+    The fixture sets `TRIMARAN_URL`, so that any client that your code creates connects to the same cluster. If you
+    override the fixture `trimaran_grants`, then `TRIMARAN_KEY` is set to an access key that has the grants you return.
     """
     from trimaran.testing import InMemoryCluster
 

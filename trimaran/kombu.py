@@ -3,7 +3,7 @@
 Importing this module registers the URL scheme with kombu. Exchanges map to topics, and bindings to subscriptions. The
 cluster handles delays, expiry and priorities.
 
-This file has the connection. The parts of a channel are in the `kombu_` files of `trimaran.adapters`.
+This module implements the connection. The channel is implemented in the modules `trimaran.adapters.kombu_*`.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ RETRY_TIMEOUT_S = 10.0
 PROBE_TIMEOUT_S = 2.0
 """How long a new connection waits for one node before it tries the next."""
 ACK_WAIT_S = 0.05
-"""How long a task's ack may be delayed, so that several acks share a request.
+"""How long the ack of a finished task may be delayed, so that one request carries several acks.
 
-If the worker is killed during the delay, the finished tasks run again.
+If the worker is killed during the delay, the tasks whose acks were not sent yet run again.
 """
 
 
@@ -67,12 +67,14 @@ class Transport(virtual.Transport, Aliased):
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
         parts = url_parts(client)
-        # kombu's current address comes first. The last of the `parts` is not a further URL: see `url_parts`.
+        # Put the address that kombu is currently using first. The last item of `parts` is skipped, because it holds the
+        # connection's initial parameters rather than another URL.
         addresses = [(client.hostname, client.port), *((each["hostname"], each["port"]) for each in parts[:-1])]
         self._addresses = {self._node_url(*address): address for address in addresses}
         """The host and port of each node, by URL."""
         key = client.transport_options.get("key")
-        # Look for an access key in all URLs, because kombu forgets that of the first URL when it fails over.
+        # Look for an access key in every URL. The key is often written only in the first URL, and kombu forgets those
+        # credentials when it fails over to another URL.
         if login := next((each for each in (vars(client), *parts) if each["userid"]), None):
             secret = login["password"]
             key = f"{login['userid']}:{secret() if callable(secret) else secret}"
@@ -109,7 +111,7 @@ class Transport(virtual.Transport, Aliased):
         return trimaran.__version__
 
     def establish_connection(self) -> Transport:
-        """Find a node that responds, and prefer it. Later requests can fail over to any node."""
+        """Find a node that responds, and send later requests to that node first. They can still fail over to others."""
         warn_about_options(self.client)
         with self.create_client(retry_timeout=0) as client:
             nodes = client.core.nodes
@@ -121,11 +123,12 @@ class Transport(virtual.Transport, Aliased):
                 remedy = "Put an access key in the broker URL: trimaran://ID:SECRET@HOST:PORT"
                 raise AccessDenied(denial.status, denial.problem | {"remedy": remedy}) from None
             except Unavailable:
-                # No node responded within the probe's short timeout, but they may only be slow. Try the first node
-                # with the normal timeout. If that fails too, kombu retries with the next node as the first.
+                # No node responded within the short `PROBE_TIMEOUT_S`, but the nodes may just be slow. Try the first
+                # node again with the normal timeout. If this request also fails, kombu reconnects, starting with the
+                # next node.
                 with Client(self.cluster.core.nodes.urls[0], retry_timeout=0, **self._credentials) as first:
                     first.request("GET", "/v1/cluster")
-            else:  # The probe has moved the node that responded to the front of its URLs.
+            else:  # The request above has reordered `nodes.urls`, so that the node that responded comes first.
                 self.cluster.core.nodes.urls[:] = nodes.urls
                 self.create_client = partial(Client, ",".join(nodes.urls), **self._credentials)
                 self.client.hostname, self.client.port = self._addresses[nodes.urls[0]]

@@ -45,15 +45,18 @@ class TrimaranBroker(AsyncBroker, Aliased):
     """A taskiq broker backed by a Trimaran cluster. It supports the labels `delay` (seconds) and `priority` (0 to 9).
 
     Args:
-        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
+        urls: Comma-separated node URLs. Defaults to the environment variable `TRIMARAN_URL`. If that is not set, the
+            addresses of the development cluster that `trimaran local` starts are used.
         queue: The name of the task queue.
-        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
-            with `TRIMARAN_TOKEN_FILE`.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to the environment variable `TRIMARAN_KEY`.
+            Alternatively, set `TRIMARAN_KEY_ID` and `TRIMARAN_TOKEN_FILE` to use a `TemporaryKey`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
-        prefetch: How many tasks a worker fetches ahead. It fetches more while tasks are short, unless this is 1.
-        other_queues: The queues that a task's label `queue_name` can select. Results are also looked up in them.
-        **options: Arguments of taskiq-redis and taskiq-aio-pika, and `namespace`. Any that has no effect here
-            logs a warning.
+        prefetch: How many tasks a worker fetches before it can run them. When tasks finish quickly, the worker raises
+            this number by itself. A value of 1 is never raised.
+        other_queues: The names of further queues that a task can select with the label `queue_name`. The result backend
+            also searches these queues for results.
+        **options: `namespace`, and the arguments that the brokers of taskiq-redis and taskiq-aio-pika accept. A warning
+            is logged for each argument that has no effect in Trimaran.
     """
 
     def __init__(
@@ -124,8 +127,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
                     wakeup.clear()
                     await wakeup.wait()
                     continue
-                # The prefetcher need not track the message, because taskiq limits its own running tasks. If taskiq
-                # drops the task, its lease expires.
+                # Stop counting the message towards the prefetch limit, because taskiq itself limits the number of
+                # running tasks. If taskiq drops the task without an ack, the message's lease expires.
                 prefetcher.forget(message)
                 self.in_flight[message.key] = message
                 ackable = AckableMessage(data=from_body(message), ack=partial(_ack, prefetcher, message))
@@ -137,7 +140,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
             self._prefetchers.discard(prefetcher)
             raise
         finally:
-            if prefetcher in self._prefetchers:  # The worker is stopping. Its tasks may keep running until `shutdown`.
+            if prefetcher in self._prefetchers:
+                # The worker is stopping, but tasks may keep running until `shutdown` is called. Keep their leases.
                 await prefetcher.stop_fetching()
             else:
                 await prefetcher.close()
@@ -152,20 +156,22 @@ async def _start(prefetcher: BrokerPrefetcher) -> None:
 
 
 async def _ack(prefetcher: BrokerPrefetcher, message: AsyncMessage[Any]) -> None:
-    """Ack a task, in the background if it has a result.
+    """Ack a task's message. If the task already has a result, do not wait for the cluster to confirm the ack.
 
-    A task without a result may be acked before it runs. It must not start until the cluster has confirmed that ack.
+    If there is no result yet, taskiq may be acking the task before running it. In that case this function waits,
+    because the task must not start until the cluster has confirmed the ack.
     """
     await prefetcher.ack(message, wait=message.result is None)
 
 
 class TrimaranResults(AsyncResultBackend[Any]):
-    """The broker's default result backend, which stores each result as the note of an ack.
+    """The broker's default result backend. It stores each result as a note, a text that is saved with a message.
 
-    That is normally the ack of the task's message. If the task was acked earlier, the result passes through a second
-    queue, `NAME-results`, under the task's id.
+    Normally the result is sent with the ack of the task's own message. That is impossible if the message was acked
+    before the task finished. The backend then sends a new message to a second queue, `NAME-results`, where NAME is the
+    task queue. The new message has the task's id as its key, and is acked with the result as its note.
 
-    A task's progress is stored in its message's note too, as the JSON field `progress`.
+    A task's progress is stored in the note of the task's message, in the JSON field `progress`.
     """
 
     def __init__(self, broker: TrimaranBroker) -> None:
@@ -256,11 +262,12 @@ class TrimaranResults(AsyncResultBackend[Any]):
             except NotFound:
                 continue
             except AccessDenied:
-                # The access key needs no rights on `NAME-results`, which is used only if tasks are acked early.
+                # Ignore a refusal on a `NAME-results` queue. Such a queue is used only if tasks are acked before they
+                # finish, so most access keys need no rights on it.
                 if queue in queues:
                     raise
                 continue
-            # A note that begins with the field `progress` holds no result.
+            # If the note begins with the field `progress`, it is only a progress report, and not a result.
             if status.get("note", "").startswith('{"progress":'):
                 del status["note"]
             if "note" in status or status["state"] == "dead" or status["fate"]["event"] not in ("acked", "forgotten"):

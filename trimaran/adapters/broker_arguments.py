@@ -10,9 +10,10 @@ from trimaran.client.options import Options
 
 PRIORITY_MAX = 9
 ENVIRONMENTS = {"db": "0", "virtual_host": "", "virtualhost": "", "namespace": "dramatiq"}
-"""The arguments with which Redis and RabbitMQ users keep environments apart, and the default of each.
+"""The arguments that separate environments, such as staging and production, on Redis or RabbitMQ.
 
-A value other than the default becomes a prefix of all queue names.
+Each argument maps to its default value. Any other value becomes a prefix of all queue names. For example, `db=2` turns
+the queue `default` into `2-default`.
 """
 REMEDIES = {
     "host|port|(unix_socket_)?path|client|parameters|connection_pool|.*sentinel.*|master_name|.*startup_nodes": (
@@ -33,13 +34,17 @@ REMEDIES = {
         "Remove it: the client manages its connections, retries and failover"
     ),
 }
-"""The advice in the warning about an ignored argument, by a regular expression for its name. The first match wins."""
+"""The advice to add to the warning about an ignored broker argument.
+
+Each key is a regular expression for argument names. The first key that matches is used.
+"""
 
 
 def translate_arguments(urls: str | Sequence[str] | None, arguments: dict[str, Any]) -> tuple[str, str]:
-    """Return the node URLs and the prefix of queue names.
+    """Return the node URLs and the prefix for queue names that a broker's arguments specify.
 
-    Each ignored argument causes a warning. The warning omits the value, which may be a secret.
+    A warning is logged for each argument that Trimaran ignores. The warning omits the argument's value, which may be a
+    secret.
     """
     given = dict(arguments)
     urls = given.pop("url", None) or urls or ""
@@ -62,7 +67,7 @@ def translate_arguments(urls: str | Sequence[str] | None, arguments: dict[str, A
 
 
 def message_options(key: str, delay_s: float | None, priority: int) -> Options:
-    """Return the send options for a task. A negative delay becomes 0, and the priority is clamped to 0 to 9."""
+    """Return the send options for a task. A negative delay becomes 0. The priority is clamped to the range 0 to 9."""
     options = Options(key=key)
     if delay_s is not None:
         options["delay"] = max(0, delay_s)

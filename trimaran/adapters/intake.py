@@ -13,7 +13,7 @@ from trimaran.client.prefetcher import Prefetcher
 from trimaran.client.queues import LEASE_S, AsyncQueue
 
 WINDOW_S = 0.1
-"""The prefetch limit grows by the number of tasks that finished within this window: see `Prefetcher.adapt_limit`."""
+"""The prefetch limit is raised by about the number of tasks that finished in the last `WINDOW_S` seconds."""
 GROWTH_MAX = 400
 """The most by which the prefetch limit grows."""
 PENDING_ACKS_MAX = 1000
@@ -29,16 +29,18 @@ def lease_of(info: dict[str, Any]) -> float:
 
 
 class BrokerPrefetcher(Prefetcher):
-    """A prefetcher for one queue that recovers by itself, and acks in the background.
+    """A prefetcher for one queue that recovers from errors by itself, and sends acks in the background.
 
-    It continues through outages, and creates the queue again if it is deleted. The rules for threads are those of
-    `Prefetcher`. The consumer's thread may also read `permanent_error`.
+    The prefetcher keeps retrying during an outage. If the queue is deleted, the prefetcher creates the queue again.
+
+    The docstring of `Prefetcher` says which thread may use which member. In addition, the consumer's thread may read
+    `permanent_error`.
 
     Args:
-        queue: The queue to consume. Its `lease` setting applies.
-        prefetch: How many messages to hold while tasks are long.
-        wake_consumer: Called when messages have arrived or `permanent_error` was set.
-        grows: Whether to hold more messages while tasks are short.
+        queue: The queue to consume. Messages are leased for the duration in the queue's `lease` setting.
+        prefetch: The lowest prefetch limit, which is the number of messages to hold when tasks run slowly.
+        wake_consumer: Called when messages have arrived, or when `permanent_error` has been set.
+        grows: Whether the prefetch limit rises above `prefetch` when tasks finish quickly.
     """
 
     def __init__(
@@ -51,7 +53,7 @@ class BrokerPrefetcher(Prefetcher):
         self._acks: set[asyncio.Future[bool | None]] = set()
         self._reviewer: asyncio.Task[None] | None = None
         self._temporary_error: Exception | None = None
-        """The outage or missing queue that has stopped the fetching, until `_review` resumes it."""
+        """The `Unavailable` or `NotFound` error that has stopped the fetching. `_review` clears it and tries again."""
         self.permanent_error: Exception | None = None
         """An error that retrying will not cure, such as a revoked access key."""
 

@@ -26,21 +26,26 @@ from trimaran.client.background import LOOP
 from trimaran.client.prefetcher import Prefetcher
 
 RESULT_ACK_FACTOR = 10
-"""The ack of an `rpc://` result may wait this many times as long as that of a task.
+"""The ack of a result of Celery's `rpc://` backend may be delayed this many times longer than the ack of a task.
 
-A late ack costs nothing there: if this process is killed, no other process receives the result again.
+A task runs again if its process is killed before the ack is sent. A result has no such risk, because only one process
+ever reads the queue that holds the result.
 """
 SETTINGS_CHECK_INTERVAL_S = 5.0
-"""While acks are being delayed, a queue's settings are read this often, in case an operator has set a limit."""
+"""How often a channel that is delaying acks reads the queue's settings again.
+
+An operator may have turned on one of the settings in `LIMITS_ON_UNACKED`. The channel must then stop delaying acks.
+"""
 LIMITS_ON_UNACKED = ("fifo", "concurrency_max", "group_concurrency_max", "messages_max", "bytes_max")
-"""The queue settings with which an unacked message can hold up other messages."""
+"""If a queue has one of these settings, a message that is not acked yet can block other messages."""
 log = logging.getLogger("trimaran")
 
 
 class ConsumingChannel(Topology):
-    """Implements consumers, `basic_get`, acks and rejections.
+    """The part of a kombu channel that implements consumers, `basic_get`, acks and rejections.
 
-    kombu calls the regular methods on its own thread. `_on_fetched` and the coroutines run on the client's event loop.
+    Two threads use this class. `_on_fetched` and the `async` methods run on the Trimaran client's event loop. The other
+    methods run on kombu's thread.
     """
 
     def __init__(self, connection: Any, **kwargs: Any) -> None:
@@ -48,20 +53,26 @@ class ConsumingChannel(Topology):
         self._notify = connection.notify
         self._prefetcher = Prefetcher(self._on_fetched)
         self._parts: dict[str, str] = {}
-        """The text so far of each control reply that arrives in several messages, by its `PART_OF` attribute."""
+        """The text received so far of each reply to a Celery control command that was split into several messages.
+
+        The key is the value of the `PART_OF` attribute, which all messages of one reply share.
+        """
         self._consumers: dict[str, str] = {}
         """Queue names by consumer tag."""
         self._callbacks: dict[str, tuple[str, Callable[[Any], None], bool]] = {}
-        """For each queue, its name in kombu, its callback, and whether messages are acked before the callback runs."""
+        """Maps a queue's name in the cluster to the queue's name in kombu, the callback, and the `no_ack` flag.
+
+        With `no_ack`, each message is acked before the callback runs.
+        """
         self._keep_alives: dict[str, Future[None]] = {}
         """The tasks that keep temporary queues from expiring, by consumer tag."""
         self.deferrable: set[str] = set()
-        """Internal: the receipts of the messages whose acks may be delayed, so that several acks share a request.
+        """Internal: the receipts of the messages whose acks may be delayed, so that one request carries several acks.
 
-        These are Celery tasks with `acks_late`, and `rpc://` results.
+        Two kinds of message qualify: Celery tasks with `acks_late`, and the results of Celery's `rpc://` backend.
         """
         self._ack_timer: Future[None] | None = None
-        """The timer that all delayed acks wait for. Cancelling it sends them at once."""
+        """The timer that all delayed acks wait for. If the timer is cancelled, those acks are sent at once."""
         self._acked_s = float("-inf")
         self._settings_checked_s = float("-inf")
 
@@ -105,7 +116,10 @@ class ConsumingChannel(Topology):
             register_consumer(queue, self)
 
     def is_waiting_for(self, queue: str) -> bool:
-        """Internal: whether this channel has a receive pending on a queue, and so would notice its deletion."""
+        """Internal: whether this channel is waiting for messages from `queue`.
+
+        If so, the cluster tells the channel at once when the queue is deleted.
+        """
         return queue in self._consumers.values() and self._prefetcher.is_waiting_for(self._queue(queue).core)
 
     def _on_fetched(self, error: Exception | None) -> None:
@@ -115,9 +129,10 @@ class ConsumingChannel(Topology):
             self._notify(error)
 
     async def _restore(self) -> None:
-        """Create the consumed queues again that were deleted or have expired, and resume fetching.
+        """Recreate any of this channel's queues that were deleted or have expired, and resume fetching.
 
-        Reporting the missing queue to Celery would make it reconnect, and so release the tasks that it is running.
+        The channel repairs this itself instead of raising `NotFound` to Celery. On that error Celery would reconnect,
+        which would return the messages of its running tasks to their queues.
         """
         try:
             for queue in list(self._consumers.values()):
@@ -127,7 +142,7 @@ class ConsumingChannel(Topology):
             self._notify(failure)
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        """Stop a consumer, and delete its queue if that is exclusive or auto-delete."""
+        """Stop a consumer. If the consumer's queue is exclusive or auto-delete, delete the queue."""
         if (queue := self._consumers.pop(consumer_tag, None)) is None:
             return
         self.deferrable.clear()
@@ -143,7 +158,9 @@ class ConsumingChannel(Topology):
         try:
             message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
         except NotFound:
-            # `queue_declare` skips a reply queue that this process consumes. Its consumer is about to restore it.
+            # If this process has a consumer on a missing reply queue, that consumer is about to recreate the queue.
+            # Treat the queue as empty. The caller could not have recreated the queue, because `queue_declare` leaves
+            # that to the consumer.
             if has_consumer(queue):
                 return None
             raise
@@ -154,7 +171,8 @@ class ConsumingChannel(Topology):
         count = 0
         for receipt in list(self._prefetcher.fetched):
             message = self._prefetcher.take_by_receipt(receipt)
-            if message is None:  # Its lease was lost, or an earlier callback cancelled its consumer.
+            if message is None:
+                # The message's lease was lost, or an earlier callback in this loop cancelled the message's consumer.
                 LOOP.start(self._prefetcher.resume())
                 continue
             body = self._join_parts(message)
@@ -172,7 +190,10 @@ class ConsumingChannel(Topology):
         return count
 
     def _join_parts(self, message: AsyncMessage[str]) -> str | None:
-        """Return the body to deliver. For a reply in several parts, return None until the last part has arrived."""
+        """Return the body to deliver, or None if more parts of that body are still to come.
+
+        A large reply to a Celery control command is split into several messages. This method joins their bodies.
+        """
         part_of = str(message.attributes.get(PART_OF, ""))
         if not part_of:
             return message.body
@@ -183,17 +204,23 @@ class ConsumingChannel(Topology):
         return None
 
     def consumed_queues(self) -> list[str]:
-        """Internal: return the cluster's names of the queues that this channel consumes."""
+        """Internal: return the queues that this channel consumes, by the names that they have in the cluster."""
         return [self._queue(queue).name for queue in self._consumers.values()]
 
     def deliver_cancelled(self, queue: str, payload: dict[str, Any]) -> None:
-        """Internal: pass a message that was deleted from a queue to that queue's callback. Settling it does nothing."""
+        """Internal: pass a message that was already deleted from `queue` to the callback of the queue's consumer.
+
+        If the callback acks or rejects the message, nothing happens.
+        """
         if queue in self.consumed_queues():
             _, callback, _ = self._callbacks[queue]
             callback(self.Message(payload, channel=self))
 
     def _to_kombu(self, message: AsyncMessage[str], body: str, no_ack: bool) -> Any:
-        """Convert a message to kombu's class. A message in another format is dead-lettered, and None is returned."""
+        """Convert a Trimaran message to a kombu message.
+
+        If it is not in kombu's format, dead-letter it and return None.
+        """
         try:
             payload = loads(body)
             payload["properties"]["delivery_tag"] = message.receipt
@@ -201,8 +228,8 @@ class ConsumingChannel(Topology):
             converted = self.Message(payload, channel=self)
             drop_overridden_eta(converted.headers)
             if payload.get(COMPRESSED):
-                # kombu has decompressed the body. Remove the header that `encode` added, because the application may
-                # publish these headers again with an uncompressed body.
+                # `encode` compressed this body and added a `compression` header. kombu has now decompressed the body.
+                # Remove the header, because the application may reuse these headers to publish an uncompressed body.
                 del converted.headers["compression"]
         except (ValueError, TypeError, KeyError) as error:
             log.error("dead-lettering %r from %s: not a kombu message: %r", message, message.queue.name, error)
@@ -213,9 +240,9 @@ class ConsumingChannel(Topology):
         return converted
 
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
-        """Ack a message, and with `multiple` all that this channel delivered before it.
+        """Ack a message. With `multiple`, also ack every message that this channel delivered before that message.
 
-        As in AMQP, this does not wait for a response. Concurrent acks are batched.
+        As in AMQP, the call does not wait for a response. Concurrent acks are batched.
         """
         receipts = [delivery_tag]
         if multiple and delivery_tag in (delivered := list(self._prefetcher.unsettled)):
@@ -224,9 +251,10 @@ class ConsumingChannel(Topology):
             self._settle(receipt, self._ack_with_others if receipt in self.deferrable else AsyncMessage.ack)
 
     async def _ack_with_others(self, message: AsyncMessage[str]) -> None:
-        """Ack a message. An ack that closely follows the previous one is delayed, so that several share a request.
+        """Ack a message. If acks come in quick succession, delay this ack so that one request carries several acks.
 
-        Acks are never delayed in a queue where an unacked message can hold up other messages.
+        The ack is never delayed if the queue has a setting, such as `fifo`, with which an unacked message can block
+        other messages.
         """
         queue, *_ = self._callbacks[message.queue.name]
         is_limited = queue not in self._infos or any(map(self._infos[queue]["settings"].get, LIMITS_ON_UNACKED))
@@ -243,7 +271,7 @@ class ConsumingChannel(Topology):
                 self._ack_timer = LOOP.start(asyncio.sleep(wait_s))
             await asyncio.wait({asyncio.wrap_future(self._ack_timer)})
         if queue == self._reply_queue and self._exiting.is_set():
-            return  # The process is exiting, and deletes its reply queue.
+            return  # The ack is unnecessary, because the exiting process is about to delete this queue.
         with suppress(NotFound):
             await message.ack()
 
@@ -252,12 +280,16 @@ class ConsumingChannel(Topology):
         self._settle(delivery_tag, (lambda message: message.nack("rejected")) if requeue else self._reject).result()
 
     def set_traceback(self, delivery_tag: str, traceback: str) -> None:
-        """Internal: set the traceback to store if the message is rejected."""
+        """Internal: attach a traceback to a message. The cluster stores the traceback if the message is rejected."""
         if (message := self._prefetcher.unsettled.get(delivery_tag)) is not None:
             message.traceback = traceback
 
     async def _reject(self, message: AsyncMessage[str]) -> None:
-        """Dead-letter a message. If it would use up a `max_length` as a dead message, discard it, as RabbitMQ does."""
+        """Dead-letter a rejected message, or discard it if keeping it would take up room in a queue of limited size.
+
+        If a queue has no dead-letter queue, its dead letters stay in the queue and count towards its `max_length`.
+        Rejected messages would eventually fill such a queue, so they are discarded, as in RabbitMQ.
+        """
         discards = False
         if message.queue.name in self._bounded:
             with suppress(TrimaranError):

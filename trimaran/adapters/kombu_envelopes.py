@@ -15,16 +15,18 @@ from trimaran.client.options import Options
 BODY_BYTES_MAX = 1024 * 1024
 PRIORITY_MAX = 9
 COMPRESSED = "compressed-by-transport"
-"""The envelope field that marks a body as compressed by `encode`, and not by the application."""
+"""The name of an envelope field. The field is true if `encode`, rather than the application, compressed the body."""
 PART_OF = "kombu-part-of"
-"""The message attribute that marks one part of a control reply that is too large for a single message.
+"""The name of the attribute on each part of a reply that was too large for one message, and was therefore split.
 
-Its value is a random id for the reply, a space, and the length of the whole reply.
+Only replies to Celery's control commands are split. The attribute's value is `ID LENGTH`, where ID is a random id of
+the reply and LENGTH is the length of the whole reply.
 """
 CLOCK_DIFFERENCE_MAX = timedelta(minutes=1)
-"""The tolerated difference between the clocks of the cluster and the worker.
+"""The largest difference that is expected between the cluster's clock and the worker's clock.
 
-If a task arrives more than this before its ETA, an operator must have rescheduled it.
+The cluster holds a task until its ETA. If the task reaches the worker earlier than this difference can explain, an
+operator must have rescheduled the task.
 """
 
 
@@ -48,7 +50,10 @@ def encode(message: dict[str, Any]) -> str:
 
 
 def send_options(message: dict[str, Any], priority: int, transport_options: dict[str, Any]) -> Options:
-    """Return the send options for a message. A Celery task's id becomes its key, and its ETA its delivery time."""
+    """Return the send options for a message.
+
+    For a Celery task, the task's id becomes the message's key, and the task's ETA becomes the time of delivery.
+    """
     headers = message["headers"]
     properties = message["properties"]
     options = Options()
@@ -80,7 +85,10 @@ def _due_time(eta: str) -> datetime:
 
 
 def drop_overridden_eta(headers: dict[str, Any]) -> None:
-    """Remove the ETA of a task that an operator has made due early. The worker would otherwise still wait for it."""
+    """Remove a task's ETA if an operator has rescheduled the task to run earlier.
+
+    If the header stayed, the Celery worker would hold the task until the original ETA.
+    """
     with suppress(ValueError, TypeError):  # Celery reports an invalid ETA itself.
         if (eta := headers.get("eta")) and _due_time(eta) - datetime.now(UTC) > CLOCK_DIFFERENCE_MAX:
             headers["eta"] = None

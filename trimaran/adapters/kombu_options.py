@@ -11,19 +11,20 @@ CHOICES = {
     "priority_order": ("highest_first", "lowest_first"),
     "queue_order_strategy": ("round_robin", "priority", "sorted"),
 }
-"""The allowed values of the transport options that select a behaviour."""
+"""The allowed values of each transport option that has a fixed set of values."""
 SUPPORTED = {
     "transport option": "key queue_name_prefix virtual_host_as_prefix revoke_expired confirm_publish "
-    # kombu's retry policy
+    # The following options configure kombu's own retries.
     "max_retries interval_start interval_step interval_max connect_retries_timeout errback callback retry_errors",
     "connection parameter": "transport hostname port userid password virtual_host ssl connect_timeout",
     "ssl option": "ca_certs",
 }
-"""For each kind of setting, the names that take effect, separated by spaces."""
+"""For each kind of setting, a space-separated list of the settings that this transport supports."""
 HARMLESS_VALUES = {"cert_reqs": ssl.CERT_REQUIRED, "check_hostname": True, "server_hostname": None, "heartbeat": 120}
-"""Ignored settings that cause no warning if they have these values.
+"""Settings that the transport ignores, each with a value that needs no warning.
 
-The TLS values describe what the client does anyway. Celery passes a heartbeat of 120 unless it is configured otherwise.
+The three TLS values ask for what the client does anyway. A `heartbeat` of 120 is Celery's default, so it does not show
+that the user asked for heartbeats.
 """
 _REMEDIES = {
     "Use the transport option queue_name_prefix": "global_keyprefix fanout_prefix virtual_host",
@@ -47,9 +48,10 @@ REMEDIES = {name: remedy for remedy, names in _REMEDIES.items() for name in name
 
 
 def url_parts(connection: Any) -> list[dict[str, Any]]:
-    """Return the parsed broker URLs of a connection, followed by the parameters with which it was created.
+    """Return one dictionary (hostname, port, userid and so on) for each broker URL of a kombu connection.
 
-    The order stays the same when kombu fails over to another URL.
+    The list ends with one extra dictionary, which holds the parameters that the connection was created with. The order
+    of the list does not change when kombu fails over to another URL.
     """
     if without_scheme := [address for address in connection.alt if "://" not in address]:
         raise ValueError(f"every broker URL must start with trimaran://, but got {without_scheme[0]}")
@@ -57,7 +59,7 @@ def url_parts(connection: Any) -> list[dict[str, Any]]:
 
 
 def name_prefix(connection: Any) -> str:
-    """Return the prefix of the names of a connection's queues and topics."""
+    """Return the prefix that this connection adds to the name of every queue and topic."""
     options = connection.transport_options
     hosts = _virtual_hosts(connection) if options.get("virtual_host_as_prefix") else []
     return str(options.get("queue_name_prefix", "")) + (f"{hosts[0]}-" if hosts else "")
@@ -87,7 +89,8 @@ def _virtual_hosts(connection: Any) -> list[str]:
 
 def _warn(kind: str, settings: dict[str, Any]) -> None:
     for name, value in list(settings.items()):
-        plain = name.removeprefix("ssl_")  # The Redis transport calls `ca_certs` `ssl_ca_certs`, and so on.
+        # kombu's Redis transport puts `ssl_` before the name of each TLS option, as in `ssl_ca_certs`.
+        plain = name.removeprefix("ssl_")
         choices = CHOICES.get(name, ())
         if not (name in SUPPORTED[kind].split() or value in choices or (plain, value) in HARMLESS_VALUES.items()):
             remedy = f"Use one of {', '.join(choices)}" if choices else REMEDIES.get(plain, "Remove it")

@@ -29,14 +29,19 @@ WORKER_EVENTS = re.compile(
     r"worker\.(online|heartbeat|offline)"
     r"|task\.(multi|received|started|succeeded|failed|retried|revoked|rejected|cancelled)"
 )
-"""The routing keys of the events that a worker itself sends.
+"""Matches the routing keys of the monitoring events that a Celery worker itself sends.
 
-Only these events are buffered. Other events come from processes that may exit without flushing the buffer.
+Only these events are buffered and sent in the background. Any other event is sent at once, because it may come from a
+process that exits without flushing the buffer.
 """
 RPC_REPLY_QUEUE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""The name of a reply queue of Celery's `rpc://` result backend, which is a UUID."""
+"""Matches the name of a queue in which Celery's `rpc://` backend collects results. Such a name is a UUID."""
 PRIORITY_RETRY_INTERVAL_S = 5.0
-"""After a queue has refused a priority, the default priority of `lowest_first` is omitted for this long."""
+"""How long `_send` remembers that a queue refuses messages with a priority.
+
+With `priority_order="lowest_first"`, the transport adds a priority to each message that has none. During this time, the
+transport adds no priority to the messages for that queue.
+"""
 
 
 class ProducingChannel(Topology):
@@ -46,10 +51,13 @@ class ProducingChannel(Topology):
         super().__init__(connection, **kwargs)
         self._is_event_exchange = lru_cache(is_celery_event_exchange)
         self._priority_refused_s: dict[str, float] = {}
-        """When each queue last refused a priority."""
+        """For each queue, the monotonic time at which the queue last refused a message for having a priority."""
 
     def basic_publish(self, message: dict[str, Any], exchange: str = "", routing_key: str = "", **_: Any) -> None:
-        """Publish to the exchange, or else send to the queue `routing_key`. Tasks and results are durable on return."""
+        """Publish a message to `exchange`. If `exchange` is empty, send the message to the queue named `routing_key`.
+
+        Tasks and their results are never sent in the background: the call waits for the cluster's response.
+        """
         self._inplace_augment_message(message, exchange, routing_key)
         body = encode(message)
         options = send_options(message, self._get_message_priority(message), self._transport_options)
@@ -60,7 +68,8 @@ class ProducingChannel(Topology):
         try:
             self._send(routing_key, body, options, has_own_priority=bool(self._get_message_priority(message)))
         except NotFound:
-            # A missing reply queue must not fail the task. Its caller has exited, or is about to restore the queue.
+            # If the message is a task's result, a missing reply queue must not make the task fail. The process that
+            # enqueued the task has either exited, or is about to recreate the reply queue.
             is_reply = message["properties"].get("correlation_id") and RPC_REPLY_QUEUE.fullmatch(routing_key)
             if is_reply and "task" not in message["headers"]:
                 resend_later(partial(self._queue(routing_key).core.send, body, **options))
@@ -70,8 +79,9 @@ class ProducingChannel(Topology):
     def _send(self, queue: str, body: str, options: Options, *, has_own_priority: bool) -> None:
         """Send a message directly to a queue.
 
-        With `priority_order="lowest_first"`, a message without a priority of its own gets the highest one. Some queues
-        refuse priorities, so that message is then sent again without it.
+        With `priority_order="lowest_first"`, the transport gives the highest priority to a message for which the
+        application set no priority. Some queues refuse any message that has a priority. After such a refusal, the
+        message is sent again without the added priority.
         """
         if "priority" in options and not has_own_priority:
             if time.monotonic() - self._priority_refused_s.get(queue, float("-inf")) > PRIORITY_RETRY_INTERVAL_S:
@@ -86,7 +96,11 @@ class ProducingChannel(Topology):
         self._queue(queue).send(body, **options)
 
     def _publish(self, body: str, exchange: str, routing_key: str, options: Options, is_transient: bool) -> None:
-        """Publish to an exchange. A worker's events and control replies are buffered, and sent in the background."""
+        """Publish a message to an exchange.
+
+        A Celery worker's monitoring events, and its replies to control commands, are buffered and sent in the
+        background.
+        """
         attributes = {LITERAL_KEY: routing_key} if has_wildcards(routing_key) else {}
         routing_key = routing_key or NO_KEY
         is_reply = is_transient and CONTROL_REPLY_EXCHANGE.fullmatch(exchange)
@@ -95,7 +109,8 @@ class ProducingChannel(Topology):
         )
         parts = [body]
         if is_reply and len(body) > BODY_BYTES_MAX:
-            # Split the reply. A reply queue has only one consumer, which receives all parts and joins them.
+            # The reply is too large for one message, so split it. A reply queue has only one consumer, so that consumer
+            # receives all the parts and can join them.
             attributes[PART_OF] = f"{uuid4()} {len(body)}"
             parts = [body[at : at + BODY_BYTES_MAX] for at in range(0, len(body), BODY_BYTES_MAX)]
         if attributes:

@@ -1,6 +1,7 @@
-"""Publishes Celery's events and control replies in the background.
+"""Publishes a Celery worker's monitoring events, and its replies to control commands, in the background.
 
-A worker sends them from its main loop, which would stop dispatching tasks while it waited for the cluster.
+The worker sends these messages from its main loop. If that loop waited for the cluster to confirm each message, the
+worker could not dispatch tasks in the meantime.
 """
 
 import asyncio
@@ -21,12 +22,15 @@ BUFFER_SIZE = 10_000
 BATCH_SIZE = 500
 BATCH_BYTES = 512 * 1024
 LINGER_S = 0.05
-"""The pause between batches, in which further messages collect."""
+"""The pause after a batch is sent. It lets messages accumulate for the next batch."""
 FLUSH_TIMEOUT_S = 2.0
 
 
 class Publisher:
-    """Buffers messages, and publishes them in order. In an outage it retries, and a full buffer drops the oldest."""
+    """Buffers messages, and publishes them in order.
+
+    During an outage, the publisher keeps retrying. When the buffer is full, the oldest message is dropped.
+    """
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -35,7 +39,10 @@ class Publisher:
         self._sending = asyncio.Lock()
         self._is_scheduled = False
         self._drains: deque[Future[None]] = deque(maxlen=2)
-        """The latest runs of `_drain`. At most two are unfinished: one that sends, and one that waits for the lock."""
+        """The futures of the last two calls of `_drain`.
+
+        No earlier call can still be running: one call sends, and at most one other call waits for the lock `_sending`.
+        """
         _PUBLISHERS.add(self)
 
     def publish(self, topic_path: str, message: dict[str, Any]) -> None:
@@ -48,9 +55,9 @@ class Publisher:
             self._drains.append(LOOP.start(self._drain()))
 
     def flush(self) -> None:
-        """Wait up to `FLUSH_TIMEOUT_S` for the buffered messages to be sent, and then stop sending.
+        """Wait for the buffered messages to be sent. If that takes longer than `FLUSH_TIMEOUT_S`, cancel the sending.
 
-        In a forked child this does nothing, because the parent sends the messages.
+        In a forked child process this method does nothing, because the parent process sends the buffered messages.
         """
         try:
             if self._drains and self._process == os.getpid():

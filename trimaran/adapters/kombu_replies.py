@@ -1,10 +1,11 @@
-"""Avoids a request for each task: Celery's `rpc://` backend declares its reply queue before every send.
+"""Saves one request per task when Celery uses the `rpc://` result backend.
 
-The declaration only matters if the queue was deleted. It is skipped while this process consumes the queue, because the
-cluster then reports a deletion to the consumer, and the consumer creates the queue again.
+That backend collects results in a reply queue, and declares the queue again before it sends each task. The repeated
+declaration is useful only if the queue has been deleted. While this process consumes the reply queue, the transport
+skips the declaration. If the queue is deleted, the cluster tells the consumer, and the consumer recreates the queue.
 
-A task may finish after the deletion, but before the queue exists again. So a worker that finds the reply queue missing
-sends the result again a little later.
+A task may finish in the short time between the deletion and the recreation. A worker that finds the reply queue missing
+therefore sends the result again a little later.
 """
 
 from __future__ import annotations
@@ -20,11 +21,15 @@ from trimaran.client.background import LOOP
 from trimaran.client.errors import NotFound, TrimaranError
 
 RESEND_DELAYS_S = (0.25, 2.0)
-"""The pauses before further attempts to send a result. A consumer restores its queue within milliseconds."""
-RESENDS_MAX = 100
-"""The maximum number of results that wait to be sent again. Further results are dropped.
+"""The pause before each retry of a result whose reply queue was missing.
 
-Most missing reply queues belong to callers that have exited, so their results could never be delivered.
+Short pauses are enough, because a consumer recreates its deleted reply queue within milliseconds.
+"""
+RESENDS_MAX = 100
+"""The maximum number of results that can be waiting for a retry. Any result beyond this number is dropped.
+
+Dropping is acceptable because a reply queue is usually missing when the process that wanted the result has exited. No
+retry could deliver such a result.
 """
 
 
@@ -32,20 +37,21 @@ class ReplyConsumer(Protocol):
     """A channel that consumes a reply queue."""
 
     def is_waiting_for(self, queue: str) -> bool:
-        """Whether the channel has a receive pending on the queue, and so would notice its deletion at once."""
+        """Whether the channel is waiting for messages from `queue`, and so would learn at once of a deletion."""
 
 
 _CONSUMERS: WeakValueDictionary[tuple[int, str], ReplyConsumer] = WeakValueDictionary()
 """The channel that consumes each reply queue, by process id and queue name.
 
-The key has the process id because a forked child inherits this dictionary, but not the parent's connections.
+The process id keeps a forked child from using its parent's entries. The child inherits this dictionary, but the
+parent's channels do not consume in the child.
 """
 _RESENDING: set[object] = set()
 os.register_at_fork(after_in_child=_RESENDING.clear)
 
 
 def register_consumer(queue: str, consumer: ReplyConsumer) -> None:
-    """Record that a channel of this process consumes a reply queue, and restores it after a deletion."""
+    """Record that `consumer` consumes the reply queue `queue`, and will recreate the queue if the queue is deleted."""
     _CONSUMERS[os.getpid(), queue] = consumer
 
 
@@ -55,13 +61,16 @@ def has_consumer(queue: str) -> bool:
 
 
 def is_watched(queue: str) -> bool:
-    """Whether a reply queue needs no declaration, because this process would notice that it is missing."""
+    """Whether this process would learn at once that the reply queue was deleted. If so, `queue_declare` can skip it."""
     consumer = _CONSUMERS.get((os.getpid(), queue))
     return consumer is not None and consumer.is_waiting_for(queue)
 
 
 def resend_later(send: Callable[[], Awaitable[object]]) -> None:
-    """Send a result again in the background, after its queue was not found. If that fails too, it is dropped."""
+    """Retry, in the background, the send of a result whose reply queue was missing.
+
+    If the retries fail, the result is dropped.
+    """
     if not LOOP.is_shut_down and len(_RESENDING) < RESENDS_MAX:
         _RESENDING.add(send)
         LOOP.start(_resend(send))

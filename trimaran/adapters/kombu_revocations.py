@@ -1,8 +1,11 @@
 """Deletes the delayed messages of revoked Celery tasks.
 
-Celery revokes a task by having its workers remember the id for three hours, and discard the task when it arrives. The
-cluster holds a delayed task until it is due, which may be after the workers have forgotten the id. The task would then
-run. Redis does not have this problem, because by default it redelivers a delayed task to a worker every hour.
+To revoke a task, Celery tells its workers the task's id. The workers remember the id for three hours, and discard the
+task if it arrives within that time. Trimaran delivers a delayed task only when the task is due, which may be more than
+three hours later. The workers would have forgotten the id by then, and would run the revoked task.
+
+Redis does not have this problem. By default, Redis redelivers a delayed task to a worker every hour, so a worker sees
+the task while it still remembers the id.
 """
 
 import asyncio
@@ -19,17 +22,18 @@ from trimaran.client.errors import AccessDenied, NotFound, TrimaranError, Unavai
 from trimaran.client.queues import AsyncQueue
 
 RECHECK_AFTER_S = 3600.0
-"""The delay before a second search for a revoked task.
+"""The queues are searched for a revoked task twice: at once, and again after this delay.
 
-A message may be sent after its task was revoked, for example as a retry or as the next step of a chain.
+The second search finds a message that was sent after the revocation, such as a retry or the next step of a chain.
 """
 log = logging.getLogger("trimaran")
 
 
 class Revocations:
-    """Searches the queues of one worker for revoked tasks, and deletes their delayed messages.
+    """Searches the queues of one Celery worker for revoked tasks, and deletes the delayed messages of those tasks.
 
-    Each search runs in the background with a client of its own, so it continues when the worker reconnects.
+    Each search runs in the background and creates its own client. A search therefore continues when the worker closes
+    its connection and reconnects.
     """
 
     def __init__(self, consumer: Any) -> None:
@@ -42,7 +46,7 @@ class Revocations:
         self._searches: set[asyncio.Task[None]] = set()
 
     def add(self, task_ids: Iterable[object]) -> None:
-        """Look for these tasks now, and once more later. Call this on the worker's own thread."""
+        """Search for these revoked tasks now, and again after `RECHECK_AFTER_S`. Call this on the worker's thread."""
         tasks = self._consumer.task_consumer
         if tasks is not None and (keys := set(filter(None, map(task_key, task_ids)))):
             self._create_client = tasks.channel.connection.create_client
@@ -81,7 +85,8 @@ class Revocations:
             return
         for key in keys:
             for found in await queue.find(key):
-                if found["state"] != "delayed":  # A worker soon receives a ready task, and discards it itself.
+                if found["state"] != "delayed":
+                    # A task that is not delayed reaches a worker soon, while the worker still remembers the revocation.
                     continue
                 if (payload := _task_payload(found, key)) is None:
                     continue
@@ -99,9 +104,10 @@ class Revocations:
                     )
 
     def _report(self, queue: str, task_id: str, payload: dict[str, Any]) -> None:
-        """Pass a deleted task to Celery, which discards it as revoked.
+        """Hand a revoked task, whose message has just been deleted, to the Celery worker as if it had been delivered.
 
-        Celery then stores the task's state, fails its chord and sends its event, as for any revoked task.
+        The worker discards the task and does the usual bookkeeping for a revoked task: it stores the task's state,
+        fails the task's chord, and sends the `task-revoked` event.
         """
         tasks = self._consumer.task_consumer
         if tasks is not None and task_id in self._consumer.controller.state.revoked:
@@ -109,9 +115,10 @@ class Revocations:
 
 
 def _task_payload(message: dict[str, Any], task_id: str) -> dict[str, Any] | None:
-    """Return the kombu envelope of a message, or None if the message is not the task `task_id`.
+    """Return the kombu envelope in a message's body, or None if the message is not the Celery task `task_id`.
 
-    The message was found by its key, but a producer other than Celery may have used the same key.
+    The caller found the message by its key, which for a Celery task is the task's id. This check is needed because a
+    producer other than Celery may have sent a message with the same key.
     """
     with suppress(ValueError, TypeError, KeyError):
         payload: dict[str, Any] = loads(message["body"])

@@ -33,10 +33,10 @@ from trimaran.client.threads import call_in_thread
 NO_KEY = "-"
 """Replaces the empty routing key, because a subscription with an empty pattern would match every message."""
 LITERAL_KEY = "amqp-routing-key"
-"""The message attribute that holds a copy of the routing key, if that key contains `*` or `#`.
+"""The name of the message attribute that holds a copy of the routing key, if the routing key contains `*` or `#`.
 
-A direct exchange must match such a key literally. A pattern would treat those characters as wildcards, so the binding
-filters on this attribute instead.
+A direct exchange must match those two characters literally, but the pattern of a Trimaran subscription treats them as
+wildcards. A binding for such a routing key therefore uses a filter on this attribute instead of a pattern.
 """
 EXPIRY = "delete_unused_after"
 NEWER_SETTINGS = {
@@ -47,10 +47,13 @@ NEWER_SETTINGS = {
 """The settings that a cluster may not know yet, newest first, with the warning for their omission."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
-"""How often a consumer looks for a deleted queue that its access key may not create."""
+"""How often a consumer checks whether its deleted queue exists again, if its access key may not create the queue."""
 DISCARD_TIMEOUT_S = 3.0
 ABANDONED_AFTER_S = 3600
-"""The cluster deletes a temporary queue that has been unused for this long, as when its consumer was killed."""
+"""The cluster deletes an exclusive or auto-delete queue that has been unused for this long.
+
+This removes the queue of a consumer that was killed before it could delete the queue itself.
+"""
 KEEP_ALIVE_INTERVAL_S = ABANDONED_AFTER_S / 4
 BINDING_NAME = re.compile(r".*-[0-9a-f]{12}")
 """The names of the subscriptions that `queue_bind` creates."""
@@ -68,7 +71,7 @@ class Topology(virtual.Channel):
     """Maps queues to queues, exchanges to topics, and bindings to subscriptions."""
 
     _exiting = threading.Event()
-    """Set before this process's queues are deleted at exit, so that their consumers do not use them again."""
+    """Set when the process exits, before it deletes its temporary queues. Consumers then do not recreate the queues."""
 
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
@@ -78,16 +81,16 @@ class Topology(virtual.Channel):
         self._temporary: set[str] = set()
         """Queues that are deleted when their consumer is cancelled."""
         self._restorable: dict[str, dict[str, Any]] = {}
-        """The declared settings of the queues that a consumer creates again if it finds them missing.
+        """The queues that a consumer recreates if it finds them missing. Each name maps to the declared settings.
 
-        These are the queues that expire when unused, and Celery's task queues.
+        Two kinds of queue are recreated: queues that expire when they are unused, and Celery's task queues.
         """
         self._bounded: set[str] = set()
         """The cluster's names of the queues that were declared with a maximum length."""
         self._reply_queue: str | None = None
         """The queue in which Celery's `rpc://` backend collects results, if this channel has declared it."""
         self._renewed_s: dict[str, float] = {}
-        """When this channel last created each queue or restarted its expiry timer."""
+        """For each queue, the monotonic time at which this channel last created the queue or reset its expiry timer."""
         self._infos: dict[str, dict[str, Any]] = {}
         """The description of each queue, as it was last read from the cluster."""
 
@@ -106,7 +109,10 @@ class Topology(virtual.Channel):
         arguments: dict[str, Any] | None = None,
         **_: Any,
     ) -> Any:
-        """Create the queue if it does not exist. An existing queue keeps its settings, with a warning."""
+        """Create the queue if it does not exist.
+
+        An existing queue keeps its settings. A warning is logged if those settings differ from `arguments`.
+        """
         queue = queue or f"amq.gen-{uuid4()}"
         if passive:
             return queue_declare_ok_t(queue, self._size(queue), 0)
@@ -154,19 +160,21 @@ class Topology(virtual.Channel):
         self._renewed_s[queue] = time.monotonic()
 
     def _renew(self, queue: str, expiry_s: float) -> None:
-        """Restart the expiry timer of a queue that was declared again, as RabbitMQ does.
+        """Restart a queue's expiry timer because the queue was declared again. RabbitMQ does the same.
 
-        Frequent declarations are skipped. That is safe, because the cluster adds a grace period to the expiry.
+        If this channel restarted the timer only recently, no request is made. The queue does not expire early as a
+        result, because the cluster waits somewhat longer than `expiry_s` before it deletes an unused queue.
         """
         if time.monotonic() - self._renewed_s.get(queue, float("-inf")) >= min(expiry_s / 10, RENEWAL_INTERVAL_MAX_S):
-            with suppress(AccessDenied):  # This key may only send.
+            with suppress(AccessDenied):  # An access key that may only send messages cannot restart the timer.
                 self._queue(queue).create(delete_unused_after=expiry_s)
             self._renewed_s[queue] = time.monotonic()
 
     def _expire_when_abandoned(self, queue: str) -> None:
-        """Give a temporary queue an expiry, so that the cluster deletes it if its consumer is killed.
+        """Give a temporary queue an expiry, so that the cluster deletes the queue if its consumer is killed.
 
-        This is not done at the declaration, because an auto-delete queue must stay until it has had a consumer.
+        The expiry is set when a consumer starts, rather than when the queue is declared. In AMQP, an auto-delete queue
+        must not be deleted before it has had its first consumer.
         """
         if (info := self._info(queue)) and not info["settings"].get(f"{EXPIRY}_ms"):
             with suppress(APIError):
@@ -174,9 +182,10 @@ class Topology(virtual.Channel):
                 self._restorable.get(queue, {})[EXPIRY] = ABANDONED_AFTER_S
 
     async def _keep_alive(self, queue: str) -> None:
-        """Periodically restart the expiry timer of a temporary queue, until cancelled.
+        """Periodically restart the expiry timer of a temporary queue, until this coroutine is cancelled.
 
-        A consumer that polls over HTTP makes no requests while it is busy, so its queue would look abandoned.
+        A consumer that polls over HTTP makes no requests while it is busy. Without these restarts, the cluster could
+        consider the queue unused and delete it.
         """
         while True:
             await asyncio.sleep(KEEP_ALIVE_INTERVAL_S)
@@ -184,7 +193,11 @@ class Topology(virtual.Channel):
                 await self._client.core.nodes.request("PATCH", self._queue(queue).core.path, {}, by_program=True)
 
     async def _refresh(self, queue: str) -> None:
-        """Read a queue's description. If it is missing, restore it with its bindings, or else raise `NotFound`."""
+        """Read a queue's description from the cluster into `_infos`.
+
+        If the queue is missing and is listed in `_restorable`, recreate the queue and its bindings. For any other
+        missing queue, raise `NotFound`.
+        """
         try:
             self._infos[queue] = await self._queue(queue).core.info()
         except NotFound:
@@ -199,7 +212,7 @@ class Topology(virtual.Channel):
     def _create_and_bind(self, queue: str) -> None:
         self._create(queue, self._restorable[queue])
         for binding in list(self.state.queue_bindings(queue)):
-            with suppress(NotFound):  # The exchange was deleted too.
+            with suppress(NotFound):  # Skip the binding if its exchange no longer exists.
                 self.queue_bind(queue, *binding)
 
     def _delete_at_exit(self, queue: str) -> None:
@@ -212,7 +225,10 @@ class Topology(virtual.Channel):
             LOOP.run(self._delete(queue))
 
     def discard(self, queue: str) -> None:
-        """Internal: delete a temporary queue. In an outage, stop trying soon, and leave the queue to expire."""
+        """Internal: delete a temporary queue.
+
+        If the cluster does not respond within `DISCARD_TIMEOUT_S`, give up. The queue is then left to expire.
+        """
         with suppress(TimeoutError, Unavailable):
             LOOP.run(asyncio.wait_for(self._delete(queue), DISCARD_TIMEOUT_S))
 
@@ -229,7 +245,7 @@ class Topology(virtual.Channel):
             known.pop(queue, None)
 
     def _info(self, queue: str) -> dict[str, Any] | None:
-        """Return the queue's description as it was last read, or None if it does not exist."""
+        """Return the queue's description, from the cache if possible. Returns None if the queue does not exist."""
         if queue not in self._infos:
             with suppress(NotFound):
                 self._infos[queue] = self._queue(queue).info()
@@ -299,7 +315,7 @@ class Topology(virtual.Channel):
         self.state.binding_declare(queue, exchange, routing_key, arguments)
 
     def count_bound_queues(self, exchange: str) -> int:
-        """Internal: return the number of an exchange's bindings whose queues exist."""
+        """Internal: return the number of bindings of an exchange. A binding to a deleted queue does not count."""
         with suppress(NotFound):
             listed = self._client.request("GET", f"{self._topic(exchange)}/subscriptions")["subscriptions"]
             return sum(each["queue_exists"] for each in listed)
@@ -340,7 +356,10 @@ class Topology(virtual.Channel):
 
 
 def _warn_of_differences(info: dict[str, Any], settings: dict[str, Any]) -> None:
-    """Warn if an existing queue's settings differ from the declared ones. Settings that the node lacks are skipped."""
+    """Warn if the stored settings of an existing queue differ from the declared settings.
+
+    A declared setting is not compared if the node is too old to know that setting.
+    """
     stored = info["settings"]
     declared = {name: value for name, value in encode_settings(settings).items() if name in stored}
     if missing := differences(stored, declared):
@@ -351,7 +370,10 @@ def _warn_of_differences(info: dict[str, Any], settings: dict[str, Any]) -> None
 
 
 def _celery_apps() -> list[Any]:
-    """Return the Celery applications of this process. Celery's public API gives only the current one."""
+    """Return all Celery applications of this process.
+
+    This uses a private function of Celery, because the public API returns only the current application.
+    """
     if "celery.app" not in sys.modules:
         return []
     if list_apps := getattr(sys.modules.get("celery._state"), "_get_active_apps", None):
@@ -383,5 +405,6 @@ def _delete_own_queues() -> None:
             try:
                 with create_client(retry_timeout=0) as client, suppress(NotFound):
                     LOOP.run(asyncio.wait_for(client.queue(name).core.delete(), DISCARD_TIMEOUT_S))
-            except (TrimaranError, TimeoutError):  # Do not delay the exit. The queues expire instead.
+            except (TrimaranError, TimeoutError):
+                # Skip the remaining queues, so that the exit is not delayed. They are left to expire.
                 return

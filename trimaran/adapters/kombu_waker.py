@@ -1,4 +1,7 @@
-"""Wakes kombu's event loop, the hub, from another thread. Before kombu 5.7, `Hub.call_soon` does not wake it."""
+"""Wakes kombu's event loop, which kombu calls the hub, from another thread.
+
+`Hub.call_soon` is not enough: before kombu 5.7, it schedules a callback without waking the hub.
+"""
 
 import socket
 from collections.abc import Callable
@@ -19,11 +22,16 @@ class HubWaker:
 
     def wake(self) -> None:
         """Make the hub run the callback soon. Any thread may call this."""
-        with suppress(OSError):  # The socket is closed, or so full that the loop wakes anyway.
+        # The send fails if the socket is closed or full. A full socket has unread bytes, which wake the hub anyway.
+        with suppress(OSError):
             self._writer.send(b"\0")
 
     def close(self) -> None:
-        """Unregister from the hub. A forked child must not call this, because it shares its parent's poller."""
+        """Unregister from the hub, and close the sockets.
+
+        A forked child must not call this. The child shares the hub's poller with its parent, so the call would
+        unregister the parent's socket too.
+        """
         if self._reader.fileno() in self._hub.readers:
             self._hub.remove(self._reader)
         self._writer.close()

@@ -1,7 +1,7 @@
 """Patches Celery's worker for this transport.
 
-Mingle is the step at start-up in which a worker sends a `hello` command, and the other workers reply with the ids of
-revoked tasks.
+Some of the patches concern "mingle", which is Celery's name for a step in a worker's start-up. In that step, the new
+worker broadcasts a `hello` command, and the other workers reply with the ids of the revoked tasks that they know.
 """
 
 import logging
@@ -14,18 +14,23 @@ from trimaran.adapters.versions import warn_if_too_old
 
 REPLY_TIMEOUT_S = 3.0
 HELLO_IDS_MAX = 20_000
-"""The most revoked ids that a `hello` carries, so that it fits into one message. A larger reply is sent in parts."""
+"""The maximum number of revoked task ids in a `hello` command. The limit lets the command fit into one message.
+
+The replies to `hello` need no such limit, because a large reply is split into several messages.
+"""
 log = logging.getLogger("trimaran")
 
 
 @cache
 def patch_celery_worker() -> None:
-    """Install these patches, once in each process:
+    """Patch Celery's worker, once per process. The patches have these effects:
 
-    - A failed task passes its traceback to the channel, which stores it if the message is rejected.
-    - The acks of tasks with `acks_late` may be delayed, so that several share a request.
-    - Revoking a task deletes its delayed message.
-    - Mingle is enabled. Celery enables it only for the transports that it knows.
+    - When a task fails, its traceback is attached to its message. If the message is then rejected, the cluster stores
+      the traceback.
+    - The ack of a task with `acks_late` may be delayed, so that one request carries several acks.
+    - Revoking a delayed task deletes the task's message.
+    - A starting worker asks the other workers which tasks are revoked. Celery calls this step "mingle", and normally
+      enables it only for the transports that Celery knows.
     """
     import celery
     from celery.concurrency.prefork import TaskPool
@@ -39,8 +44,8 @@ def patch_celery_worker() -> None:
         return usual_on_failure(request, exc_info, *args, **kwargs)
 
     def on_received(sender: Any, request: Any, **_: Any) -> None:
-        # Delay acks only in the prefork pool. Other pools run tasks in this process, so the next task could block or
-        # kill it before the delayed ack is sent.
+        # Delay acks only with the prefork pool, which runs tasks in child processes. The other pools run tasks in this
+        # process. There, the next task could block or kill this process before the delayed ack is sent.
         if request.task.acks_late and isinstance(sender.pool, TaskPool) and sender.prefetch_multiplier != 1:
             with suppress(AttributeError):
                 request.message.channel.deferrable.add(request.message.delivery_tag)
@@ -58,14 +63,15 @@ def patch_celery_worker() -> None:
 
 
 adapt_worker = patch_celery_worker
-"""The former name, which the tests of release 0.5.0 import."""
+"""The former name of `patch_celery_worker`. It is kept because the test suite of release 0.5.0 imports it."""
 
 
 def _watch_revocations() -> None:
-    """Make the worker delete the delayed messages of revoked tasks.
+    """Make the Celery worker delete the delayed messages of revoked tasks.
 
-    It searches for a task when it receives the command to revoke it. It searches for all tasks that it knows to be
-    revoked when it starts, and when it begins to consume a further queue.
+    When the worker receives a `revoke` or `terminate` command, it searches its queues for the tasks named in the
+    command. When the worker starts, or begins to consume another queue, it searches for every task that it knows to be
+    revoked.
     """
     from celery.signals import worker_ready
     from celery.worker.consumer import Consumer
@@ -99,9 +105,10 @@ def _watch_revocations() -> None:
 
 
 def _send_hello(consumer: Any) -> dict[str, Any]:
-    """Send mingle's `hello`, and return the other workers' replies.
+    """Broadcast the `hello` command of a starting worker, and return the other workers' replies.
 
-    Unlike Celery's version, this returns as soon as every worker has replied, and only logs a failure.
+    This function replaces Celery's `Mingle.send_hello`, and differs in two ways. It returns as soon as every worker has
+    replied, instead of waiting for the timeout. It logs an error instead of raising the error.
     """
     app = consumer.app
     replies: dict[str, Any] = {}
@@ -111,8 +118,9 @@ def _send_hello(consumer: Any) -> dict[str, Any]:
         with app.connection_for_read() as connection:
             expected = connection.channel().count_bound_queues(app.control.mailbox.exchange.name)
             if expected and 0 < (count := _ask(consumer, connection, expected, replies)) < expected:
-                # A worker did not reply, so the wait lasted until the timeout. This worker receives no commands yet,
-                # and has missed any revocation during that wait. Ask the workers that did reply again.
+                # Some worker did not reply, so `_ask` waited for the full timeout. A task may have been revoked during
+                # that wait. This worker would have missed the revocation, because it does not receive commands yet. So
+                # ask again, and wait only for as many replies as arrived the first time.
                 _ask(consumer, connection, count, replies)
     except Exception as error:  # For example, access is denied, or another application replies with pickle.
         log.warning("mingle failed, so this worker may run revoked tasks (--without-mingle skips it): %s", error)
@@ -120,7 +128,7 @@ def _send_hello(consumer: Any) -> dict[str, Any]:
 
 
 def _ask(consumer: Any, connection: Any, expected: int, replies: dict[str, Any]) -> int:
-    """Send one hello, add the replies to `replies`, and return their number."""
+    """Broadcast one `hello` command, and merge the replies into `replies`. Returns how many replies arrived."""
     count = 0
 
     def on_reply(reply: dict[str, Any]) -> None:
@@ -128,7 +136,8 @@ def _ask(consumer: Any, connection: Any, expected: int, replies: dict[str, Any])
         replies.update(reply)
         count += 1
         if count == expected:
-            # End kombu's wait for replies. Its argument `limit` cannot do that, because it counts batches of replies.
+            # All replies have arrived. Raising `TimeoutError` makes kombu stop waiting. kombu's `limit` argument would
+            # not work here, because it counts batches of replies rather than single replies.
             raise TimeoutError
 
     inspect = consumer.app.control.inspect(timeout=REPLY_TIMEOUT_S, callback=on_reply, connection=connection)

@@ -1,6 +1,7 @@
-"""Warns if a task framework is too old for its adapter.
+"""Warns if a task framework, such as Celery, is too old for Trimaran's adapter.
 
-pip checks the framework's version only if Trimaran was installed with an extra, such as `trimaran[celery]`.
+pip enforces the minimum version only if Trimaran was installed with an extra, such as `trimaran[celery]`. This check at
+run time covers all other installations.
 """
 
 import re

@@ -35,7 +35,7 @@ class BaseClient:
         self.subscriptions: set[RunningSubscription] = set()
         self._cleanups: set[asyncio.Task[None]] = set()
         self._overdue: set[asyncio.Task[None]] = set()
-        """The cleanups on which a call of `release` has already timed out. Later calls do not wait for them again."""
+        """The tasks in `_cleanups` that a call of `release` gave up waiting for. Later calls do not wait for them."""
 
     async def release(self, messages: Iterable[LeasedMessage]) -> None:
         """Internal: release unprocessed messages, so that other consumers need not wait for the leases to expire."""
@@ -55,7 +55,10 @@ class BaseClient:
             self.run_cleanup(queue.release(receipts))
 
     def run_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
-        """Internal: run a coroutine that releases messages in the background. The next `release` waits for it."""
+        """Internal: run `work`, a coroutine that releases messages, in the background.
+
+        The next call of `release` waits for `work` to finish.
+        """
         task = asyncio.create_task(work)
         self._cleanups.add(task)
         task.add_done_callback(self._cleanups.discard)

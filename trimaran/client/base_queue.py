@@ -26,7 +26,10 @@ ACKS_BYTES_MAX = 100_000
 NEW_FIELDS = ("bytes_max", "one_per_group")
 """The fields of a receive that nodes up to release 0.2.0 refuse."""
 OLD_NODE_S = 60.0
-"""After an older node has refused `NEW_FIELDS` or a nack's traceback, requests omit them for this long."""
+"""After an old node refuses a field that it does not know, the client omits that field for this long.
+
+This applies to the `NEW_FIELDS` of a receive, and to the `traceback` field of a nack.
+"""
 _CREATED_BY = {"queue-not-found": "create()", "push-target-not-found": "set_push_target(url)"}
 
 
@@ -68,7 +71,8 @@ class BaseQueue(Generic[T]):
     async def post_nack(self, params: dict[str, Any], traceback: str) -> Response:
         """Internal: send a nack with a traceback. If the nack is refused, send it again without the traceback.
 
-        Nodes up to release 0.4.0 do not know the field, and a proxy may refuse its size or content.
+        There are two likely causes of a refusal. Nodes up to release 0.4.0 do not know the `traceback` field. A proxy
+        may also refuse a request because of the size or the content of the traceback.
         """
         if not traceback or time.monotonic() < self._omits_tracebacks_until_s:
             return await self.post("nack", params, deduplicate=False)

@@ -24,8 +24,9 @@ _INVALID_INDEX = re.compile(r"^\$\.messages\[(\d+)\]")
 class Batcher(Generic[A, B]):
     """Combines individually submitted items into calls of `send_batch`. It never waits for a batch to fill.
 
-    Items with the same non-empty `group` keep their order: only one batch with items of a group is in flight at a time.
-    Otherwise a later batch could overtake an earlier one that is large or has to be retried.
+    The optional function `group` returns the name of an item's group, or "" if the item has no group. The items of one
+    group are sent in order: a batch is not sent while another batch with an item of the same group is in flight.
+    Without this rule, a later batch could overtake an earlier batch that is large or has to be retried.
     """
 
     def __init__(
@@ -75,8 +76,9 @@ class Batcher(Generic[A, B]):
     async def _drain(self) -> None:
         try:
             groups = set[str]()
-            # This loop also ends if another task has a batch in flight with the next item's group. That task then
-            # sends the item, after its batch.
+            # `_next_batch` returns an empty batch if no item is waiting. It also does so if the next item's group
+            # already has a batch in flight in another asyncio task. That other task sends the item when its batch is
+            # done.
             while batch := self._next_batch(groups):
                 self._groups_in_flight |= groups
                 try:
@@ -90,7 +92,10 @@ class Batcher(Generic[A, B]):
             self._in_flight.discard(asyncio.current_task())
 
     def _next_batch(self, groups: set[str]) -> list[tuple[A, asyncio.Future[B]]]:
-        """Take the next batch from the waiting items, and add its groups to `groups`. Skips cancelled items."""
+        """Remove the next batch from the waiting items and return it. Cancelled items are skipped.
+
+        The group of each removed item is added to the set `groups`.
+        """
         batch: list[tuple[A, asyncio.Future[B]]] = []
         size = 0
         while self._waiting and len(batch) < BATCH_ITEMS_MAX:
@@ -137,8 +142,8 @@ class Batcher(Generic[A, B]):
                     _fail([batch.pop(int(invalid[1]))], rejection)
                     continue
                 if rejection.outcome == "unknown":
-                    # An earlier attempt may have stored the batch. Sending its items in smaller batches, which get new
-                    # idempotency keys, could store them twice.
+                    # An earlier attempt may have stored the batch, so do not retry the items in smaller batches. Those
+                    # batches would get new idempotency keys, and the cluster could store the items twice.
                     _fail(batch, rejection)
                     return
                 first, *batch = batch

@@ -36,16 +36,18 @@ class Client(Aliased):
     processes.
 
     Args:
-        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
-            with `TRIMARAN_TOKEN_FILE`.
+        urls: Comma-separated node URLs. Defaults to the environment variable `TRIMARAN_URL`. If that is not set, the
+            addresses of the development cluster that `trimaran local` starts are used.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to the environment variable `TRIMARAN_KEY`.
+            Alternatively, set `TRIMARAN_KEY_ID` and `TRIMARAN_TOKEN_FILE` to use a `TemporaryKey`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
-        stream: Whether to use a WebSocket where the node provides one, which is faster than HTTP requests. Defaults to
-            `TRIMARAN_STREAM`, then to true.
-        failure_delay: On a queue without `backoff`, how long a message waits after its `with` block first fails. The
-            delay then doubles, up to 15 seconds. 0 turns the delays off. Without this argument, delays begin at the
-            sixth failure, and only on a queue without `attempts_max`.
+        stream: Whether to use a WebSocket if the node supports it. A WebSocket is faster than HTTP requests. Defaults
+            to the environment variable `TRIMARAN_STREAM`, or to true if that is not set.
+        failure_delay: How long a message waits to be redelivered after the `with` block that handles it raises an
+            exception for the first time. The delay doubles with each further failure, up to 15 seconds. Pass 0 to turn
+            the delays off. A queue with a `backoff` setting always uses that setting instead. If you omit this
+            argument, the first five failures cause no delay, and a queue with `attempts_max` gets no delays at all.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.

@@ -83,8 +83,8 @@ def from_json(text: str | bytes | msgspec.Raw, body_type: Any) -> Any:
     try:
         return msgspec.json.decode(text, type=body_type, dec_hook=_decode_model)
     except msgspec.DecodeError as error:
-        # If a JavaScript producer cuts a string inside an emoji, its JSON has half a surrogate pair. msgspec refuses
-        # such text, so parse it with the standard library.
+        # If a JavaScript producer truncates a string in the middle of an emoji, the JSON contains half of a UTF-16
+        # surrogate pair. msgspec refuses such JSON, so parse it with the standard library, which accepts it.
         if isinstance(error, msgspec.ValidationError) or not isinstance(text, str) or not _SURROGATE.search(text):
             raise
         return msgspec.convert(json.loads(text), body_type, str_keys=True, dec_hook=_decode_model)

@@ -14,7 +14,10 @@ KEY_VARIABLE = "TRIMARAN_KEY"
 KEY_ID_VARIABLE = "TRIMARAN_KEY_ID"
 TOKEN_FILE_VARIABLE = "TRIMARAN_TOKEN_FILE"
 _FILE_BYTES_MAX = 128 * 1024
-"""The most that is read from a token file. The longest token that a node accepts fits, even in UTF-16."""
+"""The maximum number of bytes to read from a token file.
+
+This is enough for the longest token that a node accepts, even if the file is encoded in UTF-16.
+"""
 _JWT = re.compile(r"[\w=-]+\.[\w=-]+\.[\w=-]*", re.ASCII)
 _JWT_IN_TEXT = re.compile(r"eyJ[\w=-]+\.eyJ", re.ASCII)
 """The header and the claims are JSON objects, so their Base64 begins with `eyJ`."""
@@ -24,18 +27,22 @@ _PATH = re.compile(r"(?:[./~]|\w:\\)[\w ./\\~@-]*|[\w./-]+\.[a-z]{2,6}")
 
 @dataclass(frozen=True, repr=False)
 class TemporaryKey:
-    """Pass this as a client's `key`, and the client exchanges an OIDC token for temporary keys and renews them.
+    """Credentials that let a client authenticate with an OIDC token instead of a stored secret.
+
+    Pass this object as a client's `key`. The client exchanges the token for a temporary key, and repeats the exchange
+    before that key expires.
 
         Client(key=TemporaryKey(key_id, token_file="/var/run/secrets/trimaran/token"))
 
     Args:
-        key_id: The id of an access key that trusts the token.
-        token_file: The path of a file with the token. It is read for every exchange.
-        token: Instead of a file, a function that returns a current token. It is called in a thread, so it may block.
-            If it fails, a client borrows the temporary key of another client with the same `TemporaryKey` object.
+        key_id: The id of an access key that is configured to trust the token.
+        token_file: The path of a file that holds the token. The file is read again for every exchange.
+        token: A function that returns a current token, as an alternative to `token_file`. The function is called in a
+            thread, so it may block. If the function fails, the client uses a temporary key that another client has
+            obtained with the same `TemporaryKey` object, if there is such a key.
 
     Raises:
-        ValueError: `key_id` is malformed, or there is not exactly one of `token_file` and `token`.
+        ValueError: `key_id` is malformed, or both or neither of `token_file` and `token` are given.
     """
 
     key_id: str
@@ -53,20 +60,24 @@ class TemporaryKey:
             raise ValueError("token must be a function that returns a current token, because tokens expire")
         if _JWT_IN_TEXT.search(str(self.token_file)):
             raise ValueError(f"token_file or {TOKEN_FILE_VARIABLE} is a token: give the path of a file that holds it")
-        # Give each object its own id. One token function may return the tokens of different users, so two objects with
-        # the same function must not share their temporary keys.
+        # Clients share temporary keys if their `TemporaryKey` objects have the same id, so give each object a random
+        # id. The token function itself cannot serve as the id, because one function may return tokens for different
+        # users.
         self._set_function_id(os.urandom(16).hex())
 
     def _set_function_id(self, function_id: str) -> None:
-        """Set the id that stands for the token function in `_sharing_id`.
+        """Set the id that identifies the token function when clients share temporary keys (see `_sharing_id`).
 
-        The id is stored in the object, so a copy that is pickled for another process has the same id.
+        The id is stored in this object, so a pickled copy in another process has the same id.
         """
         vars(self)["_function_id"] = function_id  # The dataclass is frozen, so an assignment would raise.
 
     @property
     def _sharing_id(self) -> str:
-        """The access key's id, with the token's file or function. Clients with the same value share temporary keys."""
+        """A string that identifies these credentials. Clients for which it is equal may share temporary keys.
+
+        The string consists of `key_id`, followed by either the path of the token file or the id of the token function.
+        """
         name = f"file {os.fspath(self.token_file)}" if self.token_file else vars(self).get("_function_id", id(self))
         return f"{self.key_id} {name}"
 

@@ -1,7 +1,7 @@
-"""Parses cron expressions and time zone names, for the nodes and for the definitions of periodic tasks.
+"""Parses cron expressions and time zone names. Both the server and the task library use this module.
 
-An expression has five fields (minute, hour, day of month, month, day of week), or six with seconds first, or is one of
-the aliases in `NAMES`.
+An expression has five fields: minute, hour, day of month, month, and day of week. An optional sixth field, for the
+seconds, comes before the others. An expression may also be one of the aliases in `NAMES`, such as `@daily`.
 """
 
 import re
@@ -31,14 +31,17 @@ _RANGE = re.compile(r"(\w{1,3})-(\w{1,3})(?:/([1-9]\d?))?", re.ASCII)
 
 
 class _Cycle(NamedTuple):
-    """The values of a cron field: `length` numbers from `first` on, with their names if they have any."""
+    """The values that a cron field allows: `length` consecutive numbers, starting at `first`.
+
+    For months and for days of the week, `names` lists the name of each value.
+    """
 
     first: int
     length: int
     names: tuple[str, ...] = ()
 
     def value(self, text: str) -> int | None:
-        """Return the value of a number or a name, or None if the field does not allow it."""
+        """Convert a number or a name, such as `MON`, to an integer. Returns None if the field does not allow `text`."""
         if text.upper() in self.names:
             return self.first + self.names.index(text.upper())
         end = self.first + self.length
@@ -52,7 +55,7 @@ _CYCLES = (_Cycle(0, 60), _Cycle(0, 60), _Cycle(0, 24), _Cycle(1, 31), _Cycle(1,
 
 
 class ScheduleError(Exception):
-    """An invalid schedule. `field` names the invalid setting, and `position` is the character offset in it."""
+    """An invalid schedule. `field` names the invalid setting. `position` is the offset of the error in its text."""
 
     def __init__(self, field: str, position: int, reason: str) -> None:
         super().__init__(f"{field}, character {position}: {reason}")
@@ -62,7 +65,10 @@ class ScheduleError(Exception):
 
 
 def normalize(expression: str) -> str:
-    """Return an expression in the form that `cronsim` reads. Raises `ScheduleError` if it is invalid or never fires."""
+    """Return a cron expression in the form that the library `cronsim` accepts.
+
+    Raises `ScheduleError` if the expression is invalid, or if it would never fire.
+    """
     text = expression.strip()
     if text.startswith("@"):
         if text.lower() not in NAMES:
@@ -79,16 +85,18 @@ def normalize(expression: str) -> str:
             raise ScheduleError("cron", field.start(), f"{field[0]} is not a valid {name}") from error
     text = " ".join(field[0] for field in fields)
     with suppress(CronSimError):
-        # Look for a first occurrence. `cronsim` searches 50 years, in which every date falls on every day of the week.
+        # Check that the expression fires at least once. `cronsim` searches the next 50 years. That is enough, because
+        # within 50 years every date falls on every day of the week.
         if next(CronSim(text, datetime(2000, 1, 1)), None):
             return text
     raise ScheduleError("cron", fields[-3].start(), "this never fires: no month has such a day")
 
 
 def without_wraps(expression: str, *, only_ends: bool = False) -> str:
-    """Rewrite each range that wraps around as a list, because `cronsim` rejects such ranges.
+    """Rewrite each range that wraps around, such as `FRI-MON`, as a list. The library `cronsim` rejects such ranges.
 
-    `FRI-MON` becomes `FRI,SAT,SUN,MON`. With `only_ends` it becomes `FRI,MON`, which is enough to check the syntax.
+    `FRI-MON` becomes `FRI,SAT,SUN,MON`. With `only_ends`, the range becomes `FRI,MON`, which is enough for a caller
+    that only checks the syntax.
     """
     fields = expression.split()
     if len(fields) not in (5, 6):
@@ -101,7 +109,10 @@ def without_wraps(expression: str, *, only_ends: bool = False) -> str:
 
 
 def _unwrap(term: str, cycle: _Cycle, only_ends: bool) -> str:
-    """Rewrite one term of a field if it is a range that wraps around. A step continues across the wrap."""
+    """If `term` is a range that wraps around, return the range as a list. Otherwise return `term` unchanged.
+
+    A step continues past the wrap: in the hour field, `22-4/3` becomes `22,1,4`.
+    """
     found = _RANGE.fullmatch(term)
     if found is None:
         return term

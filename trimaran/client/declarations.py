@@ -18,13 +18,17 @@ NESTED_DEFAULTS: dict[str, dict[str, Any]] = {
     "rate": _RATE_DEFAULTS,
     "group_rate": _RATE_DEFAULTS,
 }
-"""The default fields of each setting whose value is an object. A node's response omits a field that has its default."""
+"""For each setting whose value is an object, such as `rate`, the default values of the object's fields.
+
+A comparison needs these values, because a node's response omits any field that has its default value.
+"""
 
 
 def differences(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the declared settings that differ from the stored ones.
+    """Return the declared settings that differ from the stored settings.
 
-    Setting `tags` replaces all of a queue's tags, so the returned tags include the stored ones that are not declared.
+    If the tags differ, the result has the stored tags as well as the declared tags. Writing the `tags` setting replaces
+    all tags of a queue, so the undeclared tags would otherwise be lost when the result is applied.
     """
     change = {name: value for name, value in declared.items() if not _matches(name, stored.get(name), value)}
     if change.get("tags"):
@@ -46,7 +50,7 @@ def create_command(queue: str, settings: Mapping[str, Any]) -> str:
 def _matches(name: str, stored: object, declared: object) -> bool:
     """Whether the stored value of a setting matches the declared value.
 
-    Stored tags, and the stored message of a schedule, still match if they have fields that are not declared.
+    For the tags of a queue and for the message of a schedule, extra fields in the stored value are ignored.
     """
     if not (isinstance(stored, Mapping) and isinstance(declared, Mapping)):
         return stored == declared

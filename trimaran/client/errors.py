@@ -157,7 +157,8 @@ _BY_STATUS: dict[int, type[APIError]] = {
 def api_error(status: int, problem: dict[str, Any]) -> APIError:
     """Return the exception for an error response."""
     if status == 401 and subtype_of(problem) == "key-required":
-        # The node's remedy explains HTTP authentication. Say instead how to give this client a key.
+        # The `remedy` text from the node explains HTTP authentication, which does not help a user of this library.
+        # Replace the text with instructions for giving this client an access key.
         problem = problem | {"subtype": "key-required", "remedy": "Set TRIMARAN_KEY to ID:SECRET, or pass key="}
     return _BY_STATUS.get(status, APIError)(status, problem)
 

@@ -1,4 +1,4 @@
-"""The delay before a message whose `with` block has failed is delivered again."""
+"""Chooses how long a message waits to be redelivered after the `with` block that handles it raises an exception."""
 
 from __future__ import annotations
 
@@ -10,25 +10,27 @@ from trimaran.client.errors import APIError
 from trimaran.client.nodes import Nodes
 
 IMMEDIATE_RETRIES = 5
-"""By default, a message is redelivered without a delay after this many failures.
+"""If the client has no `failure_delay`, this many failures of a message cause no delay. Later failures do.
 
-Existing programs and their tests expect a failed message to come back at once.
+The first retries are immediate because existing programs and their tests expect a failed message to come back at once.
 """
 FIRST_DELAY_S = 0.1
 DELAY_S_MAX = 15.0
 POLL_MARGIN_S = 0.5
-"""A default delay is at least this much shorter than the `wait` of the receive that delivered the message.
+"""If the client has no `failure_delay`, a delay is capped at the `wait` of the `receive_batch` call minus this margin.
 
-Some programs call `receive_batch` until it returns nothing. With a longer delay, they would stop before the retry.
+Some programs call `receive_batch` in a loop until it returns no messages. If the delay were longer than `wait`, such a
+program would stop before the failed message came back.
 """
 SETTINGS_AGE_S_MAX = 10.0
 """How long the queue's settings are cached."""
 
 
 class FailureDelays:
-    """Chooses the delays for one queue, so that a message that always fails does not keep its consumer busy.
+    """Chooses how long each failed message of one queue waits before it is redelivered.
 
-    `first_s` is the client's `failure_delay`.
+    Without a delay, a message that always fails would keep its consumer busy. `first_s` is the first delay, from the
+    client's argument `failure_delay`.
     """
 
     def __init__(self, nodes: Nodes, path: str, first_s: float | None) -> None:
@@ -39,7 +41,11 @@ class FailureDelays:
         self._read_s = -math.inf
 
     async def after(self, attempt: int, receive_wait_s: float) -> float | None:
-        """Return the delay after a failed attempt, or None if the queue's settings apply. Raises `Unavailable`."""
+        """Return the delay in seconds after attempt number `attempt` has failed.
+
+        None means that the nack should carry no delay, which leaves the timing to the queue's settings. Raises
+        `Unavailable` if the cluster cannot be reached to read those settings.
+        """
         is_default = self._first_s is None
         first_s = FIRST_DELAY_S if is_default else self._first_s
         doublings = attempt - 1 - (IMMEDIATE_RETRIES if is_default else 0)
@@ -49,7 +55,9 @@ class FailureDelays:
         if time.monotonic() - self._read_s > SETTINGS_AGE_S_MAX:
             try:
                 self._settings = (await self._nodes.request("GET", self._path)).document["settings"]
-            except APIError:  # The queue may have a backoff, which a delay in the nack would override.
+            except APIError:
+                # The settings cannot be read, so the queue may have a `backoff`. Choose no delay, because a delay in
+                # the nack would override that `backoff`.
                 return None
             self._read_s = time.monotonic()
         if self._settings.get("backoff") is not None or (is_default and self._settings.get("attempts_max")):

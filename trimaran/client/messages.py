@@ -117,13 +117,16 @@ class AsyncMessage(BaseMessage[T]):
     _on_return: Callable[[AsyncMessage[T]], None] | None = None
     """Called when the message goes back to its queue, by a nack or because its lease was lost."""
     traceback = ""
-    """Internal: the traceback that a nack stores."""
+    """Internal: the traceback to send if this message is nacked. The cluster stores it with the message."""
     logs_failure = True
     """Internal: whether the `async with` block logs its exception. The task worker writes its own log line."""
     starts_span = True
     """Internal: whether the block runs in a span. The task worker starts its own."""
     receive_wait_s = math.inf
-    """Internal: the `wait` of the `receive_batch` call that returned this message. It is infinite for `receive`."""
+    """Internal: the `wait` argument of the `receive_batch` call that returned this message.
+
+    The value is infinite if the message came from `receive` instead.
+    """
     _may_be_acked = False
     """Whether an ack's outcome is still unknown. A failed extension then does not show a lost lease."""
 

@@ -1,4 +1,4 @@
-"""Sends each request to a node, and retries it on the others. All attempts have the same idempotency key."""
+"""Sends each request to one node, and retries on the other nodes. All attempts have the same idempotency key."""
 
 from __future__ import annotations
 
@@ -43,10 +43,14 @@ _jitter = random.SystemRandom().uniform  # An application may have seeded the sh
 REPEAT_S_MAX = 270.0
 """How long a write with an unknown outcome can be retried without the risk that it takes effect twice.
 
-A busy cluster remembers an idempotency key for only five minutes. A later retry logs a warning.
+The cluster recognizes a retry by its idempotency key, but a busy cluster remembers that key for only five minutes. The
+client logs a warning if it is still retrying after `REPEAT_S_MAX`.
 """
 QUEUE_WAIT_S_MAX = 20.0
-"""The highest `wait_ms` setting that a queue can have. A receive without its own `wait_ms` may take this long."""
+"""The longest default wait that a queue's `wait_ms` setting allows.
+
+If a receive request has no `wait_ms`, the queue's setting applies, so the response may take this long.
+"""
 LOG_OUTAGE_AFTER_S = 1.0
 """Longer outages are logged, so that a program that is retrying does not appear to hang."""
 ENCODING_ERRORS = (TypeError, UnicodeEncodeError, OverflowError, RecursionError)
@@ -66,18 +70,19 @@ class RequestOptions(TypedDict, total=False):
     idempotency_key: str | None
     """Identifies the request across the caller's own retries. Defaults to a random key."""
     deduplicate: bool
-    """False omits the idempotency key. Requests on receipts are safe to repeat without one."""
+    """Pass False to send no idempotency key. An ack or a nack, for example, is safe to repeat without a key."""
     only_new: bool
     """Whether to fail if the resource already exists."""
     by_program: bool
-    """Whether to record a program as the owner of what the request creates or sets.
+    """Whether to mark the resource or the settings in this request as managed by application code.
 
-    Applying a definitions file then neither deletes that resource nor resets those settings.
+    When an operator applies a definitions file with `trimaran apply`, marked resources are not deleted and marked
+    settings are not reset.
     """
     trace: dict[str, str] | None
     """W3C Trace Context headers."""
     response_timeout_s: float
-    """How long to wait for each node's response, in addition to the wait of a long poll."""
+    """How long to wait for a response in each attempt. For a long poll, the poll's wait time is added to this."""
 
 
 class Nodes:
@@ -183,12 +188,14 @@ class Nodes:
                     return Response(document, attempts.unknown_s < math.inf)
 
     def perform_blocking(self, request: Request, direct: DirectConnection) -> Any:
-        """Like `perform`, but on the connection `direct`, in the caller's thread. Returns only the response's body.
+        """Like `perform`, but blocking: send the request on `direct` in the caller's thread, and return the body.
 
-        The request moves to the background loop if it needs a new temporary key, or if `direct` cannot serve the URL.
+        In two cases the request is handed to the client's background event loop: a new temporary key is needed, or
+        `direct` does not support the node's URL.
 
-        Ordinary retries stay on `direct`. The background loop would have to import aiohttp, and in a long-running
-        process a deployment may have removed those files by the time that a node fails.
+        A retry after a node failure normally stays on `direct`, because the background loop needs aiohttp, which may
+        not be imported yet. That import can fail in a long-running process, if a deployment has removed the installed
+        packages since the process started.
         """
         attempts = _Attempts(self, request)
         while True:
@@ -207,7 +214,10 @@ class Nodes:
         return LOOP.run(self.perform(request, attempts)).document
 
     async def _connect(self) -> Connections:
-        """Return the connections. They are bound to their event loop, so each `asyncio.run` gets new ones."""
+        """Return the connections for the running event loop.
+
+        Connections cannot move between event loops, so each call of `asyncio.run` gets new connections.
+        """
         if self._connections is not None and self._connections.loop is not asyncio.get_running_loop():
             if self._connections.loop.is_running():
                 raise RuntimeError(
@@ -234,9 +244,13 @@ class _Attempts:
     pause_s: float | None = None
     """How long to wait before the next attempt."""
     keeps_node = False
-    """Whether the next attempt goes to the same node, at once and by HTTP, because the node was not at fault."""
+    """Whether the next attempt goes to the same node, without a pause, and over HTTP instead of the WebSocket.
+
+    This is set when an attempt must be repeated although the node has not failed, such as after a temporary key
+    expired.
+    """
     unknown_s = math.inf
-    """When the first attempt with an unknown outcome began. It is infinite if no attempt can have taken effect."""
+    """The monotonic start time of the first failed attempt that may have taken effect. Infinite if there is none."""
     _count = 0
     """The number of failed attempts."""
     _untrusted = 0
@@ -274,7 +288,9 @@ class _Attempts:
                 self.keeps_node = True
             case APIError() if error.error_type == KEY_EXPIRED and self.key and self._nodes.temporary_keys:
                 self._nodes.temporary_keys.discard(self.key)
-                if self._key_was_refused:  # The node has refused a new key too, so its clock may be wrong.
+                if self._key_was_refused:
+                    # This node already refused one key as expired, and has now refused the replacement. The node's
+                    # clock may be wrong, so try another node.
                     self._fail_over(RetryableError(str(error), rejection=error))
                 else:
                     self.keeps_node = True
@@ -291,15 +307,17 @@ class _Attempts:
         self._request.headers["Authorization"] = key.authorization
 
     def continue_poll(self, document: Any) -> bool:
-        """Return whether a long poll must be sent again, and if so, shorten its wait to the time that is left.
+        """Return whether a long poll ended early and must be sent again.
 
-        A node ends a long poll early, without messages, when the poll's temporary key expires.
+        A node ends a long poll early, without messages, when the temporary key that authorized the poll expires. In
+        that case, this method also reduces the request's `wait_ms` to the time that remains of the original wait.
         """
         request = self._request
         now_s = time.monotonic()
         if not (self.key and self.key.expires_s <= now_s < request.wait_until_s) or (document or {}).get("messages"):
             return False
-        # A node ignores `wait_ms` when it compares requests with the same idempotency key, so the key can stay.
+        # The request can keep its idempotency key although `wait_ms` changes. A node ignores `wait_ms` when it checks
+        # that two requests with the same idempotency key are equal.
         wait_ms = round(1000 * (request.wait_until_s - now_s))
         request.path, is_in_query = re.subn(r"(?<=[?&]wait_ms=)\d+", str(wait_ms), request.path)
         if not is_in_query:
@@ -313,7 +331,10 @@ class _Attempts:
         return "unknown" if self.unknown_s < math.inf else "not_done"
 
     def _fail_over(self, failure: RetryableError) -> None:
-        """Choose the node and the pause for the next attempt, or raise the final error."""
+        """Record a failed attempt, and choose the node and the pause for the next attempt.
+
+        Raises if no retry is left.
+        """
         nodes = self._nodes
         shown = without_password(self._url)
         self._failures[shown] = str(failure)
@@ -328,7 +349,8 @@ class _Attempts:
         if not failure.pause_s:
             _demote(nodes.urls, self._url)
             self.pause_s = 0.0 if self._count % len(nodes.urls) else min(BACKOFF_S * self._count, 1.0) * _jitter(0.5, 1)
-        # The retry timeout starts at the first failure, so it excludes the wait of a long poll.
+        # Measure the retry timeout from the first failure, rather than from the start of the request. The time that a
+        # long poll spent waiting before the failure must not use up the retry timeout.
         self._first_failure_s = self._first_failure_s or time.monotonic()
         elapsed_s = time.monotonic() - self._first_failure_s
         has_tried_all = self._count >= len(nodes.urls) or failure.pause_s
@@ -350,7 +372,7 @@ class _Attempts:
 def _can_duplicate(request: Request) -> bool:
     """Whether a retry could create duplicates once the cluster has forgotten the request's idempotency key.
 
-    A receive cannot: its retry would only lease other messages.
+    A receive request cannot create duplicates, because a retry would only lease other messages.
     """
     return request.method == "POST" and "Idempotency-Key" in request.headers and not request.path.endswith("/receive")
 

@@ -1,4 +1,7 @@
-"""Creates the TLS contexts of all outgoing connections. A CA file may have any Unicode encoding and line ending."""
+"""Creates the TLS contexts for all outgoing connections.
+
+A file of CA certificates is accepted in any Unicode encoding, such as UTF-16, and with any kind of line ending.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,14 @@ def as_ascii(content: bytes) -> bytes:
 
 
 def accept_company_cas(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Make a context verify certificates as curl does, on every version of Python, and return it.
+    """Make a TLS context verify certificates as curl does, on every version of Python. Returns the context.
 
-    Python's defaults refuse many company CAs. Before Python 3.13, trusting an intermediate CA is not enough: the CA
-    file must have the root too. From 3.13 on, certificates need extensions that many private CAs omit, such as the key
-    usage. This lifts both demands. Trusting an intermediate CA does not extend trust to the rest of its root.
+    Python's defaults have two requirements that many private company CAs do not meet. This function removes both:
+
+    - Before Python 3.13, the CA file must contain the root CA. An intermediate CA alone is not enough.
+    - From Python 3.13 on, certificates must have certain extensions, such as the key usage.
+
+    If the CA file contains only an intermediate CA, other certificates under the same root CA remain untrusted.
     """
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -51,16 +57,21 @@ def shared_system_context() -> ssl.SSLContext:
 
 @lru_cache(maxsize=1)
 def _system_context(*_locations: str | None) -> ssl.SSLContext:
-    """Create the shared context. The arguments are only the cache's key, so that changed variables take effect."""
+    """Create the context that `shared_system_context` returns.
+
+    The arguments are the values of `SSL_CERT_FILE` and `SSL_CERT_DIR`. They serve only as the cache key, so that a new
+    context is created when one of these environment variables changes.
+    """
     context = context_trusting(None)
     context.set_alpn_protocols(["http/1.1"])
     return context
 
 
 def certificate_remedy(error: BaseException, ca_advice: str, *, has_ca_file: bool) -> str:
-    """Return the remedy for a certificate that failed verification.
+    """Return advice for the user on how to fix a certificate that failed verification.
 
-    `ca_advice` is the remedy if no CA file is set. It names the caller's own flag or setting for that file.
+    `ca_advice` is the text to return when the fix is to configure a CA file. The caller supplies this text, because
+    each caller has a different flag or setting for the CA file.
     """
     code = getattr(error, "verify_code", None)
     if code in _HOSTNAME_MISMATCH:

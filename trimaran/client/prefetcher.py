@@ -22,37 +22,43 @@ DEFAULT_BUFFER_SIZE = 100
 BUFFER_SIZE_MAX = 500
 """Maximum number of buffered messages, however high the consumer's prefetch limit is."""
 GRACE_MARGIN_S = 0.3
-"""A disconnected worker stops its work this long before its grace period ends.
+"""A worker that has lost its connection stops work on its messages this long before the grace period ends.
 
-The node may have noticed the disconnect first, and so may pass the messages on a little earlier.
+The grace period is the time that the worker has to reconnect before the cluster gives the worker's messages to other
+consumers. The margin is needed because the node may notice the disconnect, and start counting, before the worker does.
 """
 log = logging.getLogger("trimaran")
 
 
 class Prefetcher:
-    """Keeps a buffer of received messages filled, up to the prefetch limit.
+    """Receives messages into a buffer ahead of a consumer, up to the prefetch limit.
 
-    A message is *fetched* while it waits in the buffer, and *unsettled* once the consumer has taken it. Both kinds
-    count towards the limit.
+    A message is *fetched* while it waits in the buffer. It is *unsettled* from when the consumer takes it until the
+    consumer acks or nacks it. Both fetched and unsettled messages count towards the limit.
 
-    A single queue has a subscription whose credit is the free capacity. Several queues share that capacity: those with
-    messages are polled round-robin, each for as many messages as fit, and the empty ones have a credit of one.
+    Each queue has a `Subscription`, whose credit is the number of messages that the cluster may deliver. With one
+    queue, the credit is the free space in the buffer. With several queues, the prefetcher polls the non-empty queues in
+    turn, and asks each for as many messages as fit. An empty queue gets a credit of one, so that its next message
+    arrives at once.
 
-    Its messages are handled concurrently, so it takes one message of a FIFO group at a time. If its stream breaks and
-    it cannot subscribe again within the grace period, the cluster passes its messages on (`trimaran.client.workers`).
+    The consumer handles messages concurrently. To keep a FIFO group in order, the prefetcher therefore receives only
+    one message of the group at a time.
 
-    An error stops the fetching, and is passed to `notify`. The consumer decides whether to recover, for example by
-    creating a deleted queue again, and then calls `resume`.
+    If the connection breaks, the prefetcher has a grace period of 3 seconds by default to subscribe again. After that,
+    the cluster gives the prefetcher's messages to other consumers. See `trimaran.client.workers`.
+
+    An error stops the fetching, and is passed to the callback `notify`. To recover, the consumer fixes the cause, for
+    example by recreating a deleted queue, and then calls `resume`.
 
     Threads:
-        The client's event loop runs all coroutines and both callbacks. Only that loop may call `track`, `forget` and
-        `record_completion`. The task worker and taskiq use no other thread.
+        All coroutines, and the callbacks `notify` and `can_stop`, run on the client's event loop. `track`, `forget` and
+        `record_completion` must be called on that loop. The task worker and taskiq do everything on that loop.
 
-        kombu and dramatiq consume on a thread of their own. That one thread may call `take_next`, `take_by_receipt`
-        and `is_waiting_for`, assign `ranks`, and read `fetched` and `unsettled`.
+        kombu and dramatiq consume messages on a separate thread. That thread may call `take_next`, `take_by_receipt`
+        and `is_waiting_for`. It may also assign `ranks`, and read `fetched` and `unsettled`.
 
-        There is no lock. The thread that pops a message from the buffer owns it, because `dict.pop` is atomic. Code
-        that loops over the fetched or unsettled messages must copy them first.
+        No lock protects the buffer. `dict.pop` is atomic, so only one thread can succeed in removing a message, and
+        that thread then owns the message. Copy `fetched` or `unsettled` before you iterate over it.
     """
 
     def __init__(
@@ -64,14 +70,17 @@ class Prefetcher:
         can_stop: Callable[[AsyncMessage[str]], bool] = lambda message: False,
         growth_max: int | None = None,
     ) -> None:
-        """Create a prefetcher without queues.
+        """Create a prefetcher that has no queues yet. Add queues with `add_queue`.
 
         Args:
-            notify: Called with None when messages arrive, or with the error that interrupted fetching.
-            lease: The lease duration, which is how soon other consumers get the messages if this machine is lost.
-            name: The consumer's name. By default it is a new one.
-            can_stop: Returns whether marking an unsettled message as lost stops its processing.
-            growth_max: The most that `adapt_limit` adds to the prefetch limit. By default there is no maximum.
+            notify: Called with None when messages arrive. Called with the error when an error stops the fetching.
+            lease: The lease duration. If this machine is lost, other consumers get its messages after this time.
+            name: The consumer's name. By default, a unique name is generated.
+            can_stop: Called with a message that the consumer is processing, when the connection cannot be restored in
+                time. It returns whether `message.mark_lost` would stop the processing. If so, the prefetcher releases
+                the message and calls `mark_lost`.
+            growth_max: The largest number of messages by which `adapt_limit` may raise the prefetch limit. By default
+                there is no maximum.
         """
         self.name = name or new_worker_name()
         self._grace_s = return_after_s()
@@ -82,7 +91,7 @@ class Prefetcher:
         self.prefetch = 0
         """Maximum number of messages that are buffered or unsettled; 0 means unlimited."""
         self.ranks: dict[str, int] = {}
-        """The rank of each queue, by name. A queue is polled only while all queues of a lower rank are empty."""
+        """The rank of each queue, by name. A queue is polled only if all queues with a smaller number are empty."""
         self._fetched: dict[str, AsyncMessage[str]] = {}
         self._unsettled: dict[str, AsyncMessage[str]] = {}
         self._completed_s: deque[float] = deque(maxlen=None if growth_max is None else growth_max + 1)
@@ -123,7 +132,10 @@ class Prefetcher:
         return list(self._queues)
 
     def is_waiting_for(self, queue: AsyncQueue[str]) -> bool:
-        """Whether a receive is pending on the queue, so that the cluster would report its deletion at once."""
+        """Whether the prefetcher is waiting for messages from `queue`.
+
+        If so, it learns of a deletion of `queue` at once.
+        """
         subscription = self._subscriptions.get(queue)
         return subscription is not None and subscription.is_waiting
 
@@ -160,7 +172,8 @@ class Prefetcher:
     async def stop_fetching(self) -> None:
         """Release the buffered messages, and fetch no more.
 
-        The subscriptions stay open, so that the cluster returns the unsettled messages if this process dies.
+        The subscriptions stay open, because the consumer may still be processing messages. If this process dies, the
+        cluster sees the subscriptions end, and returns those messages to their queues.
         """
         await self._cancel_fetching()
         self._queues.clear()
@@ -191,19 +204,21 @@ class Prefetcher:
         self._changed.set()
 
     def record_completion(self) -> None:
-        """Record that the consumer has just finished a message, for `adapt_limit`."""
+        """Record that the consumer has just finished a message. `adapt_limit` counts these calls."""
         self._completed_s.append(time.monotonic())
 
     async def adapt_limit(self, minimum: int, window_s: float) -> None:
-        """Set the prefetch limit to `minimum` plus the completions of the last `window_s` seconds, and `resume`.
+        """Adjust the prefetch limit to the consumer's speed, and then resume fetching.
 
-        Short tasks thus raise the limit enough to keep the consumer busy until the next fetch returns. Long tasks do
-        not raise it, so their messages stay available to other consumers.
+        The new limit is `minimum` plus roughly the number of messages that the consumer finished in the last `window_s`
+        seconds. Short tasks therefore raise the limit, which keeps the consumer busy until the next fetch returns. Long
+        tasks leave the limit at `minimum`, so that the waiting messages stay available to other consumers.
         """
         since_s = time.monotonic() - window_s
         while self._completed_s and self._completed_s[0] < since_s:
             self._completed_s.popleft()
-        # One completion does not count: it may be that of a long task that has just ended.
+        # Subtract one, because a single finished message does not show that tasks are short. A long task may just have
+        # ended within the window.
         growth = max(0, len(self._completed_s) - 1)
         await self.resume(minimum + growth)
 
@@ -212,17 +227,18 @@ class Prefetcher:
         while self._fetched:
             try:
                 oldest = next(iter(self._fetched))
-            except (RuntimeError, StopIteration):  # The event loop has just changed the buffer, on another thread.
+            except (RuntimeError, StopIteration):
+                # The event loop's thread changed the buffer during this lookup. Try again.
                 continue
             if (message := self.take_by_receipt(oldest)) is not None:
                 return message
         return None
 
     def take_by_receipt(self, receipt: str) -> AsyncMessage[str] | None:
-        """Move a message from the buffer to the unsettled messages, and return it.
+        """Move a message from the buffer to the unsettled messages, and return the message.
 
-        Returns None if the message has left the buffer. Also returns None, and drops the message, if its lease was
-        lost, because another consumer may have received it by now.
+        Returns None if the message is no longer in the buffer. If the message's lease was lost, another consumer may
+        have received the message by now. The message is then dropped, and None is returned.
         """
         message = self._fetched.pop(receipt, None)
         if message is None or message.is_lost:
@@ -231,11 +247,14 @@ class Prefetcher:
         return message
 
     def track(self, message: AsyncMessage[str]) -> None:
-        """Count a message that did not come through the buffer as unsettled."""
+        """Add a message that was received directly, bypassing the buffer, to the unsettled messages."""
         self._unsettled[message.receipt] = message
 
     def forget(self, message: AsyncMessage[str]) -> None:
-        """Stop counting a taken message as unsettled. It frees its share of the limit, and `close` leaves it alone."""
+        """Remove a message from the unsettled messages.
+
+        The message then no longer counts towards the prefetch limit, and `close` does not release the message.
+        """
         self._unsettled.pop(message.receipt, None)
 
     async def release_surplus(self) -> None:

@@ -1,6 +1,7 @@
-"""Imports aiohttp early, in the situations in which importing it on first use would fail or cause a stall.
+"""Imports aiohttp early, in the situations where a later import would fail or would stall an event loop.
 
-The client normally postpones that import, because it is slow and a blocking send does not need it.
+Normally the client imports aiohttp only when it is first needed. The import is slow, and a program that only sends
+messages with the blocking client does not need aiohttp.
 """
 
 from __future__ import annotations
@@ -15,23 +16,27 @@ from trimaran.client.background import LOOP
 
 
 def preload() -> None:
-    """Import aiohttp and the modules built on it.
+    """Import aiohttp, and the modules of the client that depend on aiohttp.
 
-    Modules with an asyncio API call this at import, so that their first request does not stall the event loop.
+    Each module with an asyncio API calls this function when it is imported. Otherwise the slow import would happen
+    during the first request, and would stall the event loop.
     """
     from trimaran.client.transport import connections  # noqa: F401
 
 
 def preload_if_present() -> None:
-    """Like `preload`, but ignore missing modules: a deployment may have removed the running program's files."""
+    """Like `preload`, but ignore an `ImportError`.
+
+    The import can fail if a deployment has removed the installed packages while this program is still running.
+    """
     with suppress(ImportError):
         preload()
 
 
 def preload_if_only_root_can_import() -> None:
-    """Call `preload` if the program runs as root, and Python or this package is in a folder closed to other users.
+    """Call `preload` if the program runs as root, and other users cannot access Python's files or this package.
 
-    Such a program may switch to an unprivileged user later, and could then import nothing.
+    Such a program may switch to an unprivileged user later. After the switch, every import would fail.
     """
     if sys.platform != "win32" and os.geteuid() == 0:
         places = map(Path, (sys.base_prefix, sys.prefix, os.path.dirname(__file__)))
@@ -42,9 +47,10 @@ def preload_if_only_root_can_import() -> None:
 
 
 def _finish_imports() -> None:
-    """Complete the import of aiohttp before a fork, if another thread may be in the middle of it.
+    """Before a fork, wait for the import of aiohttp to finish, in case another thread is in the middle of that import.
 
-    The child would inherit that import's lock without the thread that holds it, and would wait forever.
+    The importing thread holds a lock. A forked child would inherit the locked lock but not the thread, so the child's
+    own import of aiohttp would wait forever.
     """
     if LOOP.has_thread or "aiohttp" in sys.modules:
         preload_if_present()

@@ -91,13 +91,14 @@ class AsyncQueue(BaseQueue[T], Aliased):
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.
 
-        Concurrent sends without an `idempotency_key` are batched into shared requests. With asyncio, concurrent sends
-        to the same `group` are stored in the order of the calls.
+        Concurrent sends that have no `idempotency_key` are combined into one request. With the asyncio client,
+        concurrent sends to the same `group` are stored in the order in which you called `send`.
 
         Args:
             body: The body, of the queue's body type.
-            idempotency_key: Identifies this send across your own retries. Repeating it with the same access key
-                within ten minutes returns the same id and creates no new message.
+            idempotency_key: Identifies this send across your own retries. If you repeat the send within ten minutes,
+                with the same `idempotency_key` and the same access key, no new message is created. The call returns the
+                id of the first message.
             **options: `delay`, `at`, `ttl`, `priority`, `attributes`, `group`, `key`, `unique` and `dedup_id`.
 
         Raises:

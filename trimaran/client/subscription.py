@@ -34,9 +34,9 @@ URGENT_RETRY_S = 0.1
 USUAL_RETRY_S = 5.0
 """The interval between those attempts at other times."""
 RESTART_INTERVAL_S = (0.5, 1.0)
-"""In an outage, a subscription restarts no sooner than a random time in this range after its previous start.
+"""The minimum time between two starts of a subscription during an outage. A random value in this range is used.
 
-Without this pause, a consumer with a short `retry_timeout` would retry in a busy loop.
+Without this minimum, a consumer with a short `retry_timeout` would fail and restart in a busy loop.
 """
 
 
@@ -77,10 +77,13 @@ class Subscription(Generic[T]):
         self._accepted: tuple[Stream, int] | None = None
         """The latest subscription that a node has accepted with `return_after_ms`."""
         self._is_absent = False
-        """Whether the `_accepted` subscription has ended, so that a node may end this consumer's leases."""
+        """Whether the subscription in `_accepted` has ended, and no node has accepted a new subscription yet.
+
+        If this state lasts for `return_after_ms`, the cluster may give this consumer's messages to other consumers.
+        """
         self._urgent_until_s = -math.inf
         self._restart_s = -math.inf
-        """The earliest time for the next start: see `RESTART_INTERVAL_S`."""
+        """The earliest monotonic time at which the subscription may start again after an outage has stopped it."""
         self.credit = 0
         """The number of messages that are still to be delivered."""
         self._task: asyncio.Task[None] | None = None
@@ -91,7 +94,10 @@ class Subscription(Generic[T]):
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the subscription has credit on a stream. The node then reports a deletion of the queue at once."""
+        """Whether the subscription is waiting for a node to push messages over the WebSocket.
+
+        In that state, the node reports a deletion of the queue at once.
+        """
         return self._pushing is not None and self.credit > 0
 
     def set_credit(self, credit: int) -> None:

@@ -1,4 +1,4 @@
-"""Reads the `subtype` of an error response, which distinguishes the causes of one error type."""
+"""Reads the `subtype` field of an error response. The field tells apart errors that have the same `type`."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -8,13 +8,14 @@ _WORDING_OF_OLD_NODES = {
     "workflow-invalid": ("detail", "bytes_max of queue", "bytes-max"),
     "unauthorized": ("remedy", "HTTP Basic", "key-required"),
 }
-"""How to recognize a subtype in the errors of nodes up to release 0.4.0, which do not send one.
+"""Rules that infer the subtype from the text of an error, because nodes up to release 0.4.0 send no `subtype` field.
 
-Each error type maps to a field of the error, a phrase to look for in that field, and the subtype that the phrase means.
+Each key is an error type. Each value is `(field, phrase, subtype)`: if that field of the error contains the phrase, the
+error has that subtype.
 """
 
 
 def subtype_of(problem: Mapping[str, Any]) -> str:
-    """Return the subtype, or an empty string."""
+    """Return the subtype of an error response, or an empty string if the error has no subtype."""
     member, phrase, subtype = _WORDING_OF_OLD_NODES.get(str(problem.get("type")).rpartition(":")[2], ("", "", ""))
     return str(problem.get("subtype", subtype if phrase in str(problem.get(member)) else ""))

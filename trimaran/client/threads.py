@@ -1,11 +1,13 @@
-"""Operating-system threads, and waiting for them, in plain processes and under gevent, eventlet or uWSGI.
+"""Starts operating-system threads and waits for them, in plain processes and under gevent, eventlet or uWSGI.
 
-gevent replaces threads with greenlets. asyncio keeps the running loop per thread, so a loop in a greenlet would make
-the whole process look asynchronous, which Django's ORM and `asyncio.run` reject. The client therefore uses a real
-thread, and greenlets wait for it through their hub.
+The blocking client runs an asyncio event loop in the background. gevent replaces threads with greenlets, which all
+share one real thread. asyncio records the running loop per real thread. If the loop ran in a greenlet, every other
+greenlet would appear to be inside that loop, and Django's ORM and `asyncio.run` would refuse to work. Under gevent the
+client therefore runs its loop in a real thread. A greenlet waits for that thread through gevent's scheduler, the hub.
 
-Under eventlet a real thread is not possible, because eventlet's locks, such as those of `logging`, do not work between
-real threads. The loop then runs in a greenlet, and `isolate_loop` hides it from the other greenlets.
+Under eventlet the client cannot use a real thread, because eventlet's locks, such as the locks in `logging`, do not
+work between real threads. The loop therefore runs in a greenlet, and `isolate_loop` hides the loop from the other
+greenlets.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ def start_thread(run: Callable[[], object], name: str) -> bool:
 
 
 def isolate_loop() -> None:
-    """Under eventlet, give the calling greenlet a running loop of its own, as if it were a real thread."""
+    """Under eventlet, make the asyncio event loop of the calling greenlet invisible to all other greenlets."""
     patcher = sys.modules.get("eventlet.patcher")
     if patcher is None or not patcher.is_monkey_patched("thread"):
         return
@@ -63,7 +65,9 @@ def isolate_loop() -> None:
     asyncio._set_running_loop(None)
 
     def on_switch(event: str, greenlets: tuple[object, object]) -> None:
-        if own in greenlets:  # Control enters or leaves the loop's greenlet: swap the running loop with the hidden one.
+        if own in greenlets:
+            # Execution is switching to or from the greenlet that called `isolate_loop`. Save the running loop that
+            # asyncio has on record, and restore the loop that was saved at the previous switch.
             hidden.append(asyncio._get_running_loop())
             asyncio._set_running_loop(hidden.pop(0))
         if previous is not None:

@@ -1,4 +1,4 @@
-"""Formats the traceback that a nack stores with its message."""
+"""Formats the traceback that is sent with a nack. The cluster stores the traceback with the failed message."""
 
 from itertools import groupby
 from traceback import format_exception
@@ -9,10 +9,10 @@ PART_BYTES_MAX = 2000
 
 
 def format_traceback(error: BaseException) -> str:
-    """Format an exception with its causes, and without local variables. Returns "" if it was never raised.
+    """Format an exception and its causes, without local variables. Returns "" if the exception was never raised.
 
-    If the text is too long, frames are removed from the middle of each stack. The first frames show the application's
-    entry point, and the last ones show where the error was raised.
+    If the text is too long, frames are removed from the middle of each stack. The first frames are kept because they
+    show the application's entry point. The last frames are kept because they show where the error was raised.
     """
     trace = error.__traceback__
     if trace is None and error.__cause__ is None:
@@ -21,7 +21,8 @@ def format_traceback(error: BaseException) -> str:
         while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith("trimaran."):
             trace = trace.tb_next
         parts = [shorten(part, PART_BYTES_MAX) for part in format_exception(type(error), error, trace)]
-    except Exception:  # Formatting runs the exception's own code. A failure there must not prevent the nack.
+    except Exception:
+        # Formatting calls methods of the exception, which may raise. Such an error must not prevent the nack.
         return ""
     runs = [list(run) for _, run in groupby(parts, lambda part: part.lstrip(" |").startswith('File "'))]
     for kept in (len(parts), 32, 16, 8, 4):

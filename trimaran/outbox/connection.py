@@ -68,7 +68,7 @@ class OwnConnection(ABC):
         return rows
 
     def close(self) -> None:
-        """Close the connection. The next statement opens another."""
+        """Close the connection. The next call of `execute` opens a new connection."""
         while idle := self._take():
             _close(idle[0])
 

@@ -82,7 +82,10 @@ class OutboxJob(Generic[T, H]):
 
     @staticmethod
     def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> OutboxJob[T, Job[T]]:
-        """Return a handle for a job that any process has put into the outbox. See `Task.job` for `queue`."""
+        """Return a handle for a job that any process has put into the outbox.
+
+        Pass `queue` if the job was not sent to the task's default queue.
+        """
         return OutboxJob(PendingRef.of(task, job_id, queue))
 
     def relayed(self, timeout: Duration | None = None) -> H:
@@ -114,7 +117,10 @@ class AsyncOutboxJob(Generic[T, H]):
 
     @staticmethod
     def of(task: Task[Any, Any, T], job_id: str, *, queue: str | None = None) -> AsyncOutboxJob[T, AsyncJob[T]]:
-        """Return a handle for a job that any process has put into the outbox. See `Task.job` for `queue`."""
+        """Return a handle for a job that any process has put into the outbox.
+
+        Pass `queue` if the job was not sent to the task's default queue.
+        """
         return AsyncOutboxJob(PendingRef.of(task, job_id, queue))
 
     async def relayed(self, timeout: Duration | None = None) -> H:

@@ -114,7 +114,10 @@ class Relay:
         self._database_warning = _Warning()
         self._lag_warning = _Warning()
         self._unreachable: dict[str, bool] = {}
-        """The last result of `Store.unreachable_tables`. Only tables that are not in it yet cause a warning."""
+        """The outbox tables whose rows this relay might not be able to see, as of the last check.
+
+        The next check warns only about tables that are not listed here, so that the warning is not repeated.
+        """
         self._tables_listed_s = -math.inf
 
     @property

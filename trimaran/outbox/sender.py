@@ -66,9 +66,10 @@ class Sender:
         self._name = destination.partition("/")[2]
         self._rows_limit = 1 if self._has_workflows else BATCH_ROWS_MAX
         self._rows_max = self._rows_limit
-        """The current batch size, up to `_rows_limit`.
+        """The maximum number of rows in the next batch. It never exceeds `_rows_limit`.
 
-        It halves after a rejection and doubles after a success, which isolates an invalid row.
+        The number is halved when the cluster rejects a batch, and doubled when the cluster accepts a batch. Repeated
+        halving ends with an invalid row alone in its batch, which identifies that row.
         """
         self._confirmed_key = ""
         """The key of the last confirmed batch. A lock can keep its rows for longer than the cluster keeps a key."""

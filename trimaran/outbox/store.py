@@ -242,10 +242,10 @@ class Store:
         return self._database.dialect == "postgresql" and (await self._run("SELECT pg_is_in_recovery()"))[0][0]
 
     async def unreachable_tables(self) -> dict[str, bool]:
-        """Return the outbox tables whose rows this relay may not see.
+        """Return the outbox tables in which this relay might not be able to see all rows.
 
-        A table's name maps to True if row-level security applies to it. It maps to False if the only obstacle is that
-        the schema search path does not lead to it.
+        The result maps each table's name to the cause. True means that PostgreSQL's row-level security applies to the
+        table. False means that the table's unqualified name does not resolve to it with the relay's `search_path`.
         """
         sql = f"""
             SELECT quote_ident(nspname) || '.{ROWS}', row_security_active(pg_class.oid)
@@ -258,7 +258,10 @@ class Store:
             return {}
 
     async def count(self, table: str) -> int | None:
-        """Count the rows in one of the `unreachable_tables`. Returns None if it cannot be read."""
+        """Count the rows in a table that `unreachable_tables` has returned.
+
+        Returns None if the table cannot be read.
+        """
         try:
             return int((await self._run(f"SELECT count(*) FROM {table}"))[0][0])
         except DatabaseError:

@@ -69,24 +69,29 @@ class App(Aliased):
     """A registry of tasks. Define tasks with `@app.task`, and run them with `trimaran work MODULE:app`.
 
     Args:
-        urls: Comma-separated node URLs. Defaults to `TRIMARAN_URL`, then to the nodes of `trimaran local`.
-        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to `TRIMARAN_KEY`, or to `TRIMARAN_KEY_ID`
-            with `TRIMARAN_TOKEN_FILE`.
+        urls: Comma-separated node URLs. Defaults to the environment variable `TRIMARAN_URL`. If that is not set, the
+            addresses of the development cluster that `trimaran local` starts are used.
+        key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to the environment variable `TRIMARAN_KEY`.
+            Alternatively, set `TRIMARAN_KEY_ID` and `TRIMARAN_TOKEN_FILE` to use a `TemporaryKey`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
         queue: The queue for tasks that do not name one.
-        queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`. A queue that
-            is named as a `dead_letter_queue` is created too. Workers consume it only if a task has it as its `queue`.
+        queues: Queue settings by queue name, such as `{"payments": {"attempts_max": 10}}`. If the settings name a
+            `dead_letter_queue`, the application also creates that queue. Workers consume a dead-letter queue only if a
+            task names it in the task's `queue` option.
         middleware: Functions that wrap both the enqueuing and the execution of every task, outermost first.
-        enqueue_timeout: How long enqueuing may block while the cluster is down, before it raises `Unavailable`. By
-            default, it retries for a minute.
-        unique_per_task: Whether the key of a `unique` job is stored as `TASK:KEY`, so that jobs of different tasks
-            never collapse. By default, all tasks of a queue share their keys.
-        strict_names: Whether registering a function's name twice raises `ValueError`. By default, the second task
-            replaces the first, with a warning. A module or a notebook cell can always be run again.
-        workflow_fallback: Whether a workflow that the cluster refuses to record runs on the fallback engine, with a
-            warning. If false, `enqueue` raises the cluster's error.
-        outbox: The SQLAlchemy URL or blocking `Engine` of a database whose outbox `trimaran work` relays. It does not
-            affect `Task.enqueue`.
+        enqueue_timeout: How long `enqueue` keeps retrying while the cluster is down, before it raises `Unavailable`.
+            The default is one minute.
+        unique_per_task: Whether the `unique` option detects duplicates for each task separately. If true, a job's key
+            is stored as `TASK:KEY`. By default, a job counts as a duplicate of any job in the same queue that has the
+            same key, even if that job belongs to a different task.
+        strict_names: Whether registering two functions with the same name raises `ValueError`. By default, the second
+            function replaces the first, and a warning is logged. Reloading a module or rerunning a notebook cell does
+            not count as a second registration.
+        workflow_fallback: What to do if the cluster refuses to store the state of a workflow, for example because a
+            quota is too small. If true, a warning is logged, and the workflow runs with its state carried in its own
+            messages. If false, `enqueue` raises the cluster's error.
+        outbox: A database with an outbox table, given as an SQLAlchemy URL or a synchronous `Engine`. `trimaran work`
+            then sends the rows of that table to the cluster. `Task.enqueue` still sends directly to the cluster.
     """
 
     def __init__(

@@ -57,12 +57,15 @@ class JobRef(Generic[T]):
         return (await observe(client, self.queue, self.id)).status
 
     async def progress(self, client: AsyncClient) -> Any:
-        """Return the job's latest progress report, or None if it has none or has succeeded."""
+        """Return the job's latest progress report. Returns None if there is no report, or if the job has succeeded."""
         state = await observe(client, self.queue, self.id)
         return None if state.status == "succeeded" or state.note is None else from_json(state.note, Any)
 
     async def cancel(self, client: AsyncClient) -> None:
-        """Cancel the job, even if a redrive has given it a new id."""
+        """Cancel the job.
+
+        If the job was dead-lettered and then redriven, it has a new id, and is cancelled by that id.
+        """
         try:
             await self.queue_for(client).cancel(self.id)
         except NotFound:
@@ -100,6 +103,8 @@ class Job(Aliased, Generic[T]):
             TaskFailed: The task was dead-lettered, was cancelled or expired, or its result is not stored.
             TimeoutError: The task did not finish within `timeout`.
             NotFound: The cluster has no record of the job.
+            Unavailable: The cluster has been unreachable for at least a minute, or is unreachable when `timeout` ends.
+                The job is not cancelled, so you can call `result` again.
         """
         return in_background(self._ref.result(self._client, timeout))
 

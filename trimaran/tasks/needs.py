@@ -18,19 +18,24 @@ def task_queues(app: App) -> list[str]:
 
 
 def queues(app: App) -> dict[str, dict[str, Any]]:
-    """Return the queues that a worker creates on an empty cluster, with their settings as in the HTTP API."""
+    """Return the queues that a worker creates on an empty cluster, with their settings in the HTTP API's format."""
     names = sorted({*task_queues(app), *queue_setup.dead_letter_queues(app)})
     return {name: queue_setup.final_settings(app, name) for name in names}
 
 
 def grants(app: App, programs: Collection[Program]) -> dict[str, list[str]]:
-    """Return the roles that an access key needs to run `programs`, each with the queues or schedules it must cover."""
+    """Return the roles that an access key needs in order to run the application as a worker, a producer, or both.
+
+    Each role maps to the names of the queues or schedules on which the access key needs that role.
+    """
     patterns: dict[str, list[str]] = {}
-    if "producer" in programs or app.outbox is not None:  # With an outbox, the worker sends its rows too.
+    if "producer" in programs or app.outbox is not None:
+        # A worker also needs the producer role if the application has an outbox, because the worker sends the outbox's
+        # rows to the queues.
         patterns["producer"] = task_queues(app)
     if "worker" in programs:
         patterns["consumer"] = task_queues(app)
         patterns["viewer"] = [f"schedules/{name}" for name in sorted(named_schedules(app))]
-        # A worker checks that each dead-letter queue exists, with the declared settings.
+        # A worker reads each dead-letter queue's settings, to check that the queue exists and is set up as declared.
         patterns["monitor"] = sorted(queue_setup.dead_letter_queues(app).keys() - set(task_queues(app)))
     return {role: names for role, names in patterns.items() if names}

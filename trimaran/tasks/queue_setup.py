@@ -1,7 +1,8 @@
-"""Creates an application's queues, and gives them the settings that it declares.
+"""Creates an application's queues, and gives them the settings that the application declares.
 
-In production, the access key often may not create or change queues. The application then runs with the stored settings.
-It logs one warning for each queue whose settings differ, with the command that corrects them.
+In production, the application's access key is often not allowed to create or change queues. The application then runs
+with the settings that the cluster has stored. If a queue's stored settings differ from the declared settings, the
+application logs one warning. The warning includes the command that applies the declared settings.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ DEFAULT_QUEUE_SETTINGS: Settings = {
 DEFAULT_LEASE_WARNING_S = 15 * 60
 """The cluster reports a task as hung once it has run for this long, unless its queue sets another `lease_warning`."""
 LEASE_WARNING_MARGIN_S = 60
-"""The worker sets a queue's `lease_warning` this much higher than the longest timeout of its tasks."""
+"""A worker sets a queue's `lease_warning` to the longest timeout among the queue's tasks, plus this margin."""
 log = logging.getLogger("trimaran")
 
 
@@ -41,33 +42,42 @@ class Application(Protocol):
     logged_warnings: set[str]
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:
-        """Create or update a queue. `App` calls `set_up_queue`, but an application's subclass may override that."""
+        """Create or update a queue. `App` implements this with `set_up_queue`. A subclass of `App` may override it."""
 
 
 def dead_letter_queues(app: Application) -> dict[str, str]:
-    """Map the name of each dead-letter queue to a queue that sends dead letters to it (the last, if several do)."""
+    """Map the name of each dead-letter queue to the name of the queue whose dead letters it receives.
+
+    If several queues share a dead-letter queue, the result names the last of those queues.
+    """
     return {target: name for name, settings in app.queues.items() if (target := settings.get("dead_letter_queue"))}
 
 
 def worker_queues(app: Application) -> list[str]:
     """Return the queues that a worker consumes by default.
 
-    A dead-letter queue is among them only if a task uses it. Otherwise the worker would run its failed jobs again.
+    A dead-letter queue is included only if a task names it as the task's `queue`. Consuming any other dead-letter queue
+    would run the jobs that have already failed for good.
     """
     declared = app.queues.keys() - dead_letter_queues(app).keys()
     return sorted({app.queue, *declared, *(task.queue for task in app.tasks.values())})
 
 
 def is_unused_default(app: Application, name: str) -> bool:
-    """Whether `name` is the default queue, and the application names only other queues."""
+    """Whether `name` is the application's default queue, and a worker can do without that queue.
+
+    That is the case if neither a task nor `App(queues=)` names the default queue, and the worker has another queue to
+    consume.
+    """
     named = {*app.queues, *(task.queue for task in app.tasks.values())}
     return name == app.queue and name not in named and len(worker_queues(app)) > 1
 
 
 def declared_settings(app: Application, name: str) -> Settings:
-    """Return the settings that `App(queues=)` gives a queue.
+    """Return the settings that the application declares for a queue in the `queues` argument of `App`.
 
-    The dead-letter queue of a FIFO queue also gets `fifo`, because the cluster requires that.
+    If the queue is the dead-letter queue of a FIFO queue, `fifo` is added. The cluster requires such a dead-letter
+    queue to be a FIFO queue.
     """
     declared = app.queues.get(name, {})
     source = dead_letter_queues(app).get(name)
@@ -77,14 +87,15 @@ def declared_settings(app: Application, name: str) -> Settings:
 
 
 def attempts_needed(app: Application, name: str) -> int:
-    """Return the highest `attempts` of a queue's tasks, or 0 if none has that option."""
+    """Return the highest `attempts` option among the tasks of a queue, or 0 if no task sets that option."""
     return max((task.retry.attempts or 0 for task in app.tasks.values() if task.queue == name), default=0)
 
 
 def lease_warning_needed_s(app: Application, name: str) -> float | None:
-    """Return the `lease_warning` with which none of a queue's tasks is reported as hung before its timeout.
+    """Return the `lease_warning` that a queue needs, so that no task is reported as hung before the task's timeout.
 
-    Returns None if the cluster's default is long enough, or if the application declares the setting itself.
+    The cluster reports a task as hung once it has run for longer than `lease_warning`. Returns None if the cluster's
+    default is long enough, or if the application declares `lease_warning` itself.
     """
     timeout_s = max((task.timeout_s or 0 for task in app.tasks.values() if task.queue == name), default=0)
     if timeout_s < DEFAULT_LEASE_WARNING_S or "lease_warning" in app.queues.get(name, {}):
@@ -93,7 +104,7 @@ def lease_warning_needed_s(app: Application, name: str) -> float | None:
 
 
 def final_settings(app: Application, name: str) -> dict[str, Any]:
-    """Return the settings that a new queue has once a worker has set it up, as in the HTTP API."""
+    """Return the settings that a new queue has after a worker has set it up, in the format of the HTTP API."""
     settings: dict[str, Any] = {**DEFAULT_QUEUE_SETTINGS, **declared_settings(app, name)}
     if (lease_warning_s := lease_warning_needed_s(app, name)) is not None:
         settings["lease_warning"] = lease_warning_s
@@ -102,9 +113,10 @@ def final_settings(app: Application, name: str) -> dict[str, Any]:
 
 
 async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Sequence[str] = ()) -> list[str]:
-    """Set up the `chosen` queues, or by default all of `worker_queues`, and return the names of those to consume.
+    """Create or update a worker's queues, and return the names of the queues that the worker should consume.
 
-    The default queue is left out if no task uses it and the access key cannot set it up.
+    The queues are those in `chosen`. If `chosen` is empty, they are those that `worker_queues` returns. In that case,
+    the application's default queue is skipped if no task uses the queue and the access key may not set the queue up.
     """
     names = []
     for name in chosen or worker_queues(app):
@@ -120,10 +132,14 @@ async def set_up_worker_queues(app: Application, client: AsyncClient, chosen: Se
 
 
 async def set_up_queue(app: Application, queue: AsyncQueue[Any]) -> None:
-    """Create or update a queue and its dead-letter queue, and make the queue allow its tasks' attempts and timeouts."""
+    """Create or update a queue and its dead-letter queue.
+
+    The queue's `attempts_max` and `lease_warning` are raised if the queue's tasks need more attempts or more time.
+    """
     try:
         await _set_up_task_queue(app, queue)
-    except NotFound:  # The queue may have been deleted between two requests.
+    except NotFound:
+        # The setup makes several requests, and the queue may have been deleted between two of them. Try once more.
         await _set_up_task_queue(app, queue)
     if target := app.queues.get(queue.name, {}).get("dead_letter_queue"):
         await _set_up_dead_letter_queue(app, AsyncQueue(queue.client, target, str))
@@ -140,7 +156,8 @@ async def _set_up_task_queue(app: Application, queue: AsyncQueue[Any]) -> None:
 async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) -> None:
     """Create or update a dead-letter queue.
 
-    A refusal is only logged. No message is lost: dead letters stay in their source queue while this queue is missing.
+    If the cluster refuses the request, a warning is logged and the application continues. No message is lost, because
+    dead letters stay in their original queue for as long as the dead-letter queue is missing.
     """
     try:
         await _declare(app, queue)
@@ -149,15 +166,16 @@ async def _set_up_dead_letter_queue(app: Application, queue: AsyncQueue[Any]) ->
 
 
 async def _declare(app: Application, queue: AsyncQueue[Any]) -> None:
-    """Create a queue, or give it the declared settings.
+    """Create a queue, or apply the declared settings to the existing queue.
 
-    If the access key may not do that, or the cluster is full, an existing queue is used as it is. A missing queue is
-    then an error.
+    The cluster may refuse, because the access key lacks the right or because the cluster is full. After a refusal, an
+    existing queue is used with its stored settings. If the queue does not exist, an error is raised.
     """
     declared = declared_settings(app, queue.name)
     try:
         await _create_or_update(queue, declared)
-    except (AccessDenied, Full) as refusal:  # A worker must start on a full cluster too, as only workers free space.
+    except (AccessDenied, Full) as refusal:
+        # `Full` must not stop a worker from starting, because workers free space by consuming messages.
         stored = await _stored_settings(app, queue, refusal)
         if missing := differences(stored, encode_settings(declared)):
             cause = "this access key may not change them" if isinstance(refusal, AccessDenied) else refusal.title
@@ -180,9 +198,10 @@ async def _create_or_update(queue: AsyncQueue[Any], declared: Settings) -> None:
 
 
 async def _with_attempts_tag(queue: AsyncQueue[Any], declared: Settings) -> Settings:
-    """Return the declared settings, with the queue's stored `DEFAULT_ATTEMPTS_TAG` added to their tags.
+    """Return the declared settings. If they include `tags`, add the queue's existing `DEFAULT_ATTEMPTS_TAG` to them.
 
-    Setting `tags` replaces all stored tags, and would otherwise delete that tag.
+    Writing the `tags` setting replaces all tags of the queue. Without this addition, the write would delete the
+    `DEFAULT_ATTEMPTS_TAG` that a worker has stored.
     """
     if "tags" not in declared:
         return declared
@@ -192,7 +211,10 @@ async def _with_attempts_tag(queue: AsyncQueue[Any], declared: Settings) -> Sett
 
 
 async def _stored_settings(app: Application, queue: AsyncQueue[Any], refusal: APIError) -> Mapping[str, Any]:
-    """Return the settings of a queue whose declaration was refused. If it is missing, raise an error that says why."""
+    """Return the stored settings of a queue that the cluster has refused to create or update.
+
+    If the queue does not exist, raise an error that explains why the queue could not be created.
+    """
     try:
         stored: dict[str, Any] = (await queue.info())["settings"]
     except NotFound as missing:
@@ -205,8 +227,12 @@ async def _stored_settings(app: Application, queue: AsyncQueue[Any], refusal: AP
 
 
 async def _set_lease_warning(app: Application, queue: AsyncQueue[Any], lease_warning_s: float) -> None:
-    """Set a queue's `lease_warning` if it has none. Log a warning if the setting stays below a task's timeout."""
-    # The value is 0 if the queue uses the default, and None if the cluster is below level 11 and lacks the setting.
+    """Set a queue's `lease_warning`, unless the queue already has its own value.
+
+    A warning is logged if the queue is left with a value that is shorter than the timeout of one of its tasks.
+    """
+    # `stored_ms` is 0 if the queue uses the cluster's default. It is None if the cluster does not support this setting
+    # yet, because the cluster has not been upgraded to level 11.
     stored_ms = (await queue.info())["settings"].get("lease_warning_ms")
     if stored_ms == 0:
         with suppress(APIError):  # The access key may not allow the change.

@@ -1,11 +1,12 @@
-"""Retry policies of tasks, and how they combine with a queue's `attempts_max`.
+"""The retry policies of tasks, and how a policy combines with the `attempts_max` setting of the task's queue.
 
-The cluster dead-letters a message at the queue's `attempts_max`, and the worker enforces lower limits. For a task that
-needs more attempts, the worker raises the queue's limit. It keeps the former limit in a tag of the queue, so that tasks
-without their own `attempts` are not affected.
+The cluster dead-letters a message after `attempts_max` attempts. If a task's `attempts` option is lower, the worker
+enforces the lower limit. If the option is higher, the worker raises the queue's `attempts_max`. The worker saves the
+former value in a tag on the queue, and keeps applying that value to the tasks that have no `attempts` option.
 
-A queue that has neither `attempts_max` nor `backoff` would retry a failing task without a pause. The worker then
-delays the retries itself, with the default backoff of task queues. It does not limit their number.
+A queue that has neither `attempts_max` nor `backoff` would retry a failing task forever, without a pause. On such a
+queue, the worker itself delays each retry, using the default backoff of task queues. The number of retries stays
+unlimited.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ class AttemptLimits(NamedTuple):
 
     @property
     def backoff_s(self) -> float | None:
-        """The delay before the first retry of a task without its own backoff. None leaves the delay to the queue."""
+        """The delay before the first retry, for a task that has no `backoff` option.
+
+        None means that the worker chooses no delay, so the queue's `backoff` setting applies.
+        """
         return None
 
     @classmethod
@@ -57,14 +61,19 @@ class AttemptLimits(NamedTuple):
 
     @classmethod
     def for_worker(cls, settings: Mapping[str, Any], given: Mapping[str, Any]) -> AttemptLimits:
-        """Like `of`, but with the default backoff if neither the queue nor the application has a retry policy."""
+        """Read the limits from a queue's stored `settings`, for use by a worker.
+
+        `given` holds the settings that the application declares for the queue. If neither `settings` nor `given` sets
+        `attempts_max` or `backoff`, the result makes the worker delay retries with the default backoff.
+        """
         has_policy = settings["attempts_max"] or settings.get("backoff") is not None
         return cls.of(settings) if has_policy or given.keys() & {"attempts_max", "backoff"} else _NoPolicy()
 
     def change_to_allow(self, attempts: int, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the settings to change so that the queue allows `attempts`. They are empty if it already does.
+        """Return the settings to write so that the queue allows `attempts` attempts, or {} if it already allows them.
 
-        The change raises `attempts_max`, and stores the former limit in a tag, for the tasks without their own limit.
+        The returned settings raise `attempts_max`, and save its former value in a tag. Workers apply the former value
+        to the tasks that have no `attempts` option.
         """
         if not 0 < self.highest < attempts:
             return {}

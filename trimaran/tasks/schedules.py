@@ -34,14 +34,18 @@ async def sync_schedules(app: App, client: AsyncClient) -> None:
         if (cause := await _try_storing(client, name, schedule)) is not None:
             warn_once(app, f"schedule {name} {cause}. To store it, {_remedy(name, schedule)}")
     for queue in sorted({schedule.task.queue for schedule in schedules.values()}):
-        with suppress(AccessDenied, NotFound):  # With --queue, the worker may have no rights on this queue.
+        # A worker that was limited to other queues with `--queue` may have no rights on this queue.
+        with suppress(AccessDenied, NotFound):
             await _warn_if_fifo(app, client, queue)
     with suppress(AccessDenied):
         await _warn_of_removed_tasks(app, client, schedules)
 
 
 async def _try_storing(client: AsyncClient, name: str, schedule: TaskSchedule) -> str | None:
-    """Make the stored schedule match the code. If that is not possible, return the reason."""
+    """Make the schedule in the cluster match `schedule`.
+
+    Returns None on success, or else the reason for the failure.
+    """
     try:
         stored = await _read(client, name)
     except AccessDenied as refusal:
@@ -121,7 +125,10 @@ async def _read(client: AsyncClient, name: str) -> dict[str, Any]:
 
 
 async def _store(client: AsyncClient, name: str, schedule: TaskSchedule, stored: dict[str, Any]) -> None:
-    """Write a schedule if it differs from the `stored` one. An operator's `paused` and `catch_up` are kept."""
+    """Write `schedule` to the cluster if it differs from `stored`, the version that the cluster has now.
+
+    The stored values of `paused` and `catch_up` are kept, because an operator may have set them.
+    """
     request = schedule.request()
     if differences(stored, request):
         kept = {field: stored[field] for field in ("paused", "catch_up") if field in stored}

@@ -103,6 +103,8 @@ class Task(Aliased, Generic[P, R, T]):
     def job(self, job_id: int, *, queue: str | None = None) -> Job[T]:
         """Return a handle for an existing job, which any process may have enqueued.
 
+        The id is not checked against this task. It matches any job in the queue, even a job of another task.
+
         Args:
             job_id: The job's `id`.
             queue: The job's queue, if it is not the task's default queue.
@@ -110,7 +112,10 @@ class Task(Aliased, Generic[P, R, T]):
         return Job(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
     def ajob(self, job_id: int, *, queue: str | None = None) -> AsyncJob[T]:
-        """Like `job`, but return an `AsyncJob`."""
+        """Like `job`, but return an `AsyncJob`.
+
+        The id is not checked against this task. It matches any job in the queue, even a job of another task.
+        """
         return AsyncJob(JobRef(self.app, self.signature, queue or self.queue, job_id))
 
     def __repr__(self) -> str:

@@ -25,8 +25,9 @@ def _cron_times(cron: str, time_zone: str) -> dict[str, Any]:
 
     zone = cron_syntax.canonical_zone(time_zone)
     try:
-        # This check is more lenient than the cluster's: it ignores the expression's length, and checks only the ends of
-        # a range that wraps around. A stricter check would make existing programs fail when they define their tasks.
+        # This check is deliberately more lenient than the cluster's check. It ignores the length of the expression. In
+        # a range that wraps around, such as `FRI-MON`, it checks only the two ends. A stricter check would make some
+        # existing programs fail at the point where they define their tasks.
         cron_syntax.normalize(cron_syntax.without_wraps(cron, only_ends=True))
         cron_syntax.check_zone(zone)
     except cron_syntax.ScheduleError as error:

@@ -34,7 +34,7 @@ CONCURRENCY = 10
 GRACE_S = 25.0
 """Default time for running tasks to finish at shutdown. Kubernetes kills a pod after 30 seconds."""
 PREFETCH_WINDOW_S = 0.1
-"""The worker prefetches about as many tasks as it finished within this window: see `Prefetcher.adapt_limit`."""
+"""The worker prefetches about as many tasks as it has finished in the last `PREFETCH_WINDOW_S` seconds."""
 ADJUST_EVERY = 32
 """While at least this many tasks are prefetched, the limit is adjusted only once for this many tasks."""
 RELEASE_INTERVAL_S = 1.0
@@ -47,16 +47,20 @@ log = logging.getLogger("trimaran")
 class Worker(Aliased):
     """Runs an application's tasks: `async` functions on the event loop, and regular functions in a thread pool.
 
-    Use this class to embed a worker in your own program. Unlike `trimaran work`, it has no supervisor and starts no
-    processes. So it cannot stop a regular function at its timeout, and a task that crashes the process, or blocks it
-    for longer than the lease, costs the worker's other jobs an attempt.
+    Use this class to embed a worker in your own program. Unlike `trimaran work`, this class runs all tasks in the
+    current process, and has no supervisor. That has two consequences:
+
+    - The worker cannot stop a regular function that exceeds its timeout.
+    - One task can affect all others. If a task crashes the process, or blocks the process for longer than `lease`,
+      every job that the worker holds uses up one attempt.
 
     Args:
         app: The application whose tasks to run.
         concurrency: The maximum number of tasks that run at the same time.
-        queues: The queues to consume. Defaults to those of the application and its tasks, without dead-letter queues.
-        grace: How long running tasks may take to finish after `stop`.
-        lease: How soon other workers get this worker's tasks if it hangs or its machine is lost.
+        queues: The names of the queues to consume. By default, the worker consumes all queues that the application or
+            its tasks name. A dead-letter queue is included only if a task uses it.
+        grace: How long running tasks may take to finish after `stop` is called.
+        lease: If this worker hangs or its machine is lost, other workers get its jobs after this time.
     """
 
     def __init__(
@@ -79,7 +83,7 @@ class Worker(Aliased):
         """The waiting steps for which the worker has added a slot."""
         self._tasks_max = math.inf
         self._chosen_queues = queues
-        """The queues that the caller named. If it is empty, the worker consumes the application's queues."""
+        """The `queues` argument. If the caller named no queues, the worker consumes the application's queues."""
         self._queues = queues or worker_queues(app)
         self._runner = LocalRunner(app)
         self._turn: suspects.Turn = SimpleNamespace(value=0.0)
@@ -303,5 +307,5 @@ class Worker(Aliased):
         self._dispatch()
 
     async def _adjust_prefetch(self) -> None:
-        """Allow one message for each slot, and more while tasks are short."""
+        """Set the prefetch limit to the number of tasks that can run at once, plus extra if tasks finish quickly."""
         await self._prefetcher.adapt_limit(self.concurrency + len(self._extra_slots), PREFETCH_WINDOW_S)

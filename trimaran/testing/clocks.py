@@ -1,4 +1,8 @@
-"""Keeps the test cluster running under freezegun, which sets `time.monotonic` to the frozen date and stops it."""
+"""Keeps the test cluster running while a test freezes time with the library freezegun.
+
+During a freeze, `time.monotonic` jumps to the frozen date and stops advancing, so the cluster's timers would never
+fire.
+"""
 
 from __future__ import annotations
 
@@ -11,24 +15,27 @@ DAY_S = 86_400
 
 
 def _read() -> tuple[float, float | None]:
-    """Return the real monotonic time, and how far freezegun's clock is ahead of it (None if time is not frozen)."""
+    """Return the real monotonic time, and the number of seconds by which freezegun's clock is ahead of that time.
+
+    The second value is None if time is not frozen.
+    """
     monotonic = time.monotonic  # Read this only once, because another thread may start or end a freeze.
     freezegun = sys.modules.get("freezegun.api")
     if freezegun is None or monotonic is not getattr(freezegun, "fake_monotonic", None):
         return monotonic(), None
     real_s = freezegun.real_monotonic()
     with suppress(IndexError):  # freezegun raises this if another thread is just ending the freeze.
-        # A frozen clock counts from 1970, so it is far ahead. A small lead means that freezegun's ignore list covers
-        # this caller, and that it has returned the real time.
+        # The frozen clock counts seconds since 1970, so it is years ahead of the real monotonic clock. If the
+        # difference is small, freezegun has returned the real time, which it does for callers on its ignore list.
         if (lead_s := monotonic() - real_s) > DAY_S:
             return real_s, lead_s
     return real_s, None
 
 
 def keep_loop_running() -> None:
-    """Make the running event loop use the real time, so that its timers still fire during a freeze.
+    """Make the running event loop use the real time, so that its timers still fire while freezegun has frozen time.
 
-    A loop that has a clock of its own, such as uvloop, is left unchanged.
+    A loop that does not read `time.monotonic`, such as uvloop, is left unchanged.
     """
     loop = asyncio.get_running_loop()
     if type(loop).time is asyncio.BaseEventLoop.time:
@@ -36,9 +43,10 @@ def keep_loop_running() -> None:
 
 
 class Clock:
-    """A monotonic clock that keeps running during a freeze, and also advances when a test moves the frozen time on.
+    """A monotonic clock that keeps running while freezegun has frozen time.
 
-    It does not jump when a freeze starts or ends.
+    When a test moves the frozen time forward, this clock jumps forward by the same amount. The clock does not jump when
+    a freeze starts or ends.
     """
 
     def __init__(self) -> None:
@@ -46,7 +54,7 @@ class Clock:
         self._lead_s: float | None = None
 
     def now_s(self) -> float:
-        """Return the time."""
+        """Return the current reading of this clock, in seconds."""
         real_s, lead_s = _read()
         if lead_s is not None and self._lead_s is not None:
             self._ticked_s += max(0.0, lead_s - self._lead_s)

@@ -29,7 +29,7 @@ class AsyncTestClient(AsyncClient):
     url: str
     """The cluster's URL, for other clients and libraries."""
     application_key: str | None
-    """The access key with the `grants` given to `InMemoryCluster`, as ID:SECRET. It is None if none were given."""
+    """The access key, as ID:SECRET, that has the `grants` passed to `InMemoryCluster`. None without `grants`."""
 
     async def advance_time(self, duration: Duration) -> None:
         """Advance the cluster's clock. See `TestClient.advance_time`."""
@@ -53,7 +53,7 @@ class TestClient(BlockingClient):
     url: str
     """The cluster's URL, for other clients and libraries."""
     application_key: str | None
-    """The access key with the `grants` given to `InMemoryCluster`, as ID:SECRET. It is None if none were given."""
+    """The access key, as ID:SECRET, that has the `grants` passed to `InMemoryCluster`. None without `grants`."""
 
     def advance_time(self, duration: Duration) -> None:
         """Advance the cluster's clock. Delays elapse, leases expire, and schedules send the messages that are due.
@@ -97,11 +97,13 @@ class InMemoryCluster:
 
     Args:
         app: An application to connect to the cluster for the duration of the block.
-        worker: Whether a worker runs the application's tasks all the time. If false, they run only during
-            `run_until_idle`.
-        grants: The grants of the application's access key in production, such as `["consumer:orders"]`. The
-            application then runs with such a key. The returned client keeps all rights.
-        definitions: The path of a definitions file, which is applied before the application starts.
+        worker: Whether a worker runs the application's tasks in the background throughout the block. If false, tasks
+            run only while you call the client's `run_until_idle`.
+        grants: The rights that the application's access key has in production, such as `["consumer:orders"]`. In the
+            test, the application then uses an access key with exactly these rights. The client that `with` returns
+            still has all rights.
+        definitions: The path of a definitions file, as for `trimaran apply`. The file is applied to the cluster before
+            the application starts.
     """
 
     def __init__(

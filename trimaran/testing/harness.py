@@ -98,8 +98,9 @@ class Harness:
                 queues = await set_up_worker_queues(app, client)
                 await sync_schedules(app, client)
                 if self._keeps_worker and self.keys.application is not None:
-                    # Receive once from each queue, so that a key that may not consume fails the test here, and not in
-                    # the worker's background task. The queues are still empty, so this takes no job.
+                    # Receive once from each queue, to check that the access key may consume. A missing right then fails
+                    # the test here, instead of in the worker's background task. The queues are still empty, so no job
+                    # is taken.
                     for name in queues:
                         await client.queue(name, str).receive_batch(wait=0)
         except BaseException:
@@ -127,7 +128,7 @@ class Harness:
         await self.node.shard.advance_time(milliseconds(duration) / 1000, renewed)
 
     async def run_until_idle(self, *, delayed: bool, timeout: Duration) -> None:
-        """Run the application's jobs, and the jobs that they enqueue, until none is ready or running."""
+        """Run the application's jobs, including any jobs that those jobs enqueue, until no job is ready or running."""
         if self._app is None:
             raise RuntimeError(
                 "there are no tasks to run: use InMemoryCluster(app), or define the fixture trimaran_app"

@@ -233,7 +233,10 @@ class Node:
     """The shard, and an HTTP server for it on a free loopback port."""
 
     def __init__(self, *, has_keys: bool = False) -> None:
-        """Create the node. With `has_keys`, it gets a temporary seal key, which it needs to store access keys."""
+        """Create the node. With `has_keys`, the node can store access keys.
+
+        To store access keys, a node needs a seal key, which encrypts their secrets. A throwaway seal key is generated.
+        """
         self.shard = _Shard()
         self._files = ExitStack()
         seal_key = None

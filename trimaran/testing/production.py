@@ -1,4 +1,4 @@
-"""Gives a test cluster the definitions and the access key that an application has in production."""
+"""Sets up a test cluster like production: applies the application's definitions file, and creates its access key."""
 
 from __future__ import annotations
 
@@ -17,13 +17,17 @@ class Keys(NamedTuple):
 
     admin: str
     application: str | None
-    """The key with the application's grants. It is None if no grants were given, so that the cluster has no keys."""
+    """The access key that has the application's grants.
+
+    This is None if the test specified no grants. The cluster then has no access keys, and allows every request.
+    """
 
 
 class Production:
-    """The grants and the definitions file that a test cluster takes from the application's production setup.
+    """The parts of an application's production setup that a test cluster copies.
 
-    See `InMemoryCluster` for the arguments. An invalid grant raises `TypeError` or `ValueError`.
+    These are the grants of the application's access key, and the definitions file for `trimaran apply`. See
+    `InMemoryCluster` for the arguments. An invalid grant raises `TypeError` or `ValueError`.
     """
 
     def __init__(self, grants: Sequence[str] | None, definitions: str | PathLike[str] | None) -> None:
@@ -35,9 +39,10 @@ class Production:
         self._definitions = definitions
 
     async def set_up(self, url: str, placeholder_key: str) -> Keys:
-        """Apply the definitions to an empty cluster, create its access keys, and return them.
+        """Apply the definitions file to an empty cluster, create the cluster's access keys, and return the keys.
 
-        Clients present `placeholder_key` until the first key exists. A cluster without keys does not check it.
+        Until the first access key exists, the requests are made with `placeholder_key`. Any key works at that point,
+        because a cluster without access keys does not check credentials.
         """
         if self._definitions is not None:
             await asyncio.to_thread(_apply, Path(self._definitions), url, placeholder_key)
@@ -48,7 +53,7 @@ class Production:
 
 
 def _apply(path: Path, url: str, key: str) -> None:
-    # These are imported here, because most tests have no file, and the command's modules take time to load.
+    # Import the command-line modules only here. They are slow to load, and most tests have no definitions file.
     from trimaran.cli.definitions.command import apply_without_loss
     from trimaran.cli.definitions.reader import DefinitionsFile
     from trimaran.cli.terminal.output import CommandError

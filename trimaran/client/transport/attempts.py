@@ -1,4 +1,4 @@
-"""What all transports share: the request, and the conversion of a response or a failure to a result or an error."""
+"""The code that all transports share: the `Request` class, and the handling of responses and connection errors."""
 
 import errno
 import socket
@@ -26,9 +26,10 @@ PIECE_BYTES = 64 * 1024
 JSON = "application/json"
 MSGPACK = "application/msgpack"
 _TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
-"""The socket option that limits unsent data in the kernel, or None where it does not exist, as on Windows.
+"""The socket option that limits the amount of unsent data in the kernel. None on systems without it, such as Windows.
 
-Linux has the option even if Python was built without the constant. Its number there is 25.
+Some builds of Python for Linux lack the constant although the kernel has the option. On Linux, the option's number is
+25.
 """
 
 
@@ -45,14 +46,18 @@ class Request:
     wait_until_s: float = 0.0
     """For a long poll, the monotonic time at which its wait ends."""
     token: bytes = b""
-    """The OIDC token in `data`, if there is one. It is removed from the response before an error can quote it.
+    """The OIDC token that `data` contains, if any.
 
-    A server that is not a node, such as a proxy, may repeat the request in its error page.
+    A proxy may echo the request in its error page. The client removes this token from the response, so that the token
+    cannot appear in an exception's message.
     """
 
 
 class Transport(Protocol[T_co]):
-    """Sends one request to one node. It never retries: `Nodes` does that, and chooses the node and the access key."""
+    """Sends one request to one node.
+
+    A transport never retries. The class `Nodes` makes the retries, and chooses the node and the access key.
+    """
 
     def send(self, url: str, request: Request) -> T_co:
         """Return the decoded response, or an awaitable of it. Raises `RetryableError` and `APIError`."""
@@ -77,15 +82,19 @@ class RetryableError(Exception):
 
 
 class TransportUnusableError(Exception):
-    """This transport cannot complete the request, so it must be sent to the same node again through aiohttp.
+    """This transport cannot complete the request. The caller must repeat the request on the same node, using aiohttp.
 
-    Either the stream has ended, or the direct connection cannot parse the response. In both cases the request may have
-    taken effect.
+    This is raised when the WebSocket has closed, or when `DirectConnection` cannot parse the response. In both cases,
+    the request may already have taken effect.
     """
 
 
 def limit_unsent(connection: Any) -> None:
-    """Keep the kernel from buffering megabytes for a socket, which would hide the progress of an upload."""
+    """Limit the amount of unsent data that the kernel buffers for a socket.
+
+    The client judges the progress of an upload by its completed writes. With megabytes of buffer, the writes would
+    complete long before the data is sent.
+    """
     if _TCP_NOTSENT_LOWAT is not None and connection is not None:
         with suppress(OSError):
             connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, 2 * PIECE_BYTES)
@@ -118,16 +127,19 @@ def failure(status: int, problem: dict[str, Any], retry_after_s: float | None) -
 def connection_failure(
     error: BaseException, *, is_connecting: bool = False, has_ca_file: bool = False
 ) -> RetryableError:
-    """Return the exception for a connection error. Unless it occurred while connecting, the outcome is unknown."""
+    """Convert a connection error to a `RetryableError`.
+
+    Unless the error occurred while connecting, the result records that the request may have taken effect.
+    """
     detail = describe(error, is_connecting=is_connecting, has_ca_file=has_ca_file)
     return RetryableError(detail, is_unknown=not is_connecting, is_untrusted=isinstance(error, ssl.CertificateError))
 
 
 def describe(error: BaseException, *, is_connecting: bool = False, has_ca_file: bool = False) -> str:
-    """Describe a connection error for the user, with a remedy where possible.
+    """Describe a connection error for the user, with advice on how to fix it where possible.
 
-    This function must not import aiohttp. A blocking send calls it in the application's thread, where a signal handler
-    could interrupt the import.
+    This function must not import aiohttp. A blocking send calls this function in the application's thread. There, a
+    signal handler could interrupt the import and leave aiohttp partly imported.
     """
     match error:
         case ssl.SSLCertVerificationError():

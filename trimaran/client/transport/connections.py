@@ -1,6 +1,6 @@
-"""A client's connections on one event loop, and the choice between the stream and HTTP for each request.
+"""Holds a client's connections for one event loop, and chooses the WebSocket stream or HTTP for each request.
 
-Importing this module imports aiohttp, which is slow: see `trimaran.client.preloading`.
+Importing this module imports aiohttp, which is slow. See `trimaran.client.preloading`.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ _FRAMES = {
     ("topics", "messages"): "publish",
 }
 _OPTIONS = {"Idempotency-Key": "idempotency_key", "traceparent": "traceparent", "tracestate": "tracestate"}
-"""For each HTTP header that a stream supports, the name of the frame option that carries its value."""
+"""Maps an HTTP header to the option that replaces the header when a request is sent over the WebSocket stream."""
 
 
 def _frame_for(request: Request) -> tuple[str, str, bytes] | None:
@@ -53,9 +53,9 @@ def _frame_for_post(path: str) -> tuple[str, str] | None:
 
 
 class Connections:
-    """An HTTP connection pool, and one stream to the node that the client prefers.
+    """An HTTP connection pool, and one WebSocket stream to the node that the client currently tries first.
 
-    `on_node_failure` is called with a node's URL when a stream finds that the node has failed.
+    When the stream detects that its node has failed, `on_node_failure` is called with the node's URL.
     """
 
     def __init__(self, settings: Settings, keys: TemporaryKeys | None, on_node_failure: Callable[[str], None]) -> None:
@@ -71,12 +71,16 @@ class Connections:
         self._has_requested = False
 
     def send(self, url: str, request: Request) -> Awaitable[Any]:
-        """Make one attempt on the stream. If that is not open yet, or cannot carry the request, use HTTP."""
+        """Send a request once, over the WebSocket stream if possible.
+
+        HTTP is used if the stream is not open yet, or if the stream does not support this request.
+        """
         if frame := _frame_for(request):
             kind, name, body = frame
-            # The first request opens no stream, because many clients make only one.
+            # Do not open a stream for the client's first request, because many clients make only one request.
             if self._has_requested and (stream := self._stream(url)).is_open and kind not in stream.missing_features:
-                # A large request goes over HTTP. On the stream, it would delay the acks and lease extensions behind it.
+                # Send a large request over HTTP. On the stream, it would delay the acks and lease extensions that are
+                # sent after it.
                 size = len(body) + len(request.path) + sum(map(len, request.headers.values()))
                 if size < min(MESSAGE_BYTES_MAX, stream.message_bytes_max // 2):
                     options = {_OPTIONS[name]: value for name, value in request.headers.items() if name in _OPTIONS}

@@ -1,6 +1,7 @@
-"""An HTTP connection that a blocking send uses in the caller's thread.
+"""An HTTP connection that a blocking send uses directly, in the caller's thread.
 
-It avoids the two thread switches to the background loop and back.
+Other blocking calls hand their request to an event loop in a background thread. Sending directly saves the switch to
+that thread and the switch back.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ from trimaran.client.transport.settings import Settings
 IDLE_S = 15.0
 """An idle connection is replaced after this time, because a firewall may have dropped it silently."""
 LONG_LIVED_S = 1.0
-"""A program that still sends this long after its first send counts as long-running: see `_preload_if_long_lived`."""
+"""A program counts as long-running if it makes a send at least this long after its first send.
+
+For such a program, `_preload_if_long_lived` imports aiohttp in advance.
+"""
 HEAD_BYTES_MAX = 64 * 1024
 _PLAIN_URL = re.compile(r"[\w.:/\[\]-]+", re.ASCII)
 """A URL without credentials, and without characters that need encoding."""
@@ -36,7 +40,10 @@ class DirectConnection:
     """One keep-alive HTTP connection to the preferred node, used by one caller at a time."""
 
     makes_retries = True
-    """Whether retries use this connection too. If false, they move to the background loop."""
+    """Whether a failed request is retried on this connection.
+
+    If false, the client's background event loop retries it.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -99,9 +106,10 @@ class DirectConnection:
         return attempts.interpret(url, request, status, fields, body)
 
     def _preload_if_long_lived(self) -> None:
-        """Import the other transports once the program has been sending for `LONG_LIVED_S`.
+        """Import aiohttp and the transports that use it, once the program has been sending for `LONG_LIVED_S`.
 
-        A short script never needs them. A service may need them much later, when a deployment has removed its files.
+        A short script never needs those modules. A long-running service may first need them days later. By then a
+        deployment may have removed the installed packages, and the import would fail.
         """
         if self._preload_at_s is None:
             self._preload_at_s = time.monotonic() + LONG_LIVED_S

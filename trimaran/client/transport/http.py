@@ -1,4 +1,4 @@
-"""The transport that can carry every request: HTTP, through aiohttp."""
+"""Sends requests over HTTP with aiohttp. Unlike the other transports, this transport supports every request."""
 
 import asyncio
 import ssl

@@ -1,9 +1,10 @@
-"""A cache of the latest temporary keys that any client in this program has obtained.
+"""A cache of the latest temporary keys that the clients in this program have obtained.
 
-A client that cannot get a key of its own, for example because its token source is down, borrows one from here.
+A client may be unable to get a temporary key of its own, for example because the service that issues its OIDC token is
+down. That client then uses a key from this cache.
 
-The keys are never written to disk. A forked child inherits them, and `multiprocessing` sends them to a spawned child
-through a pipe.
+The keys are never written to disk. A forked child process inherits the keys. A child process that `multiprocessing`
+spawns receives the keys through a pipe.
 """
 
 from __future__ import annotations
@@ -11,14 +12,15 @@ from __future__ import annotations
 from typing import TypeAlias
 
 Key: TypeAlias = tuple[float, str, str, int]
-"""A temporary key: its expiry by the machine's monotonic clock, its id, its secret, and its lifetime in milliseconds.
+"""A temporary key, as (expiry time on the machine's monotonic clock, id, secret, lifetime in milliseconds).
 
-The expiry comes first, so `max` picks the key that is valid for longest.
+The expiry time is the first item, so that `max` picks the key that expires last.
 """
 Keys: TypeAlias = dict[tuple[str, str], Key]
-"""Temporary keys by `TemporaryKey._sharing_id` and node URL.
+"""Maps (`TemporaryKey._sharing_id`, node URL) to a temporary key.
 
-A client thus never borrows a key that was issued for another identity, or by another cluster.
+The sharing id identifies the client's credentials, so a client never gets a key that was issued for other credentials.
+The URL ensures that a client never gets a key from another cluster.
 """
 ENTRIES_MAX = 256
 _keys: Keys = {}
@@ -27,18 +29,24 @@ _keys: Keys = {}
 def all_keys() -> Keys:
     """Return a copy of the cache.
 
-    Expired keys are included. They show that the token once worked, so that a failure now is probably temporary.
+    Expired keys are included. An expired key shows that the client's OIDC token was accepted before, so the client can
+    treat a failure to get a new key as temporary.
     """
     remember({})  # This adds any keys that were inherited from a parent process.
     return _keys.copy()
 
 
 def remember(keys: Keys) -> None:
-    """Add keys to the cache. A cached key that expires later is not replaced. Any thread may call this."""
-    from multiprocessing import current_process  # slow to import, and most programs have no temporary key
+    """Add keys to the cache. Any thread may call this.
 
-    # `multiprocessing` copies the private dictionary `_config` to each child process, whatever the start method. Take
-    # the parent's keys from it, and put this process's cache there for its own children.
+    If the cache already has a key for the same credentials and node, the key that expires later is kept.
+    """
+    # Imported here because the import is slow, and most programs never use a temporary key.
+    from multiprocessing import current_process
+
+    # With every start method, `multiprocessing` copies the private dictionary `_config` from a process to its children.
+    # Read the parent's keys from that dictionary. Then store this process's cache in the dictionary, so that the
+    # children of this process inherit the cache.
     inherited = getattr(current_process(), "_config", {})
     of_parent = inherited.get(__name__, _keys)
     inherited[__name__] = _keys
@@ -50,5 +58,5 @@ def remember(keys: Keys) -> None:
 
 
 def expire(key_id: str) -> None:
-    """Mark a key that a node has refused as expired, so that no other client borrows it."""
+    """Mark a cached key as expired after a node has refused it, so that no other client takes it from the cache."""
     _keys.update({place: (0.0, *key[1:]) for place, key in all_keys().items() if key[1] == key_id})

@@ -1,4 +1,4 @@
-"""Where and how a client connects, from its arguments and the environment."""
+"""A client's connection settings, which come from the client's arguments and from environment variables."""
 
 import base64
 import os
@@ -13,9 +13,12 @@ from trimaran.client.errors import without_password
 from trimaran.client.pem import context_trusting
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
-"""The addresses of `trimaran local`."""
+"""The addresses of the development cluster that the command `trimaran local` starts."""
 SECRET_CHARACTERS_MIN = 32
-"""Errors do not quote an invalid URL of at least this length, because it may be an access key in the wrong place."""
+"""An error message does not quote an invalid URL of this length or longer.
+
+Such a string may be an access key that the user passed as the URL by mistake.
+"""
 _SWITCH = dict.fromkeys(("", "1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 
 
@@ -54,14 +57,17 @@ class Settings:
         self.loaded_tls: ssl.SSLContext | None = None
 
     def tls_context(self) -> ssl.SSLContext:
-        """Return the TLS settings. They are created once, because loading the system's certificates is slow."""
+        """Return the TLS context. It is created only once, because loading the system's certificates is slow."""
         if self.loaded_tls is None:
             self.loaded_tls = context_trusting(self.ca_file)
         return self.loaded_tls
 
 
 def process_header() -> dict[str, str]:
-    """Return the header that names this process in the list of live consumers. Do not cache it across a fork."""
+    """Return the header that tells the cluster this process's id and host name, for the cluster's list of consumers.
+
+    Do not cache the result, because a fork changes the process id.
+    """
     return {"Trimaran-Process": f"{os.getpid()}@{re.sub('[^!-~]', '?', socket.gethostname())[:64]}"}
 
 
@@ -71,7 +77,10 @@ def basic(access_key: str) -> str:
 
 
 def wants_stream(argument: bool | None) -> bool:
-    """Return the client's `stream` argument, which defaults to TRIMARAN_STREAM. Raises `ValueError`."""
+    """Return whether to use a WebSocket. `argument` is the client's `stream` argument.
+
+    If `argument` is None, the environment variable TRIMARAN_STREAM decides. An invalid value raises `ValueError`.
+    """
     if argument is not None:
         return argument
     text = os.environ.get("TRIMARAN_STREAM", "").strip()
@@ -81,7 +90,11 @@ def wants_stream(argument: bool | None) -> bool:
 
 
 def _with_scheme(url: str, *, has_key: bool) -> str:
-    """Add http:// to HOST:PORT, unless that guess could send a key or a token over a network unencrypted."""
+    """Add `http://` to a URL of the form HOST:PORT.
+
+    Raises `ValueError` if the client has an access key and the host is not this machine. Guessing `http://` would then
+    send the credentials over the network unencrypted.
+    """
     address = re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d+(/.*)?", url)
     if address is None:
         return url

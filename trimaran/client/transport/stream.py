@@ -32,7 +32,8 @@ CLOSE_TIMEOUT_S = 1.0
 MESSAGE_BYTES_MAX = 256 * 1024
 """The largest WebSocket message that the client sends.
 
-The node responds only once it has a whole message. On a slow link, a larger message could time out during its upload.
+The node responds only after it has received the whole message. On a slow link, a request in a larger message could time
+out while the message is still being uploaded.
 """
 FEATURES = frozenset({"one_per_group", "return_after_ms", "silence_ms", "complete", "input"})
 """The fields of a subscription, and the frames, that are sent only to a node whose hello lists them."""
@@ -88,7 +89,7 @@ class Stream:
         self._timeouts: dict[int, tuple[float, float]] = {}
         """The start time and the timeout of each request in flight, by request number."""
         self._timer: asyncio.TimerHandle | None = None
-        """The timer that checks all `_timeouts`. A timer for each request would cost more CPU time."""
+        """A single timer that checks all entries of `_timeouts`. One timer per request would cost more CPU time."""
         self._check_s = math.inf
         """The loop time at which `_timer` fires."""
         self._subscriptions: dict[int, _Listener] = {}
@@ -105,7 +106,8 @@ class Stream:
     async def request(self, kind: str, *arguments: Any, timeout_s: float = RESPONSE_TIMEOUT_S) -> Any:
         """Send a frame and return its response. Raises `APIError`, `RetryableError` and `TransportUnusableError`.
 
-        The timeout restarts whenever the node sends something, because the response may be behind deliveries.
+        The timeout restarts whenever any data arrives from the node. The response shares the connection with the
+        messages that the node is delivering, and may have to wait until those messages have been transferred.
         """
         if self._has_ended:
             raise TransportUnusableError
@@ -186,7 +188,7 @@ class Stream:
             self._timer = self._loop.call_at(due_s, self._time_out)
 
     def _time_out(self) -> None:
-        """Fail the requests whose timeout has passed, and set the timer for the others."""
+        """Fail each request whose timeout has passed, and set the timer for the earliest remaining timeout."""
         self._check_s = math.inf
         for number, (started_s, timeout_s) in self._timeouts.items():
             if (due_s := max(started_s, self._heard_s) + timeout_s) > self._loop.time():
@@ -266,9 +268,10 @@ class Stream:
         raise _RefusedError(f"HTTP {status}")
 
     async def _watch_input(self, _session: object, _context: object, upgrade: Any) -> None:
-        """Hook into the upgraded connection, so that any received bytes restart the requests' timeouts.
+        """Intercept the data that arrives on the WebSocket, so that any byte restarts the timeouts of the requests.
 
-        aiohttp reports only whole WebSocket messages. Without the hook, a slow download would look like a silent node.
+        aiohttp reports only complete WebSocket messages. Without this interception, a node would appear to be silent
+        while a large message is downloaded slowly.
         """
 
         def on_data(data: bytes) -> None:
@@ -276,12 +279,14 @@ class Stream:
             parse(data)
 
         if upgrade.response.status == 101:
-            # These errors mean that the connection has already ended, or that its transport lacks `set_protocol`.
+            # Do without the interception if the connection has already closed, or if its asyncio transport does not
+            # implement `set_protocol`.
             with suppress(AttributeError, NotImplementedError):
                 protocol = upgrade.response.connection.protocol
                 parse = protocol.data_received
                 protocol.data_received = on_data
-                protocol.transport.set_protocol(protocol)  # uvloop caches `data_received` until this is called.
+                # uvloop keeps calling the old `data_received` until the protocol is set again.
+                protocol.transport.set_protocol(protocol)
 
     async def _read_hello(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         if socket.protocol != SUBPROTOCOL:
@@ -340,8 +345,8 @@ class Stream:
             await self.request("auth", {"key_id": latest.id, "secret": latest.secret})
             self._key = latest
 
-        # The node may refuse the new key, for example if the token now names another subject. A new stream is then
-        # needed, so retire this one.
+        # `follow` ends with an error if the node refuses a new key, for example because the OIDC token now has a
+        # different subject. This stream cannot use that key, so retire the stream. The client then opens a new stream.
         with suppress(APIError, TransportUnusableError):
             await keys.follow(http, key, present)
         self.retire()

@@ -1,9 +1,10 @@
-"""Exchanges a client's token for temporary keys, and renews them before they expire.
+"""Exchanges a client's OIDC token for temporary keys, and renews the keys before they expire.
 
-There is no timer. A request that finds the key due starts a renewal and goes on with the old key, and an open stream
-waits for each renewal. An idle client therefore makes no exchange.
+Renewals are not driven by a timer of their own. When a request finds that the key is due for renewal, the request
+starts the renewal in the background and itself uses the old key. An open WebSocket stream also starts each renewal when
+it is due (see `follow`). A client with no requests and no stream therefore makes no exchanges.
 
-If an exchange fails, the client borrows a key that another client in the program has obtained: see `program_keys`.
+If an exchange fails, the client uses a key that another client in the same program has obtained. See `program_keys`.
 """
 
 from __future__ import annotations
@@ -101,8 +102,8 @@ class TemporaryKeys:
     async def follow(self, http: Http, key: IssuedKey, present: Callable[[IssuedKey], Awaitable[None]]) -> None:
         """Keep a long-lived connection supplied with valid keys, until cancelled.
 
-        `key` is the connection's current key. Each new key is passed to `present`, which sends it to the node. If that
-        raises `RetryableError`, it is called again after a pause.
+        `key` is the connection's current key. This method passes each new key to `present`, which must send the key to
+        the node. If `present` raises `RetryableError`, this method calls `present` again after a pause.
         """
         while True:
             if (latest := self._key) is not None and latest is not key:
@@ -162,8 +163,9 @@ class TemporaryKeys:
         try:
             return await self._exchange(http, url)
         except RetryableError:
-            # `_borrow` also stores the key for later attempts. If there are other nodes, raise even with a borrowed
-            # key: this node may be frozen, and the error makes the request move on to the next node.
+            # Fall back to another client's key. If there are other nodes, raise the error even when such a key exists:
+            # this node may be hanging, and the error makes the request move to the next node. `_borrow` has stored the
+            # key, so the next attempt uses it.
             if (key := self._borrow()) is None or len(self._urls) > 1:
                 raise
             return key
@@ -177,9 +179,11 @@ class TemporaryKeys:
             raise RetryableError(f"cannot get a temporary key: {denied}") from denied
 
     def _borrow(self) -> IssuedKey | None:
-        """Adopt and return the latest key that another client has obtained, or return None if there is no valid one.
+        """Switch to the newest key that another client has obtained, and return it. Returns None if no key is valid.
 
-        Even an expired key sets `_renew_s`. That records that the token once worked, so later failures are retried.
+        `_renew_s` is set even if the key that was found has expired. A finite `_renew_s` tells `_exchange_or_borrow`
+        that the OIDC token has worked before, so that a failed exchange is retried instead of being treated as
+        permanent.
         """
         known = program_keys.all_keys()
         candidates = [known.get((self._credentials._sharing_id, url)) for url in self._urls]

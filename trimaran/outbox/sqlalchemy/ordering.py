@@ -1,7 +1,8 @@
-"""Keeps the messages about one database row in the order of the transactions that changed it.
+"""Keeps outbox messages in the right order when concurrent transactions change the same row of an application's table.
 
-The relay sends outbox rows in the order of their ids. So a transaction must lock the rows that it changes before it
-inserts its outbox row. A concurrent transaction on the same rows then waits, and its outbox row gets a higher id.
+The relay sends outbox rows in the order of their ids. A transaction must therefore lock the application rows that it
+changes before it inserts its outbox row. A second transaction that changes the same application rows then waits for the
+first to commit. As a result, the outbox row of the second transaction gets the higher id.
 """
 
 from __future__ import annotations
@@ -13,15 +14,19 @@ from sqlalchemy.orm import InstanceState, Session
 
 
 def lock_changed_rows(session: Session) -> None:
-    """Lock the rows of the objects that the session has changed or deleted.
+    """Lock the database rows of the objects that the session has changed or deleted.
 
-    A flush normally does that. But a flush would fail if a new object still lacks a required value, so the rows are
-    then locked with a query. From SQLAlchemy 2.1 on, nothing is needed, because the outbox's insert flushes by itself.
+    Normally this function flushes the session, because the flush's UPDATE and DELETE statements take the locks. But a
+    flush would fail if a new object still lacks a value for a required column. In that case, the function locks the
+    rows with a query instead.
+
+    From SQLAlchemy 2.1 on, the function does nothing, because inserting the outbox row already flushes the session.
     """
     if not (__version__.startswith("2.0.") and session.autoflush and (session.new or session.dirty or session.deleted)):
         return
     if not any(_lacks_required_value(inspect(each)) for each in session.new):
-        # Run a query for the sake of its autoflush. `session.flush()` would raise inside a handler of a flush event.
+        # Run a trivial query only to trigger an autoflush. Calling `session.flush()` would raise an error if this code
+        # is running inside a handler of a flush event.
         session.query(literal(1)).all()
         return
     changed = [each for each in session.dirty if session.is_modified(each, include_collections=False)]
@@ -33,7 +38,10 @@ def lock_changed_rows(session: Session) -> None:
 
 
 def _lacks_required_value(state: InstanceState[Any]) -> bool:
-    """Whether a new object has no value for a NOT NULL column that neither a default nor the flush would fill."""
+    """Whether inserting a new object now would violate a NOT NULL constraint.
+
+    A column without a value is acceptable if it has a default, or if the flush itself would fill in the value.
+    """
     related = [each for each in state.mapper.relationships if state.dict.get(each.key) is not None]
     set_by_flush = {state.mapper.version_id_col, *(column for each in related for column in each.local_columns)}
 

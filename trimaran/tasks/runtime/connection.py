@@ -34,10 +34,11 @@ def connection_for_supervisor(app: App) -> dict[str, Any]:
 
 
 def share_keys(key: str | TemporaryKey | None) -> None:
-    """Let all processes of a worker borrow each other's temporary keys.
+    """Let all processes of a worker use each other's temporary keys.
 
-    Each process imports the application itself, so the token function would get a different random id in each. This
-    replaces that id with a fixed one.
+    Clients share temporary keys only if their `TemporaryKey` objects have the same function id, which is normally
+    random. Each process imports the application separately, and so would get a different id. This function sets the
+    same fixed id in every process.
     """
     if isinstance(key, TemporaryKey):
         key._set_function_id("application")

@@ -37,7 +37,7 @@ class LocalRunner:
         """The steps that `on_wait` has reported. The worker removes them when they end."""
 
     def on_wait(self, message: AsyncMessage[str]) -> None:
-        """Record that a workflow's step has run, and waits until the cluster accepts its result."""
+        """Record that a step of a workflow has finished running, but the cluster has not yet accepted its result."""
         self.waiting.add(message)
 
     async def execute(
@@ -62,7 +62,7 @@ class LocalRunner:
         log_attempt(execution, duration_s)
 
     async def run_async(self, call: Call, coroutine: Awaitable[Any]) -> Any:
-        """Await the task's coroutine, which may be cancelled meanwhile, and return its result."""
+        """Await the task's coroutine, and return its result. The worker may cancel the coroutine while it runs."""
         self.cancellable.add(call.message)
         try:
             result = await (coroutine if call.task.timeout_s is None else self.limit(call, coroutine))
@@ -95,7 +95,8 @@ class LocalRunner:
             # The task raised this `TimeoutError` itself.
             if not timeout.expired():
                 raise
-            # Record where a blocking task is stuck. For a coroutine, the traceback of its cancellation shows that.
+            # If the task runs in a thread, add that thread's stack to the error, to show where the task is stuck. An
+            # `async` task needs no such note, because the traceback of its cancellation already shows the place.
             if stack := self.threads.stack_of(work):
                 error.add_note(stack)
             raise TimeoutError(f"the task exceeded its timeout of {call.task.timeout_s:g} s") from error

@@ -1,12 +1,17 @@
-"""Task processes, which run one task at a time, so that killing the process stops only that task.
+"""Task processes. Each runs one task at a time, so that killing the process stops only that task.
 
-The worker process sends `("run", queue, message, lease_ms)`. The task process runs the middleware and the function,
-settles the message, calls the failure hooks, and responds with `("ended", name, outcome, duration_s, is_reusable)`.
-Around the function it sends `("calling", limit_s)` and `("returned",)`. If the process dies or exceeds `limit_s`, the
-worker process records the failure instead. It sends `("waiting",)` if a workflow's next step cannot be sent yet.
+The worker process starts a task by sending `("run", queue, message, lease_ms)` to a task process. The task process runs
+the middleware and the task's function, acks or nacks the message, and calls the failure hooks. Meanwhile, the task
+process sends these events to the worker process:
 
-Shortly before a regular function times out, the task process sends `("stuck", remaining_s, stack)`. If the worker
-process then has to kill it, that stack becomes part of the failure's traceback.
+- `("calling", limit_s)` just before it calls the function. `limit_s` is the time limit for the call.
+- `("stuck", remaining_s, stack)` shortly before a non-async function times out. If the worker process then kills the
+  task process, `stack` is added to the traceback of the failure.
+- `("returned",)` when the function has ended.
+- `("waiting",)` if the task is a step of a workflow, and the cluster cannot accept the step's result yet.
+- `("ended", name, outcome, duration_s, is_reusable)` when all the work for this task is done.
+
+If the task process dies or exceeds `limit_s`, the worker process records the task's failure.
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ class Threads:
         return future
 
     def stack_of(self, future: object) -> str:
-        """Return the current stack of the thread that runs a future's function, or "" if no thread is running it."""
+        """Return the stack of the thread that is computing the result of `future`, or "" if no thread is doing so."""
         frame = sys._current_frames().get(self._thread_ids.get(future, 0))
         return "" if frame is None else "".join(["The task was at (most recent call last):\n", *format_stack(frame)])
 

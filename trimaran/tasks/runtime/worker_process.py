@@ -1,17 +1,18 @@
-"""A worker process of `trimaran work`: a `Worker` that cooperates with the supervisor and has task processes.
+"""A worker process of `trimaran work`: a `Worker` that reports to a supervisor, and can run tasks in child processes.
 
-It sends these events to the supervisor:
+The worker process sends these events to the supervisor process:
 
-- `("loaded", connection)` when it has imported the application, with the arguments for a client.
-- `("ready", queues)` when it starts to fetch.
+- `("loaded", connection)` after importing the application. `connection` holds the arguments for creating a client.
+- `("ready", queues)` when the worker starts to fetch messages.
 - `("heartbeat", running, stats)` several times a second.
-- `("keys", keys)` when its temporary keys have changed. Later processes inherit them from the supervisor.
-- `("outbox", metrics)` with each heartbeat, if it runs a relay and metrics are served.
-- `("retiring", reason)` when it takes no more tasks and should be replaced.
-- `("failed", is_usage_error, text)` if it cannot work at all.
-- `("stopped", was_interrupted)` when it has shut down. An exit without this event is a crash.
+- `("keys", keys)` when the worker's temporary keys have changed. The supervisor passes the keys on to the worker
+  processes that it starts later.
+- `("outbox", metrics)` with each heartbeat, if the worker runs an outbox relay and metrics are enabled.
+- `("retiring", reason)` when the worker takes no more tasks and should be replaced.
+- `("failed", is_usage_error, text)` if the worker cannot run at all.
+- `("stopped", was_interrupted)` after shutting down. The supervisor treats an exit without this event as a crash.
 
-It receives `("stop",)` and `("force_stop",)`.
+The supervisor can send `("stop",)` and `("force_stop",)` to the worker process.
 """
 
 from __future__ import annotations
@@ -243,7 +244,9 @@ class SupervisedWorker(Worker):
         await self._task_processes.close()
 
     def _on_fetched(self, error: Exception | None) -> None:
-        # Add the new messages to the journal. They are at the end of the buffer, so stop at the first known one.
+        # Add the new messages to the journal, the shared table that tells the supervisor which messages this process
+        # holds. New messages are at the end of the buffer, so go backwards and stop at the first message that the
+        # journal already has.
         for message in reversed(list(self._prefetcher.fetched.values())):
             if not self._journal.add(message):
                 break

@@ -21,14 +21,20 @@ _read_plain = msgspec.json.Decoder().decode
 
 
 class Previous:
-    """In a chain, the argument that stands for the previous step's result: `resize.bind(PREVIOUS, width=720)`."""
+    """The type of `PREVIOUS`, a placeholder for the result of the previous step in a chain of tasks.
+
+    For example, `resize.bind(PREVIOUS, width=720)` passes that result as the first argument of `resize`.
+    """
 
     def __repr__(self) -> str:
         return "PREVIOUS"
 
 
 class _ContainsTaskFailed(Exception):
-    """The value contains a `TaskFailed`, which plain JSON cannot hold. It must be sent with its type information."""
+    """Raised when a value to encode contains a `TaskFailed`, which plain JSON cannot represent.
+
+    The caller must encode the value again, in the format that includes type information.
+    """
 
 
 class _UnsupportedHint(Exception):

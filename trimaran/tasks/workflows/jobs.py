@@ -27,14 +27,16 @@ FORGOTTEN = "it is not stored: its queue was deleted, or it finished longer ago 
 IN_OUTBOX = "it may still be in the outbox: check that its transaction has committed, and see `trimaran outbox status`"
 RELAY_POLL_S = 0.2
 CANCEL_WAIT_S = 10.0
-"""How long `cancel` waits for a relay to send a workflow that is still in an outbox.
+"""How long `cancel` waits for a workflow that is still in an outbox table to reach the cluster.
 
-Another relay takes over from a dead one in half of this time.
+A relay process sends the outbox's rows. If that relay dies, another relay takes over within about half of this time.
 """
 RELAY_LAG_S = 60.0
-"""`cancel` always waits for a relay if a missing workflow entered the outbox less than this long ago.
+"""If a workflow was written to an outbox less than this long ago, `cancel` always waits for it to reach the cluster.
 
-Otherwise it would not wait at all on a queue with a very short `history`, where the workflow might have finished.
+When the cluster does not know a workflow, the workflow is either still in the outbox, or has finished and been
+forgotten. `cancel` normally does not wait for a workflow that is older than its queue's `history` setting, because such
+a workflow may have been forgotten. With a very short `history`, that rule alone would keep `cancel` from ever waiting.
 """
 RESULT_WAIT_S = 24 * 3600.0
 """An older workflow from an outbox may have finished and been forgotten, so `result` stops waiting for a relay."""
@@ -106,7 +108,7 @@ class WorkflowRef:
             await asyncio.sleep(RELAY_POLL_S)
 
     async def _history_s(self, client: AsyncClient) -> float:
-        """Return the time for which the cluster keeps this workflow after it has finished."""
+        """Return how long the cluster remembers this workflow after the workflow has finished, in seconds."""
         try:
             return float((await client.queue(self._queues[0]).info())["settings"]["history_ms"] / 1000) or RESULT_WAIT_S
         except (NotFound, AccessDenied):
@@ -168,11 +170,14 @@ class WorkflowJob:
         return in_background(self._ref.status(self._ref.app.client.core))
 
     def cancel(self) -> None:
-        """Cancel the workflow for good, unless it has finished. Its steps are removed, including the dead letters.
+        """Cancel the workflow permanently, unless it has already finished.
+
+        The messages of all its steps are removed, including the steps that were dead-lettered.
 
         Raises:
-            NotFound: The workflow was written to an outbox, and no relay has sent it after a wait of ten seconds. If it
-                is older than its queue's `history`, it may have finished instead, so only a warning is logged.
+            NotFound: The workflow was written to an outbox, and has still not reached the cluster after a wait of ten
+                seconds. If the workflow is older than its queue's `history` setting, a warning is logged instead of
+                this error, because the cluster may have finished and forgotten the workflow.
         """
         in_background(self._ref.cancel(self._ref.app.client.core))
 
