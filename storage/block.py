@@ -98,7 +98,10 @@ def messages_in(block: bytes | memoryview, count: int, offset: int = 0) -> Itera
 
 
 def messages_between(block: bytes | memoryview, count: int, first: int, last: int) -> Iterator[StoredMessage]:
-    """Verify and yield messages `first` … `last - 1` of a block. Raises `BadChecksumError`."""
+    """Yield the messages at positions `first` to `last - 1` of a block that holds `count` messages.
+
+    Raises `BadChecksumError` if the checksum of one of those messages is wrong.
+    """
     view = memoryview(block)
     rows = _table(last).unpack_from(view)
     begin = ROW_BYTES * count + sum(rows[0 : 3 * first : 3]) + sum(rows[1 : 3 * first : 3])

@@ -38,13 +38,13 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def offsets_ms(self) -> list[int]:
-        """All offsets from cluster time that the calendar has had, oldest first."""
+        """Every value that `offset_ms` (wall-clock time minus cluster time) has had, oldest first, starting with 0."""
         return [0, *(offset_ms for _, offset_ms in self.steps)]
 
     def largest_step_ms(self, after_ms: int, until_ms: int) -> int:
-        """Return the size of the largest forward step that moved the calendar to a date in this range, or 0.
+        """Return the size of the largest forward jump of the wall clock that landed in a time range, or 0 if none did.
 
-        The range excludes `after_ms`, and includes `until_ms`.
+        The range is in wall-clock time. It excludes `after_ms`, and includes `until_ms`.
         """
         steps = zip(self.steps, self.offsets_ms, strict=False)
         return max((step[1] - before for step, before in steps if after_ms < sum(step) <= until_ms), default=0)

@@ -266,9 +266,10 @@ def note_key(number: int, message_id: int) -> bytes:
 
 
 def traceback_prefix(number: int) -> bytes:
-    """Prefix of the keys of a queue's tracebacks. They sort after the keys of the queue's notes.
+    """Return the prefix of the database keys under which the queue `number` stores the tracebacks of failures.
 
-    The record whose key is the bare prefix holds the total size of the queue's tracebacks.
+    These keys sort directly after the keys under `note_prefix` that hold notes. The prefix itself is also a key: its
+    record holds the total size of the queue's tracebacks.
     """
     return note_prefix(number) + b"\xff"
 

@@ -128,49 +128,65 @@ GRANTS_LEVEL = 10
 # --- level 11: release 0.5.0 ------------------------------------------------------------------------------------------
 
 ALL_OWNERS_LEVEL = 11
-"""A definitions file can own a quota, and a program can own a schedule or a push target."""
+"""From this level on, more resources record who manages them (`storage.records.owners`). A quota can be managed by a
+definitions file, which an operator applies with `trimaran apply`. A schedule or a push target can be managed by the
+application that declares it in its code.
+"""
 PATTERN_KINDS_LEVEL = 11
-"""An operation's `patterns` may name a kind of resource, as in `queues/orders`. Also, every node lets a key without the
-right to manage declare a resource that already is as declared (`api.access.declarations`).
+"""From this level on, a name pattern in an operation may begin with a kind of resource, as in `queues/orders`.
+
+Also from this level on, an access key that may only read a resource can send a PUT or PATCH for that resource. The
+request succeeds if it would change nothing (`api.access.declarations`).
 """
 PAST_RUNS_LEVEL = 11
-"""A schedule records the periods for which it has sent its runs. If the calendar is set back, no run is sent twice."""
+"""From this level on, a schedule records the time ranges for which it has already sent its messages. If the wall clock
+is set back into such a range, the schedule does not send those messages again.
+"""
 KEY_EDITS_LEVEL = 11
-"""An access key can be edited. The id of a temporary key can name the trust that admitted its holder. The state records
-that the last access key was revoked.
+"""This level brings three changes to access keys:
+
+- An access key can be edited.
+- The id of a temporary key can say under which trust (a rule that accepts identity tokens) the key was issued.
+- When the last access key is revoked, the replicated state records that fact.
 """
 TRACEBACKS_LEVEL = 11
-"""A nack can store a traceback (`storage.work.tracebacks`)."""
+"""From this level on, a nack can store the traceback of the consumer's failure (`storage.work.tracebacks`)."""
 LIVE_CONSUMERS_LEVEL = 11
-"""The query `ListLeases` exists, and gateways can report their consumers to each other (`cluster.consumers`)."""
+"""From this level on, the query `ListLeases` exists, and each gateway can tell the other gateways which consumers are
+connected to it (`cluster.consumers`).
+"""
 TASK_VIEWS_LEVEL = 11
-"""Dead letters can be grouped and selected by task, and a workflow's steps can be listed."""
+"""From this level on, dead letters can be grouped and filtered by task name, and a workflow's steps can be listed."""
 CLUSTER_COOKIE_LEVEL = 11
-"""A console session gets a second cookie, whose name includes the cluster's id. A sign-in checks that the browser
-returns its cookie.
+"""From this level on, signing in to the web console sets a second session cookie, whose name includes the cluster's id.
+The console also checks after a sign-in that the browser sends the session cookie back.
 """
 WORK_WARNINGS_LEVEL = 11
-"""The check for stuck work also reports old leases, schedules that keep skipping their runs, and lost messages. Queues
-have the settings `lease_warning_ms` and `loss_warning`.
+"""From this level on, the check for stuck work reports three more problems: leases that have lasted too long, schedules
+that keep skipping their runs, and messages that expired or were evicted. Queues gain the settings `lease_warning_ms`
+and `loss_warning`.
 """
 APPENDED_IDS_LEVEL = 11
-"""Idempotency keys and dedup ids are stored in order of arrival (`storage.work.identifiers`)."""
+"""From this level on, idempotency keys and dedup ids are stored in order of arrival (`storage.work.identifiers`)."""
 NARROW_KEYS_LEVEL = 11
-"""A trust may have several conditions, and a grant's pattern may begin with a kind of resource."""
+"""From this level on, an access key can be restricted in two more ways. The key can require several claims of an
+identity token at once (`storage.records.Trust`). A name pattern in the key's permissions can be limited to one kind of
+resource, as in `queues/orders`.
+"""
 
 # --- level 12: release 0.6.0 ------------------------------------------------------------------------------------------
 
 MESSAGE_AGE_LEVEL = 12
-"""Queues have the setting `age_warning_ms`. A chunk records when its messages first became due
-(`storage.work.lifetimes`).
+"""From this level on, queues have the setting `age_warning_ms`. To measure a message's age, the state records when the
+message first became available for delivery (`storage.work.lifetimes`).
 """
 CONTINUING_LOSSES_LEVEL = 12
-"""An ack no longer resets the count of a queue's lost messages (`storage.work.losses`)."""
+"""From this level on, an ack does not reset a queue's count of expired and evicted messages (`storage.work.losses`)."""
 WORKFLOW_STRUCTURE_LEVEL = 12
-"""The list of a workflow's steps can include its chains and groups (`ListSteps.with_containers`)."""
+"""From this level on, `ListSteps` can also list the chains and groups that contain a workflow's steps."""
 TASK_LISTS_LEVEL = 12
-"""A list of messages shows each message's task, and whether the message waits for a retry. The list can be filtered by
-either. At level 11, only dead letters can be filtered by task.
+"""From this level on, a list of messages shows each message's task name, and whether the message waits for a retry. The
+list can be filtered by either property. At level 11, only dead letters can be filtered by task name.
 """
 
 

@@ -79,15 +79,17 @@ this late. Either there was no leader or the cluster clock jumped, so clients ma
 """
 
 APPENDED_IDS_MAX = 8_000_000
-"""Maximum records in a shard's in-memory index of idempotency keys and dedup ids (`storage.work.identifiers`). The
-limit bounds the index's memory, and the time to build the index when the store opens.
+"""The maximum number of records in a shard's in-memory index of idempotency keys and dedup ids
+(`storage.work.identifiers`). The limit bounds the index's memory, and the time to build the index at startup.
 """
 
 APPENDED_LONG_IDS_MAX = 2_000_000
-"""Once the index has this many records, dedup ids with a window longer than `KEY_WINDOW_MS` are stored without it.
+"""A lower limit on the size of the same in-memory index, which applies to long-lived dedup ids.
 
-Such ids could otherwise fill the index for days. They also gain less from it: they arrive slowly, so they cause few
-disk writes anyway.
+A dedup id is long-lived if it must be remembered for longer than `KEY_WINDOW_MS`. Once the index has this many records,
+new long-lived ids bypass the index, and are stored directly under their own database keys. Otherwise such ids could
+keep the index full for days. The index exists to reduce disk writes, and long-lived ids usually arrive too slowly to
+cause many writes.
 """
 
 KEY_BYTES = 100
@@ -299,10 +301,12 @@ TRACEBACK_BYTES_MAX = 16 * 1024
 """Maximum size of the traceback that a nack stores. It is enough for about 80 stack frames of Python."""
 
 TRACEBACK_BATCH_BYTES_MAX = 1024 * 1024
-"""Maximum total size of the tracebacks that one nack or one redrive step writes. More would stall the shard."""
+"""The maximum total size of the tracebacks that one nack, or one step of a redrive, may write. A larger write would
+delay all other operations of the shard.
+"""
 
 TRACEBACKS_BYTES_MAX = 256 * 1024 * 1024
-"""Maximum total size of a queue's tracebacks. Beyond it, new ones are discarded, so that nacks still succeed."""
+"""The maximum total size of a queue's tracebacks. At the limit, a nack succeeds, but its traceback is discarded."""
 
 NOTES_FORGET_MAX = 256
 """Maximum histories that one entry deletes to free space for notes. Each takes about 0.15 ms, and some free nothing."""
@@ -416,8 +420,8 @@ SCHEDULE_LATE_MS = 60 * 1000
 """A run that is later than this counts as missed. It is longer than any failover, so a failover skips no run."""
 
 SCHEDULE_PERIODS_MAX = 32
-"""Maximum periods of completed runs that a schedule records (`TrackedSchedule.done`). Consecutive runs share one
-period, so only a gap in the runs starts a new one.
+"""The maximum number of time ranges in `TrackedSchedule.done`, where a schedule records which runs it has completed. An
+unbroken series of runs takes only one range. A new range begins only after a gap in the runs.
 """
 
 SCHEDULE_CATCH_UP_MAX = 1000
@@ -469,8 +473,8 @@ QUOTAS_MAX = 100
 """Maximum quotas in a cluster. The name of every created or deleted resource is matched against each."""
 
 MESSAGE_OVERHEAD_BYTES = 800
-"""Bytes that a message counts towards a `stored_bytes` quota in addition to its body and properties. The records and
-log framing of a message with a key or a group take about this much.
+"""The number of bytes that each message is charged against a `stored_bytes` quota, in addition to the size of its body
+and properties. The value approximates the storage overhead of a message that has a key or belongs to a group.
 """
 
 ACCESS_KEYS_MAX = 1000
@@ -492,8 +496,9 @@ ACCESS_GRANTS_MAX = 16
 """Maximum grants of an access key."""
 
 ACCESS_TOTAL_PATTERNS_MAX = 64
-"""Maximum patterns in all grants of an access key. A request may have to be matched against each, and the list of all
-keys must fit into one frame.
+"""The maximum total number of name patterns in the grants (permissions) of one access key. The limit has two reasons. A
+request may have to be matched against every pattern of its key. Also, the list of all access keys, with their patterns,
+must fit into one network message.
 """
 
 ACCESS_TRUSTS_MAX = 16
@@ -515,10 +520,11 @@ ACCESS_SEALED_BYTES_MAX = 256
 """Maximum size of a sealed secret: several times the size that gateways produce."""
 
 HAND_BACK_MS_MAX = 60 * 1000
-"""The longest delay with which a consumer can hand a message back without restarting the message's age.
+"""A consumer can hand a message back unprocessed, with a delay. Up to this delay, the message keeps its age.
 
-A worker uses a shorter delay to hand back a task that it cannot run, and that task should be reported as overdue in
-time. A longer delay is taken to schedule the message for a new time.
+A worker uses a short delay to hand back a task that the worker cannot run. Such a task must keep ageing, so that it is
+eventually reported as overdue. A delay above this limit counts as rescheduling the message on purpose, and so restarts
+the message's age.
 """
 
 PUSH_TIMEOUT_MS_MIN = 100

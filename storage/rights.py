@@ -42,4 +42,6 @@ class Need(NamedTuple):
     right: Right
     name: str | None = None
     kind: str = QUEUES
-    """The resource's kind (`storage.roles.KINDS`). It is empty for resources without one, such as registrations."""
+    """The kind of the resource, such as `queues` (`storage.roles.KINDS`). It is empty for a resource that has no kind,
+    such as a registered consumer.
+    """

@@ -23,10 +23,12 @@ QUEUES = "queues"
 TOPICS = "topics"
 SCHEDULES = "schedules"
 KINDS = (QUEUES, TOPICS, SCHEDULES)
-"""The kinds of resource to which a grant's pattern can be limited, as in `queues/orders`, from level 11 on."""
+"""The prefixes that limit a permission's name pattern to one kind of resource, as in `queues/orders`. They are allowed
+from cluster level 11 on.
+"""
 KIND_OF = {"queue": QUEUES, "push": QUEUES, "topic": TOPICS, "subscription": TOPICS, "schedule": SCHEDULES}
-"""Maps each type of resource to the kind by which grants refer to it. A type that is not listed, such as a
-registration, matches only patterns without a kind.
+"""Maps each type of resource to the prefix that covers it in a permission's name pattern. For example, the pattern
+`topics/a*` also covers subscriptions. A resource whose type is not listed here matches only patterns without a prefix.
 """
 PATTERN = re.compile(r"[A-Za-z0-9_.*-]{1,100}", re.ASCII)
 """The syntax of a pattern: a queue name with `*` wildcards."""
@@ -35,8 +37,8 @@ KEY_ID = re.compile(rf"[A-Z0-9]{{16,{ACCESS_KEY_ID_MAX}}}", re.ASCII)
 ISSUER_NAME = re.compile(r"[A-Za-z0-9_-]{1,64}", re.ASCII)
 """The syntax of the name by which a trust refers to an issuer of tokens."""
 CONDITION_SEPARATOR = "*"
-"""Separates the claims, and the values, in a trust with several conditions (`storage.records.Trust`). Every release
-refuses this character in a single value, so a joined value is never mistaken for one.
+"""Joins the claim names of a `storage.records.Trust` that requires several claims, and likewise the required values. No
+release allows this character inside a value, so joined values are never mistaken for a single value.
 """
 
 
@@ -65,15 +67,15 @@ def matches(pattern: str, name: str) -> bool:
 
 
 def of_kind(patterns: Sequence[str], kind: str) -> list[str]:
-    """Return those of a grant's patterns that apply to resources of `kind`, without their kind prefixes."""
+    """Return the patterns that apply to resources of `kind`, with any prefix such as `queues/` removed."""
     return [rest for own, rest in map(split_kind, patterns) if own in ("", kind)]
 
 
 def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
     """Whether any of `patterns` matches the resource of this name and kind. An empty list matches every resource.
 
-    The patterns are those of a grant, or the field `patterns` of an operation. A subscription queue is matched like its
-    topic.
+    A pattern looks like `orders-*` or `queues/orders-*`. The internal queue of an SNS subscription
+    (`storage.subscription_queues`) matches a pattern if the subscription's topic matches that pattern.
     """
     if MARK in name and is_subscription_queue(name):
         name = matched_name(name)
@@ -87,9 +89,10 @@ def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
 
 
 def before_kinds(patterns: Sequence[str]) -> list[str]:
-    """Remove the prefix `queues/` from patterns, for a shard below level 11, which does not know kinds.
+    """Remove the prefix `queues/` from each pattern, because a shard below level 11 does not understand such prefixes.
 
-    The result is slightly wider: it also matches the subscription queues of topics with matching names.
+    A pattern without the prefix matches slightly more queues. It also matches the internal queue of an SNS subscription
+    if the name of the subscription's topic matches.
     """
     return [pattern.removeprefix(f"{QUEUES}/") for pattern in patterns]
 
@@ -113,7 +116,10 @@ def matches_whole(pattern: str, name: str) -> bool:
 
 
 def matcher(patterns: Sequence[str], kind: str = QUEUES) -> Callable[[str], object]:
-    """Return a function that tests a name like `admits`, but is faster for many names."""
+    """Return a function `f` for which `f(name)` is true exactly when `admits(patterns, name, kind)` is true.
+
+    The patterns are compiled once, so `f` is faster than `admits` when many names are tested.
+    """
     match = _compile(tuple(patterns or [ALL_QUEUES]), kind).match
     return lambda name: admits(patterns, name, kind) if MARK in name else match(name)
 

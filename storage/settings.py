@@ -115,53 +115,58 @@ class Rate(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The settings of a queue. Times are in milliseconds, and a maximum of 0 means unlimited.
 
-    fifo: deliver the messages of each group in strict order. Later messages of a group wait while its first message is
-    leased or delayed. If the first is redelivered, later ones from its batch may still be leased, unless
-    `group_concurrency_max` is 1. Cannot be changed.
+    fifo: deliver the messages of each group in strict order. Later messages of a group wait while the group's first
+    message is leased or delayed. One receive can lease several messages of a group. If the first of those messages is
+    delivered again, the others may still be leased. Set `group_concurrency_max` to 1 to prevent that overlap. The
+    setting `fifo` cannot be changed after the queue is created.
     lease_ms: the default time for which a received message is leased to its consumer.
-    attempts_max: the number of deliveries after which a failed message is dead-lettered. Without a dead-letter queue,
-    it stays in this queue as a dead message.
+    attempts_max: the number of deliveries after which a failed message is dead-lettered. If there is no dead-letter
+    queue, the message stays in this queue as a dead message.
     dead_letter_queue: the queue that receives dead-lettered messages. Both queues must be FIFO, or neither.
-    backoff: the retry delay after a nack that does not specify one. If unset, retries are immediate.
+    backoff: the delay before a retry, if the nack does not specify a delay. If unset, retries are immediate.
     body_bytes_max: the maximum size of a message body.
-    retention_ms: how long a message is kept after it becomes due, unless it has its own `ttl_ms`.
+    retention_ms: how long a message is kept after it becomes available for delivery. A message's own `ttl_ms` overrides
+    this setting.
     on_expiry: whether an expired message is dropped or moved to the dead-letter queue.
     delay_ms: the default delivery delay of a message.
     messages_max: the number of messages at which the queue is full.
     bytes_max: the total size of the messages at which the queue is full.
-    overflow: what happens when the queue is full. The new message is rejected, or the oldest ready messages are
-    dropped, or they are moved to the dead-letter queue.
+    overflow: what happens to a send when the queue is full. The choices are to reject the new message, to drop the
+    oldest ready messages, or to move the oldest ready messages to the dead-letter queue.
     dedup_window_ms: how long dedup ids are remembered, even after their messages are removed. With 0, deduplication is
     off.
     dedup_max: the maximum number of dedup ids that are remembered.
     dedup_by: whether a message without a dedup id is always accepted, deduplicated by its content, or rejected.
     dedup_scope: whether dedup ids are compared within the whole queue or within the message's group.
     fair: serve groups in turn, so that a group with a large backlog does not delay the others.
-    ageing_ms: each time a message has waited this long, it counts as one priority level higher. With 0, priorities are
-    strict.
+    ageing_ms: a waiting message gains one priority level each time this interval passes. With 0, priorities never
+    change.
     concurrency_max: the maximum number of leased messages in the whole queue.
     group_concurrency_max: the maximum number of leased messages in each group.
     rate: the maximum delivery rate of the whole queue.
     group_rate: the maximum delivery rate of each group.
-    single_active: only one consumer receives at a time. Another takes over when it no longer polls or subscribes, and
-    has had no message for the length of a lease.
+    single_active: deliver to only one consumer, the active consumer. Another consumer can take over when the active
+    consumer has stopped polling or subscribing, and has received no message for the length of a lease.
     wait_ms: the default time for which a receive waits for messages (long polling).
     dead_letters_from: the queues that may use this one as their dead-letter queue. If unset, any queue may.
     tags: free-form labels for the queue.
     sqs: SQS attributes that are stored with the queue but do not affect delivery.
-    history_ms: how long the full history of a message is kept after the message is removed. With 0, only events that
-    explain failures are recorded, and they are kept for a day after a message that ended without an ack.
-    delete_unused_after_ms: delete the queue and its messages after this long without a send, a receive, a subscription,
-    a push target, or a leased or delayed message. With 0, the queue is never deleted.
+    history_ms: how long the full history of a message is kept after the message is removed. With 0, only the events
+    that explain failures are recorded. If a message is removed without an ack, those events are kept for one more day.
+    delete_unused_after_ms: delete the queue and its messages when the queue has been unused for this long. Sends and
+    receives count as use. The queue is also in use while it has a subscription, a push target, or a leased or delayed
+    message. With 0, the queue is never deleted.
     paused: deliver no messages. Sends, acks and retention are not affected. Replacing all settings with PUT does not
     end a pause.
-    count_only_ready: `messages_max` ignores leased, delayed and dead messages. When they become ready, the queue can
-    exceed that limit, and a send then evicts only as many messages as it adds.
+    count_only_ready: count only ready messages towards `messages_max`, and ignore leased, delayed and dead messages.
+    When ignored messages become ready, the queue can exceed `messages_max`. A send to such an overfull queue evicts
+    only as many messages as the send adds.
     age_warning_ms: the age at which an unfinished message is reported as a problem. The age counts from when the
-    message first became due. With 0, it is 15 minutes, and a leased message may also use a longer `lease_ms`; a queue
-    that deletes itself within a day is then not reported.
-    lease_warning_ms: if set, a leased message is reported when one delivery has lasted this long, whatever its age.
-    Task workers set it if their tasks have long timeouts.
+    message first became available for delivery. With 0, the limit is 15 minutes. For a leased message, that default
+    limit rises to `lease_ms` if `lease_ms` is longer. The default limit does not apply to a temporary queue, whose
+    `delete_unused_after_ms` is set to one day or less.
+    lease_warning_ms: if set, a leased message is reported as a problem when its current delivery has lasted this long,
+    regardless of the message's age. Task workers use this setting if their tasks have long timeouts.
     loss_warning: report a problem if messages keep expiring or being dropped.
     """
 

@@ -1,7 +1,8 @@
 """Subscription queues: each SNS subscription of an HTTP endpoint has a queue, named TOPIC~sns-SUBSCRIPTION.
 
-No client can create a queue with such a name. Patterns are matched only against the TOPIC part (`storage.roles`). The
-queue is therefore always in its topic's shard, and the topic's quotas and grants apply to it.
+No client can create a queue with such a name. The name patterns of shards, quotas and permissions are matched only
+against the TOPIC part of the name (`storage.roles`). A subscription queue is therefore always in the same shard as its
+topic, and has the same quotas and permissions as its topic.
 """
 
 from __future__ import annotations

@@ -12,18 +12,19 @@ PAUSE_S = 0.0005
 """Minimum pause between two steps. It releases the GIL, so that a waiting thread runs immediately."""
 
 Pause = Callable[[int], None]
-"""Callback through which a background task reports the bytes that it has just read, and which may pause the task. A
-task that handles many small items wraps the callback with `in_steps`.
+"""A callback that a background task calls with the number of bytes that it has just read. The callback may pause the
+task. A task that handles many small items wraps the callback with `in_steps`.
 """
 
 
 SHORT_STEP_BYTES = 1 << 16
-"""Bytes that a task processes between two pauses while its replica serves clients. They take a few tenths of a
-millisecond, so requests are hardly delayed.
+"""The number of bytes that a background task processes between two pauses while the replica is serving clients.
+Processing this many bytes takes a few tenths of a millisecond, so the task hardly delays requests.
 """
 LONG_STEP_BYTES = 1 << 20
-"""Bytes that a task processes between two pauses while the replica waits for the task's result. They take a few
-milliseconds. With short steps, the task would spend most of its time in pauses.
+"""The number of bytes that a background task processes between two pauses while the replica is waiting for the task's
+result. Processing this many bytes takes a few milliseconds. With `SHORT_STEP_BYTES`, the task would spend most of its
+time in pauses.
 """
 _ITEM_BYTES = 1 << 11
 """Fixed cost of processing one item, however small, expressed as an equivalent number of bytes."""
@@ -34,7 +35,7 @@ def no_pause(size: int) -> None:
 
 
 def in_steps(pause: Pause, step_bytes: int = SHORT_STEP_BYTES) -> Pause:
-    """Wrap `pause` for a task that handles many small items, so that it pauses only once for every `step_bytes`."""
+    """Return a callback that adds up the sizes of small items, and calls `pause` only once for every `step_bytes`."""
     done = 0
 
     def step(size: int) -> None:

@@ -33,7 +33,10 @@ class UnusableError(Exception):
 
 
 class WrongSettingError(UnusableError):
-    """A setting of the node contradicts the directory's contents or the machine's limits. A restart will not help."""
+    """A setting of the node conflicts with the data directory's contents or with the machine's limits.
+
+    Restarting the node with the same setting will not help.
+    """
 
 
 class DirectoryInUseError(UnusableError):
@@ -101,10 +104,12 @@ def _sync_file(path: Path) -> None:
 
 
 def quarantine_store(directory: Path, keeps_log: bool = False) -> None:
-    """Move a damaged store to `damaged/`, so that `directory` is empty when next opened. The store must be closed.
+    """Move a damaged store into the subfolder `damaged/`, so that the next open of `directory` finds no store.
 
-    With `keeps_log`, move only the state. A store that was quarantined earlier is deleted. Raises `DirectoryInUseError`
-    or `OSError`.
+    The store must be closed. With `keeps_log`, only the state database is moved, and the Raft log stays in place. Any
+    store that is already in `damaged/` is deleted first.
+
+    Raises `DirectoryInUseError` or `OSError`.
     """
     lock = lock_directory(directory)
     try:
@@ -127,7 +132,10 @@ def quarantine_store(directory: Path, keeps_log: bool = False) -> None:
 
 
 def remove_damaged_store(directory: Path, pause: Pause = no_pause) -> None:
-    """Delete the quarantined store, if any. It may have thousands of files, and each takes milliseconds."""
+    """Delete the store that `quarantine_store` has moved aside, if there is one.
+
+    This can be slow: a store may have thousands of files, and deleting one file takes milliseconds.
+    """
     for path in (directory / DAMAGED_FOLDER).rglob("*"):
         if path.is_file():
             path.unlink()

@@ -1,15 +1,21 @@
-"""An in-memory index that finds an *appended record* by its key.
+"""An in-memory index that finds the database record of an idempotency key or of a deduplication id.
 
-Idempotency keys and dedup ids are stored in order of arrival (`storage.work.identifiers`). Their key in the state, the
-*stored key*, therefore begins with a position, which a lookup does not know:
+The database keeps these records in order of arrival (`storage.work.identifiers`). To get that order, each record is
+stored under a database key that begins with a sequence number. This database key is called the *stored key*:
 
-    ~ POSITION KEY      the record of KEY; POSITION has eight bytes
+    stored key = "~" + position (the sequence number, eight bytes) + lookup key
 
-The index is not stored. A store builds it from the state after opening, and updates it at every write.
+A caller knows only the lookup key, which is built from the idempotency key or the id. The index supplies the position.
 
-The index is a hash table. Each record takes a *slot* of twelve bytes in a bucket: four bytes of its key's hash, and its
-position. Python's hash differs between processes, so a client cannot choose keys that all fall into one bucket.
-Replicas still agree, because the index only suggests stored keys, which the caller then looks up in the state.
+The index is never written to disk. A store builds the index from its database after opening, and updates the index at
+every write.
+
+The index is a hash table. Each record takes a *slot* of twelve bytes in a bucket: four bytes of the lookup key's hash,
+and the eight bytes of the position. The hash function is Python's `hash`, which is seeded randomly in each process. A
+client therefore cannot choose keys that all fall into one bucket.
+
+Because of the random seed, each replica has different hash collisions. Collisions do not affect results, because the
+index only returns candidates, and the caller checks each candidate in the database.
 """
 
 from __future__ import annotations
@@ -19,7 +25,9 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 APPENDED = b"~"
-"""The first byte of every appended record's stored key. It sorts after all other key prefixes."""
+"""The prefix of the database keys of all records that `KeyIndex` covers. It sorts after all other key prefixes, so new
+records are appended at the end of the database.
+"""
 
 _BUCKETS = 1 << 14
 _SLOT_HASH = struct.Struct("<i")
@@ -27,22 +35,28 @@ _SLOT = struct.Struct("<i8s")
 
 
 class KeyIndex:
-    """Maps the key of an appended record to its stored key, which consists of `APPENDED`, a position and that key."""
+    """Maps a record's lookup key to its *stored key*, which is the key that the record has in the database.
+
+    A stored key consists of the prefix `APPENDED`, an eight-byte sequence number, and the lookup key.
+    """
 
     def __init__(self) -> None:
         self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
         self.count = 0
-        """The number of indexed records. It is the same on every replica, so rules may depend on it."""
+        """The number of indexed records. It is the same on every replica, so replicated logic may depend on it."""
 
     def add(self, stored_keys: Iterable[bytes]) -> None:
-        """Index the records with these stored keys. They must not be in the index yet."""
+        """Add the records with these database keys to the index. None of the records may be in the index already."""
         for stored in stored_keys:
             code = hash(stored[9:])
             self._buckets[code % _BUCKETS] += _SLOT.pack(code >> 32, stored[1:9])
             self.count += 1
 
     def remove(self, stored: bytes) -> None:
-        """Remove the record with this stored key. The search is short, because the oldest record usually goes first."""
+        """Remove the record with the database key `stored` from the index.
+
+        Records are usually removed oldest first, so the search usually ends at the front of the bucket.
+        """
         code = hash(stored[9:])
         bucket = self._buckets[code % _BUCKETS]
         slot = _SLOT.pack(code >> 32, stored[1:9])
@@ -54,11 +68,17 @@ class KeyIndex:
         self.count -= 1
 
     def clear(self) -> None:
-        """Empty the index to free its memory. A closed store may still be referenced while the next store opens."""
+        """Empty the index, to free its memory when its store closes.
+
+        Garbage collection may come too late: the closed store can still be referenced while a new store is opened.
+        """
         self._buckets.clear()
 
     def candidates(self, key: bytes) -> list[bytes]:
-        """Return the stored keys that the record of `key` may have. A hash collision can add some that do not exist."""
+        """Return the database keys under which the record for the lookup key `key` may be stored.
+
+        After a hash collision, the list can include database keys that do not exist.
+        """
         code = hash(key)
         bucket = self._buckets.get(code % _BUCKETS, b"")
         slot_hash = _SLOT_HASH.pack(code >> 32)

@@ -1,12 +1,15 @@
 """The interfaces of a replica's database.
 
-`State` is everything that the rules may access: an ordered map of small records, and the log entries that hold message
-bodies. `Store` adds everything else that a replica needs: the Raft log, local metadata, and snapshots. There are two
-implementations, `storage.database.disk_store.DiskStore` and `storage.database.memory_store.MemoryStore`, and one test
-suite runs against both. Implementations inherit from these protocols, and document only what is special about them.
+`State` is the part of the database that the replicated state machine (`storage.rules`) may access. It consists of an
+ordered map of small records, and of the log entries that hold message bodies. `Store` adds everything else that a
+replica needs: the Raft log, local metadata, and snapshots.
 
-The log is made durable at every commit. The state is made durable only at periodic *checkpoints*. After a crash it
-reverts to the last checkpoint, and the replica replays the log from there.
+There are two implementations, `storage.database.disk_store.DiskStore` and `storage.database.memory_store.MemoryStore`.
+One test suite runs against both. The implementations inherit the docstrings of these protocols, and document only their
+own special behaviour.
+
+The log is made durable at every commit. The map of records is made durable only at periodic *checkpoints*. After a
+crash, the map reverts to the last checkpoint, and the replica replays the log from that checkpoint on.
 """
 
 from __future__ import annotations
@@ -54,7 +57,7 @@ class State(Protocol):
 
     @property
     def key_index(self) -> KeyIndex:
-        """The index of the records of idempotency keys and dedup ids. `put` and `delete` keep it up to date."""
+        """The in-memory index that finds idempotency keys and dedup ids. `put` and `delete` keep it up to date."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None."""
@@ -298,7 +301,7 @@ class Store(State, Protocol):
     committed_index: int
     """The highest index that was known to be committed when the store was opened."""
     is_encrypted: bool
-    """Whether the store has a storage key."""
+    """Whether the store's data is encrypted on disk."""
 
     @property
     def first_index(self) -> int:
@@ -314,8 +317,8 @@ class Store(State, Protocol):
     def index_keys(self) -> bool:
         """Continue building `key_index` for a few milliseconds. Return whether the index is complete.
 
-        A replica calls this repeatedly after it has opened the store. Reading `key_index` earlier builds the rest of
-        the index at once, which takes seconds for each million records.
+        A replica calls this method repeatedly after it has opened the store. If `key_index` is accessed before the
+        index is complete, that access blocks to build the rest. Building takes seconds for each million records.
         """
 
     @property
@@ -399,7 +402,10 @@ class Store(State, Protocol):
 
     @property
     def size_limit(self) -> int | None:
-        """The store's size limit in bytes, or None if the disk had less space left at the last `available_bytes`."""
+        """The store's configured size limit in bytes, or None if the disk would fill up before that limit is reached.
+
+        Each call of `available_bytes` updates the value.
+        """
 
     def close(self) -> None:
         """Close the files, discarding uncommitted changes."""

@@ -1,12 +1,17 @@
 """Decides when to checkpoint: often enough to keep replay after a crash short, and rarely enough to be cheap.
 
-A checkpoint's duration depends on where the changed records are, not only on their number. The number of changes that
-triggers a checkpoint therefore adapts to the duration of recent ones. The duration of the fastest one does not count:
-it is that of the syncs, which a smaller checkpoint would only make more frequent.
+A checkpoint writes the changed records to disk, and blocks the replica while it does so. A checkpoint starts at once
+when the number of changed records reaches a threshold. No fixed threshold suits every workload, because scattered
+records take longer to write than neighbouring records. The threshold is therefore lowered after a slow checkpoint, and
+raised after a fast checkpoint.
 
-A checkpoint blocks the replica for two syncs, however little has changed. Under light, steady traffic, a checkpoint
-every half second would delay more than one request in a hundred. Small checkpoints are therefore postponed, as long as
-the log that would have to be replayed after a crash stays short.
+Every checkpoint also has a fixed cost of two disk syncs, which a lower threshold cannot reduce. The duration of the
+fastest checkpoint so far is the estimate of that fixed cost. Only the time beyond the estimate makes a checkpoint count
+as slow.
+
+Below the threshold, a checkpoint is due half a second after the first change. Under light, steady traffic, the syncs of
+such frequent checkpoints would delay more than one request in a hundred. A checkpoint with few changes is therefore
+postponed, as long as the log that would have to be replayed after a crash stays short.
 """
 
 from __future__ import annotations
@@ -14,14 +19,16 @@ from __future__ import annotations
 from math import inf
 
 INTERVAL_S = 0.5
-"""The time from the first change of the state to the next checkpoint. Each postponement adds the same time again."""
+"""A checkpoint is due this many seconds after the first change that follows the previous checkpoint. Postponing a
+checkpoint delays it by this many seconds again.
+"""
 
 POSTPONED_S_MAX = 5.0
 """A checkpoint is no longer postponed once the oldest change that it would save is this many seconds old."""
 POSTPONED_CHANGES_MAX = 4096
 POSTPONED_LOG_BYTES_MAX = 1024 * 1024
-"""A checkpoint is no longer postponed once this many records have changed, or this many bytes were appended to the log,
-since the last one. These limits keep the replay after a crash short.
+"""Limits on the number of changed records, and on the bytes appended to the log, since the last checkpoint. Once either
+limit is reached, the next checkpoint cannot be postponed. The limits keep the replay after a crash short.
 """
 
 CHANGES = (256, 16_384)
@@ -59,12 +66,15 @@ class CheckpointPolicy:
         return min(self._changes_max, self.free_pages // 2)
 
     def may_postpone(self, changes: int, log_bytes: int, now_s: float) -> bool:
-        """Whether the checkpoint that is due may be postponed. A requested checkpoint (`due_s` is 0) never may."""
+        """Whether the checkpoint that is due may be postponed.
+
+        A `due_s` of 0 means that a checkpoint was explicitly requested. Such a checkpoint is never postponed.
+        """
         is_small = changes < min(self._threshold, POSTPONED_CHANGES_MAX) and log_bytes < POSTPONED_LOG_BYTES_MAX
         return self.due_s > 0 and is_small and now_s < self._first_change_s + POSTPONED_S_MAX
 
     def postpone(self, now_s: float) -> None:
-        """Postpone the checkpoint that is due by `INTERVAL_S`."""
+        """Postpone the checkpoint until `INTERVAL_S` seconds from now."""
         self.due_s = now_s + INTERVAL_S
 
     def record_checkpoint(self, duration_s: float) -> None:

@@ -35,9 +35,11 @@ class DiskSpace:
         self._writes_in_place = writes_in_place(directory)
         self.housekeeping = housekeeping
         self.size_limit: int | None = None
-        """The store's size limit in bytes, or None if the disk had less space left at the last `available_bytes`."""
+        """The store's configured size limit in bytes, or None if the disk would fill up before that limit is reached.
+        Each call of `available_bytes` updates the value.
+        """
         self._removal: BackgroundTask[None] | None = None
-        """The task that deletes a quarantined store."""
+        """The background task that deletes an earlier, damaged store from `damaged/` to free disk space."""
 
     @property
     def used_bytes(self) -> int:
@@ -58,12 +60,15 @@ class DiskSpace:
         return (self._state.reserved_bytes + free_bytes(self._directory)) // self._state.page_bytes
 
     def available_bytes(self) -> int:
-        """Estimate how many more bytes fit, within both `bytes_max` and the disk's free space.
+        """Estimate how many more bytes can be stored without exceeding `bytes_max` or filling the disk.
 
-        The reserves count as available, because they exist to be used when nothing else is. The log and the state need
-        space at the same time, so the smaller reserve decides. Files that await removal also count as available.
+        The log and the state database each preallocate a reserve of disk space for use when the disk is full. Reserved
+        space counts as available. New data needs space in both the log and the database, so the estimate is limited by
+        whichever reserve would run out first. The space of files that are waiting to be deleted also counts as
+        available.
 
-        If the disk has less free space than the store uses, this starts deleting a quarantined store.
+        This method has a side effect. If the disk's free space is smaller than the size of this store, the method
+        starts deleting any earlier, damaged store that is kept in `damaged/`.
         """
         spares = self._log.spares
         used = self._log.used_bytes + self._state.used_bytes

@@ -1,20 +1,26 @@
-"""The on-disk store: the log in append-only files, and the queue state in LMDB.
+"""The on-disk store: the Raft log in append-only files, and the queue state in LMDB.
 
     directory/store/log/       entries with their message bodies, and local metadata (`storage.log`)
     directory/store/state/     the state (`storage.database.lmdb_state`)
-    directory/store/last-frame evidence of where the log ends (`storage.log.end_marker`)
+    directory/store/last-frame the number of the log's last durable write (`storage.log.end_marker`)
     directory/store/key-ID     present if the store is encrypted (`storage.base.store_key`)
-    directory/damaged/         a quarantined damaged store, kept until its space is needed
+    directory/damaged/         an earlier store that was found damaged, kept until its disk space is needed
     directory/owner.lock       locked by the one process that uses the directory
 
-A commit writes one log frame and syncs it. A checkpoint is written periodically, always after that sync, so everything
-that it refers to is durable in the log. After a crash the state reverts to the checkpoint and the log is replayed.
+A commit appends its changes to the log in one write, called a *frame*, and syncs the log. Periodically, a *checkpoint*
+writes the state to disk. A checkpoint always follows the sync of the log, so every log entry to which the checkpoint
+refers is durable. After a crash, the state reverts to the last checkpoint, and the log is replayed.
 
-Checksums are verified on every read of the state and of a whole entry. A message's bytes are verified by its block. The
-first error of any kind stops the store, and every later call fails.
+Checksums are verified on every read of the state and of a whole log entry. A read of a single message verifies that
+message's own checksum (`storage.block`). The first error of any kind stops the store, and every later call fails.
 
-`DiskStore` owns the transaction. It delegates that rule to `fail_stop`, disk space to `disk_space`, scrubbing to
-`scrubbing`, snapshots to `snapshots` and `snapshot_install`, and repair to `store_repair`.
+`DiskStore` itself manages transactions, and delegates the other work to these modules:
+
+    fail_stop                      stopping the store after an error
+    disk_space                     accounting for disk space
+    scrubbing                      checking stored data for damage
+    snapshots, snapshot_install    creating and installing snapshots
+    store_repair                   repairing damaged log entries
 """
 
 from __future__ import annotations
@@ -67,7 +73,10 @@ SEGMENT_BYTES_MIN = 512 * 1024
 """Minimum segment size, which applies to stores with a small size limit."""
 
 EMPTY_FRAME_S = 0.05
-"""How long after the last write an empty frame is written. It proves that the frame before it was durable."""
+"""When the log has been idle for this many seconds, an empty frame (a write without entries) is appended to it. A frame
+is written only after the previous frame was synced. Finding the empty frame therefore tells crash recovery that the
+last real write was durable.
+"""
 
 HOUSEKEEPING_S = 1.0
 """Interval of housekeeping when no checkpoint triggers it, so that an idle store still releases freed space."""
@@ -86,21 +95,23 @@ def segment_size(bytes_max: int, existing_bytes: int | None = None) -> int:
 class DiskStore(Store):
     """A `Store` in a directory on a local file system.
 
-    `bytes_max` limits the disk space used. Messages are rejected when less than `reserve_bytes` is available. The size
-    of a log segment is derived from `bytes_max`, or from the existing segments if `keeps_segment_size` is set.
+    `bytes_max` limits the disk space that the store uses. Messages are rejected when less than `reserve_bytes` is
+    available. The size of each log segment file is derived from `bytes_max`. If `keeps_segment_size` is set, the size
+    of the existing segment files is used instead.
 
-    `identity` names the replica; a directory that was first opened with a different identity is rejected. An encrypted
-    store needs its key among `keys`. A new store is encrypted with the first of them.
+    `identity` names the replica. A directory that was first opened with a different identity is rejected.
 
-    `held` protects the store against other programs that delete its files: a commit to a deleted log file fails, and
-    `close` writes the deleted files back.
+    `keys` are encryption keys. To open an encrypted store, `keys` must include that store's key. A new store is
+    encrypted with the first key in the list.
 
-    `on_migration(old, new)` is called before a store of an older format is migrated, and
-    `on_migration_progress(done_bytes, all_bytes)` periodically during the migration. `on_checkpoint(seconds)` is called
-    after each checkpoint.
+    `held` protects the store against other programs that delete the store's files. With `held`, a commit fails if the
+    current log file has been deleted, and `close` restores the deleted files.
 
-    Raises `StorageFailure`, or `UnusableError` (`DirectoryInUseError`, `NewerFormatError`, `OlderFormatError`,
-    `StorageKeyError`, `WrongIdentityError`), which leaves the data unchanged.
+    `on_migration(old, new)` is called before a store of an older format is migrated. `on_migration_progress(done_bytes,
+    all_bytes)` is called periodically during the migration. `on_checkpoint(seconds)` is called after each checkpoint.
+
+    Opening raises `StorageFailure` or `UnusableError`. After an `UnusableError`, the data is unchanged. Its subclasses
+    include `DirectoryInUseError`, `NewerFormatError`, `OlderFormatError`, `StorageKeyError` and `WrongIdentityError`.
     """
 
     def __init__(
@@ -168,7 +179,8 @@ class DiskStore(Store):
         self._end_marker = LogEndMarker(self._directory / STORE)
         if self._held:
             self._held.hold(str(self._directory / STORE / MARKER_FILE))
-        # Record the loss in the log-end marker now. Starting the next segment can destroy the other evidence of it.
+        # If recovery found that log data is missing, the next restart must detect that loss too. Starting a new log
+        # segment can hide the loss from recovery, so record the expected end of the log in the marker file first.
         if self._log.has_lost_data:
             self._end_marker.record(self._log.frame, sync=True)
         self.applied = (checkpoint.index, checkpoint.term)
@@ -177,7 +189,7 @@ class DiskStore(Store):
         self.committed_index = self._log.commit_index
         self._checkpoint_policy = CheckpointPolicy()
         self._appended_bytes = 0
-        """The size of the entries that were appended since the last checkpoint."""
+        """The total size of the log entries that were appended since the last checkpoint."""
         self._empty_frame_due_s = inf
         self._housekeeping_due_s = 0.0
 
@@ -207,7 +219,7 @@ class DiskStore(Store):
 
     @property
     def key_index(self) -> KeyIndex:
-        """The index of the appended records. If `index_keys` has not completed the index, this blocks to do so."""
+        """The index of idempotency keys and dedup ids. If the index is incomplete, this blocks to build the rest."""
         while not self._state.is_indexed:
             self.index_keys()
         return self._state.key_index
@@ -387,8 +399,8 @@ class DiskStore(Store):
             log.sync()
             if self._held:
                 self._held.check([f"{self._log_path}/{log.newest_name}"])
-            # After a power cut, only the log-end marker or a checkpoint can show that a new segment has existed. So
-            # sync the marker for a segment's first frame, unless a checkpoint follows.
+            # If a new segment file vanishes in a power cut, recovery can notice that only from the log-end marker or
+            # from a checkpoint. So sync the marker after the first write to a segment, unless a checkpoint is due.
             self._end_marker.record(
                 log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s
             )
@@ -405,14 +417,15 @@ class DiskStore(Store):
             self._housekeeping_due_s = now_s + HOUSEKEEPING_S
 
     def _postpone_checkpoint(self, changes: int, now_s: float) -> bool:
-        """Postpone a small checkpoint while entries keep arriving, and return whether that was possible.
+        """Try to postpone a checkpoint that has few changes, while log entries keep arriving. Return True on success.
 
-        A checkpoint also records durably where the log ends. While it is postponed, a background sync of the log-end
-        marker provides that evidence.
+        Each checkpoint records on disk where the log ends, so that recovery can detect a truncated log. When the
+        checkpoint is postponed, the log-end marker file is synced in the background to record the log's end instead.
         """
         policy = self._checkpoint_policy
         is_busy = self._empty_frame_due_s < inf  # entries were written within the last `EMPTY_FRAME_S`
-        # The existence of a new segment must be recorded durably at once, and not by a background sync.
+        # Do not postpone after the first write to a new log segment. `commit` relies on this checkpoint to record
+        # durably that the segment exists.
         is_new_segment = self._log.frame == self._log.first_frame
         if not is_busy or is_new_segment or not policy.may_postpone(changes, self._appended_bytes, now_s):
             return False
@@ -430,7 +443,8 @@ class DiskStore(Store):
         duration_s = time.monotonic() - begun_s
         self._checkpoint_policy.record_checkpoint(duration_s)
         self._on_checkpoint(duration_s)
-        # The read-ahead is not part of the measured duration, because a longer duration causes more checkpoints.
+        # Read ahead only after the checkpoint's duration has been measured. Otherwise the checkpoint would seem slow,
+        # and the policy would react by making checkpoints smaller and more frequent.
         self._state.read_ahead_expiring()
 
     def close(self) -> None:

@@ -19,7 +19,10 @@ while the transaction is open, and because ticks wait for the GIL.
 
 
 class CheckpointLiveRanges(LiveRanges):
-    """The `LiveRanges` of an LMDB state. Each call reads the latest checkpoint, from any thread."""
+    """Reports which parts of the log hold message bodies that the LMDB state still refers to.
+
+    Each call reads the latest checkpoint of the state. Any thread may call the methods.
+    """
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables

@@ -1,12 +1,15 @@
 """Reads the pages of an LMDB file with `pread`, instead of through LMDB's memory map.
 
-In the map, touching a page beyond the end of the file raises SIGBUS, and touching an uncached page blocks.
+The memory map has two drawbacks. Touching a page beyond the end of the file raises SIGBUS. Touching a page that is not
+in the page cache blocks until the page has been read.
 
-LMDB does not write a page that a transaction both allocates and frees, so an intact file may end before its nominal
-last page. Such pages are on the free list and are never read. This module reads the free list from the file.
+An intact file may be shorter than its metadata says, because LMDB does not write a page that one transaction both
+allocates and frees. Such unwritten pages are on LMDB's list of free pages, and LMDB never reads them. This module reads
+the free list, so that a caller can tell an intact short file from a truncated file.
 
-The format (LMDB 0.9, `mdb.c`): every page starts with a header. The two meta pages hold the roots of two trees. The
-first is the free list, whose values are length-prefixed lists of page numbers. The second describes the named trees.
+The file format is that of LMDB 0.9 (`mdb.c`). Every page starts with a header. Pages 0 and 1 are meta pages, and each
+meta page holds the roots of two B-trees. The first tree is the free list, whose values are length-prefixed lists of
+page numbers. The second tree maps the name of each named database to that database's own tree.
 """
 
 from __future__ import annotations
@@ -20,9 +23,10 @@ from itertools import islice
 from pathlib import Path
 
 HEADER = struct.Struct("<QHHHH")  # page number, unused, flags, end of the node offsets, unused
-META = struct.Struct("<40x 48s 48s QQ")  # the free list, the tree of named trees, last page, transaction id
-TREE = struct.Struct("<4x HH 24x QQ")  # flags, depth, records, root
-# In a leaf: value size (low, high), flags, key size. In a branch the first three hold the child's page number.
+META = struct.Struct("<40x 48s 48s QQ")  # free-list tree, main tree, last page number, transaction id
+TREE = struct.Struct("<4x HH 24x QQ")  # flags, depth, number of records, page number of the root
+# The header of a node. In a leaf page, the fields are: value size (low half), value size (high half), flags, key size.
+# In a branch page, the first three fields together hold the page number of the child.
 NODE = struct.Struct("<HHHH")
 BRANCH = 1
 LEAF = 2
@@ -47,10 +51,11 @@ def is_truncated(path: Path, last_page: int, page_bytes: int) -> bool:
 
 
 def read_ahead(path: Path, page_bytes: int, key: bytes, count: int) -> None:
-    """Ask the kernel to cache `count` leaf pages of the checkpointed state, from the leaf of `key` on in key order.
+    """Ask the kernel to load `count` leaf pages of the state's B-tree into the page cache, in the background.
 
-    The kernel's own read-ahead does not help here, because leaves with neighbouring keys are scattered over the file.
-    The kernel reads in the background. Errors are ignored, because the read-ahead only affects speed.
+    The first page is the leaf that contains `key`, and the others follow in key order. The kernel's automatic
+    read-ahead would not load these pages, because leaves with neighbouring keys are scattered over the file. Errors are
+    ignored, because this function only affects speed.
     """
     if hasattr(os, "posix_fadvise"):
         with suppress(BrokenPagesError, struct.error, OSError), closing(Pages(path, page_bytes)) as pages:
@@ -81,9 +86,9 @@ class Pages:
         return iter(()) if root == EMPTY else self._free_pages_under(root)
 
     def leaves(self, name: bytes, start: bytes) -> Iterator[int]:
-        """Yield the page numbers of the leaves of the tree `name`, from the leaf for the key `start` on.
+        """Yield the numbers of the leaf pages of the tree `name` in key order, beginning with the leaf for key `start`.
 
-        Only branch pages are read.
+        The leaves themselves are not read, because the branch pages list their numbers.
         """
         page, _, offsets = self._visit(TREE.unpack(self.latest_meta()[1])[-1])
         for offset in offsets:

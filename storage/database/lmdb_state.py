@@ -46,15 +46,16 @@ HOT = frozenset(b"mns")
 EXPIRING = (APPENDED, b"K", b"R", b"v", LANE_TIMERS + TIMER_KEYS)
 """Key prefixes of the records that belong to idempotency keys and dedup ids.
 
-These records are deleted in key order when they expire, long after they were written. Their pages may have left the
-page cache by then. Without `read_ahead_expiring`, each page would block the event loop for one disk read.
+These records are deleted in key order when they expire, which is long after they were written. By then, their database
+pages may have left the kernel's page cache. Each uncached page would block the event loop for one disk read, so
+`read_ahead_expiring` loads the pages in advance.
 """
 
 RECORDS_PER_PAGE = 25
 """A low estimate of how many `EXPIRING` records fit in a page. It determines how many pages are read ahead."""
 
 INDEX_STEP_KEYS = 4096
-"""Keys that one call of `index_keys` adds to the index, in about 10 ms."""
+"""The number of keys that one call of `index_keys` adds to the in-memory index. Such a call takes about 10 ms."""
 
 _AFTER_ALL_KEYS = b"\xff"
 
@@ -128,7 +129,9 @@ class LmdbState:
         self._txn = self.tables.env.begin(write=True, buffers=True)
         self._resident = Resident(self.path, RESIDENT_BYTES_MAX)
         self.key_index = KeyIndex()
-        """The index of the appended records. While it is built, it has only the keys before `_first_unindexed_key`."""
+        """The in-memory index of idempotency keys and dedup ids. `index_keys` builds the index step by step. So far,
+        the index covers only the database keys that sort before `_first_unindexed_key`.
+        """
         self._first_unindexed_key = APPENDED
         try:
             self.checkpoint = get_checkpoint(self._txn, self.tables)
@@ -147,11 +150,14 @@ class LmdbState:
 
     @property
     def is_indexed(self) -> bool:
-        """Whether `key_index` has all appended records."""
+        """Whether `index_keys` has finished building `key_index`."""
         return self._first_unindexed_key is _AFTER_ALL_KEYS
 
     def index_keys(self) -> None:
-        """Add the next appended records to `key_index`. Only keys are read, so a damaged value causes no error."""
+        """Add the next `INDEX_STEP_KEYS` records to `key_index`.
+
+        Only the records' keys are read, so a damaged value causes no error here.
+        """
         cursor = self._txn.cursor(db=self._state)
         remaining = cursor.iternext(values=False) if seek(cursor, self._first_unindexed_key) else ()
         stored_keys = list(map(bytes, islice(remaining, INDEX_STEP_KEYS + 1)))
@@ -277,10 +283,10 @@ class LmdbState:
         self._resident.trim()
 
     def read_ahead_expiring(self) -> None:
-        """Ask the kernel to cache the pages of the `EXPIRING` records that will be deleted next.
+        """Ask the kernel to cache the database pages of the idempotency keys and dedup ids that will expire next.
 
-        For each key prefix, the read-ahead starts at the last deleted key. It covers at least as many records as were
-        deleted since the previous call.
+        These records are deleted in key order. So for each key prefix in `EXPIRING`, the read-ahead starts at the key
+        that was deleted last. The read-ahead covers at least as many records as were deleted since the previous call.
         """
         for key in {each[0]: each for each in self._expired_keys}.values():
             read_ahead(self.path, self.page_bytes, key, 8 + len(self._expired_keys) // RECORDS_PER_PAGE)

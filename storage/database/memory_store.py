@@ -104,7 +104,7 @@ class _Table(Generic[_K, _V]):
 
 
 class MemoryStore(Store):
-    """A `Store` in memory. `available_bytes` counts down from `bytes_max`."""
+    """A `Store` in memory. It simulates a disk with a capacity of `bytes_max`."""
 
     has_lost_data = False
     was_torn = False

@@ -121,7 +121,7 @@ def migrate(
 
 
 def _clean_up(directory: Path) -> None:
-    """Remove leftover temporary files, and move a store that the old release quarantined to `damaged/`."""
+    """Remove leftover temporary files. If an older release has set a damaged store aside, move it to `damaged/`."""
     shutil.rmtree(directory / MIGRATING, ignore_errors=True)
     for left in (*directory.glob("incoming-*.mdb"), directory / "lock.mdb"):
         left.unlink(missing_ok=True)

@@ -52,10 +52,11 @@ def remove_incoming(folder: Path) -> None:
 
 
 class DiskSnapshotInstaller(SnapshotInstaller):
-    """Installs a snapshot in a `DiskStore`.
+    """Installs a snapshot from another replica in a `DiskStore`.
 
-    Bodies are written to the log's folder, and the snapshot to a file next to the current state. One instance serves
-    for the life of a store, and starts over whenever a snapshot is rejected.
+    The message bodies are written to the log's folder. The snapshot's records are written to a file next to the current
+    state database. A store uses the same installer for as long as the store is open. Whenever a snapshot is rejected,
+    the installer resets itself for the next snapshot.
     """
 
     def __init__(

@@ -10,7 +10,7 @@ from trimaran.storage.database.fail_stop import FailStop, fail_stop
 
 
 class StoreRepair(EntryRepair):
-    """The `EntryRepair` of a `DiskStore`."""
+    """Repairs the damaged log entries of a `DiskStore`. See `EntryRepair` for the methods."""
 
     def __init__(self, repair: LogEntryRepair, guard: FailStop, is_in_tick: Callable[[], bool]) -> None:
         self._repair = repair

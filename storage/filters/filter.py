@@ -59,9 +59,9 @@ class Mismatch(NamedTuple):
 
 
 class MatchResult(NamedTuple):
-    """Whether a filter matches a message, and the steps that evaluation took.
+    """Whether a filter matches a message, and the number of steps that the evaluation took.
 
-    `timed_out` means that evaluation exceeded the step limit, which counts as no match.
+    `timed_out` means that the evaluation exceeded the step limit. The message then counts as not matching.
     """
 
     matched: bool

@@ -82,7 +82,7 @@ class EncryptedFile(File):
 
 
 class EncryptedFiles(Files):
-    """A folder of encrypted files, on top of another folder. Sizes and positions refer to the decrypted contents."""
+    """Wraps another `Files` object, and encrypts every file. Sizes and positions refer to the decrypted contents."""
 
     page_bytes = DATA_BYTES
 

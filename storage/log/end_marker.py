@@ -1,10 +1,13 @@
-"""The log-end marker: a small file with the number of the last durable frame, kept outside the log's folder.
+"""The log-end marker: a small file that records where the Raft log ends. It is kept outside the log's folder.
 
-Recovery compares that number with the frames that it finds, and so notices a log whose end has been lost.
+Each synced write to the log is called a *frame*, and frames are numbered. The marker holds the number of the last
+durable frame. If recovery finds that the log ends before that frame, then the end of the log has been lost.
 
-The number is written after the frame's sync, and is usually not synced itself. Whichever version a crash leaves is
-therefore true, although after a power cut it may be old. A file that is missing, damaged or not writable proves
-nothing, and is no error. Releases up to 0.3.0 ignore the file, which only makes it old.
+The marker is written only after the frame has been synced, so the marker never names a frame that was not durable. The
+marker itself is usually not synced. After a power cut it may therefore name an earlier frame, which is harmless.
+
+A marker that is missing, damaged or not writable causes no error: recovery then works without the marker. Releases up
+to 0.3.0 do not update the marker, so running such a release also just leaves an earlier frame's number in the file.
 """
 
 from __future__ import annotations
@@ -20,11 +23,11 @@ from trimaran.storage.base.disk import sync_directory
 MARKER_FILE = "last-frame"
 
 _RECORD = struct.Struct("<qq")
-"""The number, and its complement as a check."""
+"""The contents of the marker file: a frame number, followed by its bitwise complement to detect corruption."""
 
 
 def read_marked_frame(folder: Path) -> int:
-    """Return the number of a frame that was durable in the store `folder`, or 0."""
+    """Return the frame number in the marker file in `folder`, or 0 if the file is missing or damaged."""
     with suppress(OSError, struct.error):
         frame, complement = _RECORD.unpack((folder / MARKER_FILE).read_bytes()[: _RECORD.size])
         if frame == ~complement:
@@ -33,7 +36,7 @@ def read_marked_frame(folder: Path) -> int:
 
 
 class LogEndMarker:
-    """Writes the log-end marker of the store in `folder`."""
+    """Writes the marker file in `folder`, which records the number of the log's last durable write (frame)."""
 
     def __init__(self, folder: Path) -> None:
         self._descriptor = -1
@@ -56,9 +59,10 @@ class LogEndMarker:
             self._is_up_to_date = True
 
     def start_sync(self) -> bool:
-        """Start syncing the marker in the background. Return whether the caller can rely on the marker.
+        """Start syncing the marker file in the background. Return whether the marker can be expected to reach the disk.
 
-        The caller cannot if the last `record` failed, or if the previous sync has failed or is still running.
+        The result is False if the last call of `record` failed. The result is also False if the previous background
+        sync has failed or is still running.
         """
         previous = self._syncing
         if previous is not None and previous.is_running:
@@ -69,7 +73,8 @@ class LogEndMarker:
     def _sync(self, _: Pause) -> bool:
         try:
             os.fdatasync(self._descriptor)
-            # Syncing a deleted file succeeds, but leaves no evidence on disk.
+            # `fdatasync` succeeds even if another program has deleted the marker file. A deleted marker cannot be read
+            # after a restart, so report a failure if the file has no name left.
             return os.fstat(self._descriptor).st_nlink > 0
         except OSError:
             return False

@@ -37,7 +37,7 @@ class File(Protocol):
     __slots__ = ()
 
     page_bytes: int
-    """The bytes of data that one disk page holds. In an encrypted file, this is less than the size of the page."""
+    """The number of data bytes that fit into one disk page. Encryption uses part of each page, and so lowers it."""
 
     def pread(self, size: int, position: int) -> bytes:
         """Read up to `size` bytes at `position`, possibly from the page cache."""
@@ -65,7 +65,7 @@ class Files(Protocol):
     """A folder that only the log uses."""
 
     page_bytes: int
-    """The bytes of data that one disk page holds. With encryption, this is less than the size of the page."""
+    """The number of data bytes that fit into one disk page. Encryption uses part of each page, and so lowers it."""
 
     def sizes(self) -> dict[str, int]:
         """Return the size of each file, by name."""
@@ -114,7 +114,7 @@ def read_whole(files: Files, name: str, size: int | None = None) -> memoryview:
 
 
 class FolderFile(File):
-    """A `File` of a `Folder`."""
+    """An open file on the local file system, as returned by `Folder`."""
 
     __slots__ = ("_descriptor",)
     page_bytes = PAGE_BYTES

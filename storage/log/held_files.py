@@ -1,9 +1,11 @@
-"""Keeps every file of a store open, so that files which another program deletes can be written back.
+"""Keeps every file of a store open, so that the files can be restored if another program deletes them.
 
-The kernel keeps the contents of a deleted file for as long as a process has it open, and even syncs it without an
-error. If the replica exited, those contents would be gone. They may be the last copy, because the same clean-up job may
-have run on every node. So the replica closes the store, copies the deleted files back from their open descriptors, and
-opens the store again with the usual recovery.
+The kernel keeps the contents of a deleted file for as long as a process has the file open. Writes and syncs to the file
+even continue to succeed. But if the replica's process exited, the contents would be gone. The other replicas may have
+no copy either, because the same program, such as a clean-up job, may have run on every node.
+
+So when a replica notices a deleted file, the replica does not exit. It closes the store, recreates the deleted files
+from their open descriptors, and opens the store again with the usual crash recovery.
 """
 
 from __future__ import annotations
@@ -29,11 +31,15 @@ class HeldFiles:
     def __init__(
         self, descriptors_max: int = 0, others: Iterable[Path] = (), wait_for_space: Callable[[], None] | None = None
     ) -> None:
-        """Hold at most `descriptors_max` files open. The loss of a further file is detected, but cannot be undone.
+        """Prepare to hold files open.
 
-        others: files outside the store that are held too. They must never change.
+        descriptors_max: the maximum number of files to hold open. If a file beyond this limit is deleted, the deletion
+        is detected, but the file cannot be restored.
 
-        wait_for_space: called when the disk is too full to write a file back. The copy is retried when it returns.
+        others: files outside the store to hold open as well. These files must never change.
+
+        wait_for_space: called when the disk is too full to restore a file. When the callback returns, restoring the
+        file is tried again.
         """
         self._wait_for_space = wait_for_space
         self._descriptors_max = descriptors_max
@@ -45,7 +51,9 @@ class HeldFiles:
         self.known: dict[str, os.stat_result] = {}
 
     def open_log(self, path: Path) -> Folder:
-        """Start holding all files of the store whose log folder is `path`. Return the `Folder` for the log to use."""
+        """Hold all files of a store open. `path` is the store's log folder. Return the `Folder` that the log
+        must use.
+        """
         self._store = str(path.parent)
         found = [each for pattern in _STORE_FILE_PATTERNS for each in sorted(path.parent.glob(pattern), reverse=True)]
         for each in (path.parent, *self._others, *found):
@@ -54,7 +62,10 @@ class HeldFiles:
         return self._folder
 
     def hold(self, path: str) -> None:
-        """Hold the file that is now at `path`. Errors are ignored, because the store reports an unreadable file."""
+        """Open the file that is now at `path`, and keep it open.
+
+        Errors are ignored here. If the file is unreadable, the store reports an error when it uses the file.
+        """
         self._forget(path)
         with suppress(OSError):
             self.known[path] = os.stat(path)
@@ -68,9 +79,10 @@ class HeldFiles:
 
     @contextmanager
     def moving(self, path: str, new: str = "") -> Iterator[None]:
-        """Wrap the store's own removal of `path`, or its renaming to `new`, so that this does not count as a loss.
+        """Return a context in which the store itself deletes `path`, or renames `path` to `new`.
 
-        Any thread may call this. Raises `StorageFailure` if the file is already lost.
+        A change inside this context is not mistaken for the work of another program. Any thread may call this method.
+        Raises `StorageFailure` if another program has already deleted, replaced or truncated the file.
         """
         self.check([path])
         self._moving.add(path)
@@ -86,10 +98,11 @@ class HeldFiles:
             self._moving.remove(path)
 
     def lost(self, paths: Iterable[str] | None = None) -> dict[str, str]:
-        """Return the paths that another program has changed, each with "missing", "replaced" or "truncated"."""
+        """Return a map from each path that another program has changed to "missing", "replaced" or "truncated"."""
         changes = ((path, self._foreign_change(path)) for path in (list(self.known) if paths is None else paths))
-        # Another thread may be in `moving`, which forgets the path before it removes it from `_moving`. Testing
-        # `_moving` before `known` therefore never mistakes the store's own change for a loss.
+        # The order of the two membership tests matters, because another thread may be deleting the file in `moving`.
+        # That thread removes the path from `known` first, and from `_moving` afterwards. So if the path has already
+        # left `_moving`, it has left `known` too, and the store's own deletion is not reported.
         return {path: change for path, change in changes if change and path not in self._moving and path in self.known}
 
     def _foreign_change(self, path: str) -> str:
@@ -104,15 +117,18 @@ class HeldFiles:
         return "truncated" if found.st_size < known.st_size and path.endswith(SEGMENT_SUFFIX) else ""
 
     def check(self, paths: Iterable[str] | None = None) -> None:
-        """Raise `StorageFailure` if a file is lost."""
+        """Raise `StorageFailure` if another program has deleted, replaced or truncated one of the files."""
         for path, change in self.lost(paths).items():
             raise StorageFailure(f"{path} is {change}: put it back, and keep other programs out of the data directory")
 
     def release(self) -> None:
-        """After the store has closed, write its lost files back, and close all descriptors. Raises `StorageFailure`."""
+        """Restore the files that another program has deleted or replaced, and then close all descriptors.
+
+        Call this after the store has closed. Raises `StorageFailure` if restoring fails.
+        """
         if self._folder is not None:
-            # A deleted file frees its space only when its last descriptor closes, and the next copy may need that
-            # space.
+            # Close the log's own descriptors first. A deleted file occupies disk space until its last descriptor is
+            # closed, and that space may be needed to restore the next file.
             self._folder.close_files()
         try:
             while paths := [path for path, change in self.lost().items() if self._is_restorable(path, change)]:
@@ -133,10 +149,10 @@ class HeldFiles:
                 self._forget(path)
 
     def _is_restorable(self, path: str, change: str) -> bool:
-        """Whether a lost file can and should be written back.
+        """Whether a file that is missing or was changed can and should be restored from its open descriptor.
 
-        A replaced file is written back only in the log's folder, because installing a snapshot replaces the state's
-        files on purpose.
+        A file that was replaced by another file is restored only if it is in the log's folder. The files of the state
+        database are excluded, because installing a snapshot replaces those files on purpose.
         """
         is_in_log = Path(path).parent == Path(self._store, LOG)
         return path in self._descriptors and (change == "missing" or (change == "replaced" and is_in_log))
@@ -153,7 +169,7 @@ class HeldFiles:
             target.flush()
             os.fsync(target.fileno())
         self._forget(str(path))
-        # Hold the copy too, because the other program may still be deleting files.
+        # Keep the new copy open too, because the program that deleted the original may delete the copy as well.
         self.hold(str(copy))
         with self.moving(str(copy), str(path)):
             copy.replace(path)
@@ -161,7 +177,10 @@ class HeldFiles:
 
 
 class _HeldFolder(Folder):
-    """The log's folder. It reports the log's own file changes to `HeldFiles`, so that they do not count as losses."""
+    """A log folder that tells `HeldFiles` whenever the log creates, renames or deletes a file.
+
+    `HeldFiles` would otherwise mistake these changes for the work of another program.
+    """
 
     def __init__(self, path: Path, held: HeldFiles) -> None:
         super().__init__(path)

@@ -97,7 +97,8 @@ class DiskLog:
     ) -> None:
         """Open and recover the log in `files`, given the state's last checkpoint. Raises `StorageFailure`.
 
-        `marked_frame` is the frame number in the log-end marker.
+        `marked_frame` is the number of a log write (frame) that is known to have been durable
+        (`storage.log.end_marker`). If the log ends before that frame, data has been lost.
         """
         self._files = files
         self._segment_bytes = segment_bytes = -(-segment_bytes // PAGE_BYTES) * files.page_bytes
@@ -377,7 +378,7 @@ class DiskLog:
 
     @property
     def newest_name(self) -> str:
-        """The name of the segment file that holds the last frame; empty if there is no segment yet."""
+        """The name of the log's newest segment file, or an empty string if the log has no segment file yet."""
         return "" if self._segment is None else self._segment.name
 
     def file_of(self, index: int) -> LogFile | None:

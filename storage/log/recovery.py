@@ -1,22 +1,30 @@
-"""Recovery: determines which parts of the log are intact, torn or damaged. It modifies nothing.
+"""Recovery: determines which parts of the log are intact, partly written or damaged. Recovery modifies no file.
 
-Completed segments are trusted without being read. Only the newest segment can have been affected by a crash, so it is
-synced, read from the disk and scanned. The next frame normally starts a new segment, whose header records where this
-one ended. Frames are appended to the old segment only if preallocated files are missing and recovery found no problem
+The log is a series of *segment* files. Each synced write to a segment is a *frame*. A crash can have affected only the
+newest segment, so recovery syncs that segment, reads it from the disk, and scans its frames. Older segments are trusted
+without being read. The scan can find these problems:
+
+- The last frame is invalid, and nothing follows it. This is a torn write, whose sync never returned. The log ends
+  before that frame.
+- An entry's data does not match the entry's fingerprint (checksum). The entry is damaged, and can be requested from
+  other replicas.
+- A frame is missing, but the state's last checkpoint covers all entries of the frame. The state has the fingerprints of
+  the entries that are still needed, so those entries can be requested from other replicas too.
+- Any other frame is missing. The replica cannot tell which entries it has acknowledged, so `has_lost_data` is set.
+- The file ends at a place where a frame may have been. A crash never shortens a segment, so `has_lost_data` is set.
+
+A frame is known to have been durable if a later frame exists. The header of a later segment, the checkpoint, and the
+log-end marker (`storage.log.end_marker`) can give the same proof. Only after a power cut can the last frames lack such
+a proof.
+
+After recovery, the next frame normally starts a new segment, whose header records where the previous segment ended. The
+previous segment is continued only if preallocated segment files are missing and recovery has found no problem
 (`RecoveredLog.can_append`).
 
-    the last frame is invalid, and nothing follows    torn: its sync never returned, and the log ends before it
-    a payload does not match its fingerprint          a damaged entry, which can be requested from other replicas
-    a frame is missing, but fully checkpointed        the same, since the state has the fingerprints that it needs
-    any other frame is missing                        `has_lost_data`: the replica cannot tell what it acknowledged
-    the file ends where a frame may have been         the same: a crash never shortens a segment
-
-The checkpoint records whether the state came from a snapshot. If the log did not contain the snapshot's last entry, it
-restarts after that entry. Later entries in older segments are then ignored, and for earlier entries the imported files
-take precedence.
-
-Any later frame, the header of a later segment, the checkpoint, or the log-end marker (`storage.log.end_marker`) proves
-that a frame was once durable. Only after a power cut can the last frames lack such a proof.
+The checkpoint records whether the state came from another replica's snapshot. If the log did not contain the snapshot's
+last entry, the log restarts after that entry. Segments from before the snapshot may still hold entries with higher
+indexes, and recovery ignores those entries. For entries with lower indexes, recovery prefers the files that were
+imported with the snapshot.
 """
 
 from __future__ import annotations
@@ -123,7 +131,10 @@ class RecoveredLog:
 
 
 def recover_log(files: Files, checkpoint: Checkpoint, marked_frame: int = 0) -> RecoveredLog:
-    """Scan the folder and reconstruct the log. Frame number `marked_frame` is known to have been durable."""
+    """Scan the folder and reconstruct the log.
+
+    `marked_frame` is the number of a log write (frame) that is known to have been durable.
+    """
     sizes = files.sizes()
     names = sorted(
         (int(fragments[1]), fragments[2], name) for name in sizes if (fragments := _NAME_FORMAT.fullmatch(name))
@@ -141,8 +152,9 @@ def recover_log(files: Files, checkpoint: Checkpoint, marked_frame: int = 0) -> 
             i: fingerprint for i, fingerprint in scanned.damaged.items() if found.file_index.find(i) is segment
         }
     _set_log_bounds(checkpoint, found, has_damaged_files)
-    # Skip a frame number. Once the log-end marker records it, the gap remains as evidence of the loss until the next
-    # frame is written.
+    # If data was lost, advance the frame number beyond the last frame on disk. The caller writes that number to the
+    # log-end marker. If the replica restarts before it writes another frame, recovery finds the marker ahead of the
+    # log, and so detects the loss again.
     if found.loss:
         found.frame = max(found.frame + 1, marked_frame)
     return found

@@ -70,9 +70,10 @@ class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
 
 
 class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
-    """Replace the grants, the trusts or the note of an access key. A field that is None leaves that part unchanged.
+    """Edit an access key: replace its permissions (`grants`), its rules for identity tokens (`trusts`), or its note.
 
-    If `revision` is set, the edit is refused unless the key is still at that revision.
+    A field that is None leaves that part of the key unchanged. If `revision` is set, the edit is refused unless the key
+    is still at that revision.
     """
 
     traits = management_traits(KEY_EDITS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
@@ -165,7 +166,7 @@ class AccessKeyList(msgspec.Struct, array_like=True, frozen=True, tag=51):
 
     keys: Sequence[AccessKey]
     changed_index: int
-    """The index of the log entry that last changed a key or a quota; 0 if there was none."""
+    """The index of the log entry that last changed an access key or a quota, or 0 if no entry has changed either."""
     quotas: list[Quota] = []
 
 
@@ -182,7 +183,7 @@ class EditedAccessKeyList(AccessKeyList, frozen=True, tag=203):
 
 
 class EmptiedAccessKeyList(AccessKeyList, frozen=True, tag=204):
-    """The form of `AccessKeyList` that is returned if there are no keys because the last one was revoked."""
+    """The `AccessKeyList` of a cluster that once had access keys, and has none now because all were revoked."""
 
 
 AccessKeyOperation = CreateAccessKey | EditAccessKey | RevokeAccessKey

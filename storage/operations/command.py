@@ -86,11 +86,14 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
 
     @property
     def only_moves_messages(self) -> bool:
-        """Whether the operation only sends, receives or settles messages, so that the leader needs no full tick."""
+        """Whether the operation only sends, receives or settles (for example, acks) messages.
+
+        The leader handles such operations on a fast path, which skips its periodic work.
+        """
         return False
 
     def cost(self, layout: QueueLayout) -> int:
-        """Estimate how many messages, or runs of messages, the operation updates individually."""
+        """Estimate the operation's work, as a number of updates. Messages that are updated together count as one."""
         return 1
 
 

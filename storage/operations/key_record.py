@@ -67,7 +67,11 @@ class ResealPushTarget(Command[Done], frozen=True, tag=213):
 
     @property
     def is_valid(self) -> bool:
-        """Whether the new endpoint is as long as the old one. It is then within the size limit for endpoints too."""
+        """Whether `old` and `new` have the same length, which must not be 0.
+
+        Both are the same endpoint, encrypted with different keys, and changing the key does not change the length.
+        `old` passed the size limit when it was stored, so `new` needs no size check of its own.
+        """
         return 0 < len(self.old) == len(self.new)
 
 

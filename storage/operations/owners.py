@@ -20,15 +20,16 @@ RESOURCE_CHARACTERS_MAX = 400
 
 
 def name_of(resource: str) -> str:
-    """Return the name in a resource such as `queue:NAME`. For a subscription, this is the name of its topic.
+    """Return the NAME part of a resource identifier such as `queue:NAME`.
 
-    The name decides which shard stores the resource's owner. For a quota, the result is its pattern.
+    For `subscription:TOPIC:NAME`, return TOPIC. For `quota:PATTERN`, return PATTERN. Except for a quota, the result
+    decides which shard stores the resource's `ResourceOwner` record.
     """
     return resource.partition(":")[2].partition(":")[0]
 
 
 def kind_of(resource: str) -> str:
-    """Return the kind (`storage.roles.KINDS`) by which grants refer to a resource; empty for a quota."""
+    """Return the kind of a resource as permissions name it, such as `queues` for `queue:NAME`. A quota gives ""."""
     return KIND_OF.get(resource.partition(":")[0], "")
 
 
@@ -63,7 +64,7 @@ class SetOwner(Command[Done], frozen=True, tag=190):
 
     @property
     def resource_names(self) -> tuple[str, ...]:
-        """The name that selects the shard. A quota has no such name, because its owner is stored in shard 0."""
+        """The name by which this operation is routed to a shard. Operations on quotas have none, and go to shard 0."""
         return () if self.resource.startswith("quota:") else (name_of(self.resource),)
 
     def required_rights(self) -> list[Need]:
@@ -82,7 +83,7 @@ class ListOwners(Returns["OwnerList"], frozen=True, tag=191):
     """Only resources after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
+    """List only resources whose names match one of these patterns (`storage.roles.admits`). If empty, list all."""
 
 
 class OwnerList(msgspec.Struct, array_like=True, frozen=True, tag=191):

@@ -137,7 +137,7 @@ class ListQueues(Returns["QueueList"], frozen=True, tag=33):
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
+    """List only queues whose names match one of these patterns (`storage.roles.admits`). If empty, list all."""
     oldest: bool = False
     """Whether to compute `QueueInfo.oldest_ms`."""
 

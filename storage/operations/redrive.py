@@ -47,10 +47,10 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     undo: int = 0
     """If not 0, undo the moves of this task instead. `to` and `filter` are then ignored."""
     patterns: list[str] = []
-    """The queues that the task may touch, as patterns (`storage.roles.admits`); if empty, all queues.
+    """Name patterns (`storage.roles.admits`) that limit which queues the redrive may touch. If empty, any queue.
 
-    If `to` is empty, the patterns limit the source queues to which messages return. In an undo, they limit the queues
-    from which messages are taken back.
+    If `to` is empty, a message returns to its original queue only if that queue matches a pattern. If `undo` is set,
+    messages are taken back only from queues that match a pattern.
     """
     last_id: int | None = None
     """Only messages with ids up to this one."""
@@ -195,7 +195,10 @@ class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=50):
 
 
 class GroupByTask(Returns["DeadLetterGroups"], frozen=True, tag=168):
-    """Like `GroupDeadLetters`, but also group by the task that each body calls. The outcome is a `TaskGroups`."""
+    """Group dead letters as `GroupDeadLetters` does, and also by the task name in each message's body.
+
+    The outcome is a `TaskGroups`.
+    """
 
     traits = Traits(TASK_VIEWS_LEVEL, Right.READ, Scope.QUEUE)
 
@@ -263,7 +266,7 @@ class DeadLetterGroups(msgspec.Struct, array_like=True, frozen=True, tag=50):
 
 
 class TaskGroups(DeadLetterGroups, frozen=True, tag=168):
-    """The outcome of `GroupByTask`. `tasks` has the task name of each entry of `groups`."""
+    """The outcome of `GroupByTask`. `tasks[i]` is the task name of the dead letters in `groups[i]`."""
 
     tasks: list[str]
 

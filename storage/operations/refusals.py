@@ -33,10 +33,10 @@ class Refused(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class WorkflowFault(Enum):
-    """The causes of a `WORKFLOW_INVALID` refusal.
+    """The reasons for which a workflow can be refused with `WORKFLOW_INVALID`.
 
-    Neither names nor values may change. A value is part of a replicated outcome, and a name becomes the `subtype` of
-    the HTTP error.
+    The members' names and values must never change. A member's value is stored in the result of the refused operation,
+    which must be identical on replicas of all releases. Clients see a member's name as the `subtype` of the HTTP error.
     """
 
     TOO_MANY_QUEUES = "the workflow uses too many queues"
@@ -123,7 +123,9 @@ WORKFLOW_NOT_FOUND = "workflow_not_found"
 WORKFLOW_EXISTS = "workflow_exists"
 """A workflow with another queue or size has the id."""
 WORKFLOW_INVALID = "workflow_invalid"
-"""A node of the workflow is invalid. `position` identifies the node, and `detail` begins with a `WorkflowFault`."""
+"""A node in the workflow's tree of steps is invalid. The refusal's `position` identifies the node. The refusal's
+`detail` begins with the text of a `WorkflowFault`.
+"""
 WORKFLOW_CANCELLED = "workflow_cancelled"
 WORKFLOW_HAS_NO_RESULT = "workflow_has_no_result"
 PUSH_TARGET_NOT_FOUND = "push_target_not_found"
@@ -156,9 +158,11 @@ ACCESS_KEY_EXISTS = "access_key_exists"
 ACCESS_KEY_LIMIT = "access_key_limit"
 ACCESS_KEY_CHANGED = "access_key_changed"
 ACCESS_KEY_FIXED = "access_key_fixed"
-"""An edit cannot add a trust to a key that has none, and cannot remove all of a key's trusts."""
+"""The edit would give an access key its first trust, or remove the key's last trust. Neither is allowed. A trust is a
+rule that accepts identity tokens (`storage.records.Trust`).
+"""
 ADMIN_NEEDED = "admin_needed"
-"""An edit cannot take the admin role from the last admin key."""
+"""The edit would remove the admin role from the last access key that has this role."""
 FIRST_ADMIN = "first_admin"
 """The first access key must be an admin key."""
 LAST_ADMIN = "last_admin"

@@ -69,7 +69,7 @@ class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=55):
     """Only ids after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only ids that match one of these (`storage.roles.admits`); if empty, all ids."""
+    """List only registrations whose ids match one of these patterns (`storage.roles.admits`). If empty, list all."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

@@ -25,7 +25,9 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     owner: str = ""
     """The access key whose quota a new schedule uses; empty if there is none."""
     by_program: bool = False
-    """Whether a running program, and not an operator, declares the schedule. See `storage.records.owners`."""
+    """True if an application declares this schedule in its code, and False if an operator sets the schedule. The value
+    is recorded as the schedule's owner (`storage.records.owners`).
+    """
 
     @property
     def level_required_by_values(self) -> int:
@@ -112,7 +114,7 @@ class ListSchedules(Returns["ScheduleList"], frozen=True, tag=45):
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
+    """List only schedules whose names match one of these patterns (`storage.roles.admits`). If empty, list all."""
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

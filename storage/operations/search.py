@@ -40,7 +40,7 @@ class SearchMessages(Returns["MessagesFound"], frozen=True, tag=80):
     start: int = LAST_NUMBER
     """The queue number at which to start. Queues are searched in descending order of number."""
     patterns: list[str] = []
-    """Only queues whose names match one of these (`storage.roles.admits`); if empty, all queues."""
+    """Search only queues whose names match one of these patterns (`storage.roles.admits`). If empty, search all."""
 
     @property
     def resource_names(self) -> tuple[str, ...]:
@@ -98,9 +98,9 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     source: str = ""
     """Only dead letters from this queue."""
     task: str | None = None
-    """Only messages of this task (`storage.queries.task_names`)."""
+    """List only messages whose body calls the task with this name (`storage.queries.task_names`)."""
     dead_only: bool = True
-    """If true, the filter `task` also excludes all messages that are not dead letters."""
+    """If this is True and `task` is set, list only dead letters. Without `task`, this field has no effect."""
     is_retrying: bool | None = None
     """True selects the messages that wait for a retry, and False selects all others. None does not filter."""
 
@@ -114,7 +114,8 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
 class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):
     """Return the summaries of the messages with these ids.
 
-    If the query stops early, the second number of `Browsed.resume` says how many of the ids it has handled.
+    The query may stop before it has handled all ids. In that case, `resume[1]` of the result is the number of ids that
+    were handled.
     """
 
     traits = Traits(TASK_LISTS_LEVEL, Right.READ, Scope.QUEUE)
@@ -126,14 +127,18 @@ class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):
 
 
 class CountRetries(Returns["RetryCount"], frozen=True, tag=231):
-    """Count a queue's messages that wait for a retry. One query scans a bounded number, in order of due time."""
+    """Count a queue's messages that wait for a retry.
+
+    One query scans only a limited number of delayed messages, in order of due time. A further query can continue the
+    scan.
+    """
 
     traits = Traits(TASK_LISTS_LEVEL, Right.LOOK, Scope.QUEUE)
 
     queue: str
     after_ms: int = 0
     after_id: int = 0
-    """Where the scan starts: the two numbers of the previous query's `RetryCount.resume`, or 0 for the first query."""
+    """The scan starts after `(after_ms, after_id)`. Pass the previous `RetryCount.resume`, or zeros to begin."""
 
 
 class RetryCount(msgspec.Struct, array_like=True, frozen=True, tag=231):
@@ -164,23 +169,30 @@ class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=130):
 
 
 class TaskSummary(msgspec.Struct, array_like=True):
-    """The task that a message calls, and its retry state. If it calls no task, `name` and `arguments` are empty."""
+    """The task call in a message's body, and whether the message waits for a retry.
+
+    If the body is not a task call, `name` and `arguments` are empty.
+    """
 
     name: str = ""
     arguments: str = ""
     is_retrying: bool = False
     is_nacked: bool = False
-    """Whether a nack has delayed the message. Celery, dramatiq and taskiq retry by sending a new message instead."""
+    """Whether a nack has delayed the message. This can be False while `is_retrying` is True, because Celery, dramatiq
+    and taskiq retry a task by sending a new message, and not by a nack.
+    """
     is_dead_letter: bool = False
     sent_ms: int = 0
     last_ms: int = 0
-    """`sent_ms` is when the message arrived, and `last_ms` when it was last delivered. Both stay in cluster time, and
-    are not converted to dates, because the gateway compares them with `RetriedNow.now_ms`.
+    """`sent_ms` is when the message arrived, and `last_ms` is when the message was last delivered.
+
+    Both are readings of the cluster's internal clock. They are not converted to wall-clock time, because the gateway
+    compares them with `RetriedNow.now_ms`, which is a reading of the same internal clock.
     """
 
 
 class BrowsedWithTasks(Browsed, frozen=True, tag=230):
-    """The form of `Browsed` from level 12 on. `tasks` has one entry for each entry of `messages`."""
+    """The subclass of `Browsed` that is returned from cluster level 12 on. `tasks[i]` describes `messages[i]`."""
 
     tasks: list[TaskSummary]
     last_id: int
@@ -255,9 +267,10 @@ class HolderList(msgspec.Struct, array_like=True, frozen=True, tag=82):
 
 
 class ListLeases(Returns["LeaseList"], frozen=True, tag=215):
-    """List up to `limit` of a queue's leased messages, oldest lease first. The scan is bounded, and may miss some.
+    """List up to `limit` of a queue's leased messages, oldest lease first.
 
-    With `message_id`, list only that message, if it is leased.
+    The query scans only a limited part of the queue, so it may miss some leased messages. If `message_id` is set, the
+    result has only that message, or is empty if that message is not leased.
     """
 
     traits = Traits(LIVE_CONSUMERS_LEVEL, Right.READ, Scope.QUEUE)
@@ -268,9 +281,12 @@ class ListLeases(Returns["LeaseList"], frozen=True, tag=215):
 
 
 class LeasedMessage(msgspec.Struct, array_like=True, frozen=True):
-    """A leased message. `last_ms` and `since_ms` are both its last delivery: one for a date, the other for an age.
+    """A leased message.
 
-    A gateway must not show `token` to a client, because the token is enough to ack the message.
+    `last_ms` and `since_ms` both hold the time of the message's latest delivery. Use `last_ms` to show a date, and
+    `since_ms` to compute the lease's age. The two values differ only if the wall clock has jumped since the delivery.
+
+    A gateway must not show `token` to a client, because anyone who has the token can ack the message.
     """
 
     queue: str

@@ -29,7 +29,7 @@ class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=115):
 
 
 class FindFailingSchedules(Returns["FailingSchedules"], frozen=True, tag=116):
-    """Find the schedules whose last run failed, in one page of schedules."""
+    """Inspect one page of the list of schedules, and return the schedules whose last run failed."""
 
     traits = Traits(STUCK_QUERIES_LEVEL, Right.ADMINISTER, Scope.ALL_SHARDS)
 
@@ -46,8 +46,8 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
     failures: int
     """The number of deliveries that ended without an ack."""
     since_ms: Since
-    """When the problem began. For a failing message, this is its first delivery. For a message that blocks its group,
-    it is the time since which the group's later messages have waited.
+    """When the problem began. For a message that keeps failing, this is the time of its first delivery. For a message
+    that blocks its FIFO group, this is the time at which the later messages of the group began to wait.
     """
     due_ms: Instant
     """When the message's lease or delay ends; 0 if the message is ready."""
@@ -56,12 +56,15 @@ class StuckMessage(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def is_running_normally(self) -> bool:
-        """Whether the message is leased and has failed at most once. A worker's restart can cause one failure."""
+        """Whether the message is leased and has failed at most once.
+
+        One failure counts as normal, because a mere restart of a worker can cause it.
+        """
         return self.state == "leased" and self.failures < 2
 
 
 class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
-    """The worst cases among the inspected messages of a queue. The caller decides whether they are worth reporting."""
+    """The messages of one queue that look most stuck. The caller decides whether to report them as a problem."""
 
     queue: str
     failing: StuckMessage | None
@@ -71,18 +74,19 @@ class StuckQueue(msgspec.Struct, array_like=True, frozen=True):
 
 
 class StuckMessages(msgspec.Struct, array_like=True, frozen=True, tag=115):
-    """The results for the first of the requested queues, in the requested order.
+    """The outcome of `FindStuckMessages`, with one entry for each inspected queue, in the requested order.
 
-    A query may stop early, but it always inspects at least one queue.
+    The query may stop before it has inspected all requested queues, but it always inspects at least one queue.
     """
 
     queues: list[StuckQueue]
 
 
 class QueueProgress(msgspec.Struct, array_like=True, frozen=True):
-    """A queue's leases and losses, from which the gateway judges whether its consumers finish their work.
+    """Data from which the gateway judges whether a queue's consumers finish their work.
 
-    `oldest_lease.since_ms` and `newest_lease_ms` are the times at which the oldest and the newest lease began.
+    `oldest_lease.since_ms` is when the queue's oldest lease began. `newest_lease_ms` is when the newest lease began.
+    `losses` counts the messages that recently expired or were evicted.
     """
 
     oldest_lease: StuckMessage | None = None
@@ -91,26 +95,30 @@ class QueueProgress(msgspec.Struct, array_like=True, frozen=True):
 
 
 class StuckMessagesWithProgress(StuckMessages, frozen=True, tag=223):
-    """The form of `StuckMessages` from level 11 on. `progress` is indexed by queue name."""
+    """The subclass of `StuckMessages` that is returned from cluster level 11 on. `progress` is keyed by queue name."""
 
     progress: dict[str, QueueProgress]
 
 
 class StuckMessagesWithAges(StuckMessagesWithProgress, frozen=True, tag=240):
-    """The form of `StuckMessages` from level 12 on, which adds the oldest delivered messages of each queue."""
+    """The outcome of `FindStuckMessages` from cluster level 12 on. It adds each queue's oldest delivered messages."""
 
     oldest: dict[str, list[StuckMessage]]
-    """Up to two messages for each queue: the oldest that `is_running_normally`, and the oldest of the other messages
-    that have been delivered.
+    """Maps a queue's name to at most two messages that have been delivered but not acked.
 
-    The `since_ms` of these messages is the time at which they first became due.
+    One is the oldest message for which `is_running_normally` is true. The other is the oldest message for which
+    `is_running_normally` is false. In both, `since_ms` is when the message first became available for delivery.
     """
 
 
 SKIPPING = "skipping"
-"""A `FailingSchedule.cause`: the schedule skips its runs, because its previous message has been unfinished too long."""
+"""A value of `FailingSchedule.cause`. The schedule keeps skipping runs, because the message of an earlier run has
+stayed unfinished for too long.
+"""
 RAN_AHEAD = "ran_ahead"
-"""A `FailingSchedule.cause`: the calendar was set back, and the schedule has already sent the runs for these dates."""
+"""A value of `FailingSchedule.cause`. The wall clock was set back, and the schedule had already sent the messages for
+the times that the clock is now repeating. The schedule does not send those messages again.
+"""
 
 
 class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
@@ -121,7 +129,9 @@ class FailingSchedule(msgspec.Struct, array_like=True, frozen=True):
     """The queue to which the schedule sends; empty if it publishes to `topic`."""
     topic: str
     cause: str
-    """Why nothing was sent: a refusal code, `RAN_AHEAD`, `SKIPPING`, or a sentence from the leader."""
+    """Why the run sent nothing: `RAN_AHEAD`, `SKIPPING`, the code with which the send was refused, or an
+    error message.
+    """
     last_sent_ms: Instant
     """The time of the schedule's last successful run; 0 if there was none."""
     has_ended: bool

@@ -145,7 +145,7 @@ class ListTopics(Returns["TopicList"], frozen=True, tag=40):
     """Only names after this one."""
     limit: int = 1000
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
+    """List only topics whose names match one of these patterns (`storage.roles.admits`). If empty, list all."""
 
 
 class ListSubscriptions(Returns["SubscriptionList"], frozen=True, tag=41):

@@ -91,16 +91,24 @@ class CommandTraits(Traits, frozen=True, kw_only=True):
 
 
 management_traits = partial(CommandTraits, runs_while_paused=True, only_moves_messages=False, cost=fixed_cost)
-"""The traits of a command that manages a resource. It needs a full tick, and also runs in a paused cluster."""
+"""Builds the traits of a command that manages a resource, such as creating a queue. Such a command is accepted even
+while the cluster is paused.
+"""
 
 send_traits = partial(CommandTraits, adds_data=True, runs_while_paused=False, only_moves_messages=True)
-"""The traits of a command that stores messages. Full disks and a paused cluster both refuse it."""
+"""Builds the traits of a command that stores messages. Such a command is refused while the disks are full, and while
+the cluster is paused.
+"""
 
 settlement_traits = partial(CommandTraits, adds_data=False, runs_while_paused=True, only_moves_messages=True)
-"""The traits of a command that ends or extends leases. It also runs with full disks, and in a paused cluster."""
+"""Builds the traits of a command that ends or extends leases, such as an ack. Such a command is accepted even while the
+disks are full or the cluster is paused.
+"""
 
 leader_traits = partial(CommandTraits, adds_data=False, runs_while_paused=False, only_moves_messages=False)
-"""The traits of a command that the leader issues by itself. It runs with full disks, but not in a paused cluster."""
+"""Builds the traits of a command that the leader issues without a client's request. Such a command is accepted while
+the disks are full, but not while the cluster is paused.
+"""
 
 
 def check_traits(operation: type[msgspec.Struct], expected: type[Traits]) -> None:

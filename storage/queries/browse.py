@@ -62,10 +62,10 @@ def answer(state: State, query: BrowseByState) -> Browsed | Refused:
 
 
 def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
-    """Count the messages that wait for a retry, in one bounded scan of a queue's delayed messages.
+    """Count the messages that wait for a retry, by scanning a limited number of a queue's delayed messages.
 
-    A nacked message is recognized by its state. The body of any other message is read, because some task libraries
-    retry by sending a new message.
+    A message that was nacked can be recognized without reading its body. But some task libraries retry a task by
+    sending a new, delayed message. To find those retries, the scan reads the body of every other delayed message.
     """
     if not (0 <= query.after_id < ID_END and 0 <= query.after_ms < ID_END):
         return Refused(MALFORMED)
@@ -160,7 +160,7 @@ def _timers(state: State, prefix: bytes, marker: bytes, start: _Place) -> Iterat
         if subject.startswith(marker):
             chunk_id = keys.read_u64(subject[len(marker) :])
         else:
-            if subject > marker:  # this millisecond has no further timers with the marker
+            if subject > marker:  # no more timers with `marker` are due at `due_ms`, so try the next millisecond
                 due_ms += 1
             chunk_id = 0
         yield due_ms, chunk_id

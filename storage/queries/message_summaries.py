@@ -1,4 +1,4 @@
-"""Summarizes a message for a list: its state, the start of its body, its task, and its last error."""
+"""Builds the summaries in a list of messages. Each has a message's state, body excerpt, task and last error."""
 
 from __future__ import annotations
 
@@ -30,21 +30,21 @@ from trimaran.storage.work import history
 from trimaran.storage.work.segments import is_scheduled, waits_for_retry
 
 READ_BYTES_MAX = 1024 * 1024
-"""A query stops after it has read this many bytes of messages. Even for a short excerpt, the whole message is read, to
-verify its checksum.
+"""A query stops after it has read this many bytes of messages. A message counts with its full size even if only an
+excerpt is shown, because the whole message must be read to verify its checksum.
 """
 MESSAGE_BYTES = 2 * 1024
-"""The fixed cost of reading one message, which counts towards `READ_BYTES_MAX` like this many bytes."""
+"""Each message that is read is charged this many extra bytes against `READ_BYTES_MAX`, for the fixed cost of a read."""
 SUMMARY_BYTES = 4 * 1024
-"""The fixed cost of summarizing a message's task, which counts towards `READ_BYTES_MAX` like this many bytes."""
+"""Each summary of a message's task is charged this many bytes against `READ_BYTES_MAX`, for its processing time."""
 FORMAT_FACTOR = 16
-"""Formatting one byte of a task's arguments counts towards `READ_BYTES_MAX` like reading this many bytes."""
+"""Each byte of task arguments that is formatted for display is charged as this many bytes against `READ_BYTES_MAX`."""
 EXCERPT_BYTES = 400
 ERROR_CHARACTERS_MAX = 400
 
 
 class Located(NamedTuple):
-    """A message's id, with the chunk and the segment that contain it. `find_message` returns the first three fields."""
+    """A message's id, and the records that hold the message's state. The first three fields are from `find_message`."""
 
     chunk_id: int
     chunk: Chunk
@@ -82,7 +82,10 @@ class Page:
         self.bytes_left = READ_BYTES_MAX
 
     def read(self, message: Located) -> tuple[StoredMessage, Call | None]:
-        """Read a message and charge it to `bytes_left`. Return it with the task call in its body, if there is one."""
+        """Read a message, and subtract the cost of the read from `bytes_left`.
+
+        Return the message and the task call in its body. The call is None if the body is not a task call.
+        """
         stored = message.read(self._state)
         self.bytes_left -= MESSAGE_BYTES + stored.body_bytes
         return stored, find_call(stored.body)
@@ -109,7 +112,7 @@ class Page:
         self.messages.append(MessageSummary(info, stored.body_bytes, _excerpt(stored), error))
 
     def outcome(self, total: int, resume: tuple[int, int] | None) -> Browsed:
-        """Return the collected summaries. From level 12 on, the outcome also has their tasks."""
+        """Return the collected summaries. From cluster level 12 on, the result also describes each message's task."""
         if not self._has_tasks:
             return Browsed(self.messages, total, resume)
         last_id = self._queue.next_id - 1
@@ -130,19 +133,23 @@ def _excerpt(stored: StoredMessage) -> str | None:
     try:
         is_binary = bool(stored.properties) and decode_properties(bytes(stored.properties)).binary
     except (msgspec.MsgspecError, UnicodeDecodeError):
-        # The message was already garbled when it entered the Raft log.
+        # The properties cannot be decoded, although their checksum is right: they were already malformed when they were
+        # stored. Treat the body as binary, so that no excerpt is shown.
         is_binary = True
     return None if is_binary else bytes(stored.body[:EXCERPT_BYTES]).decode(errors="ignore")
 
 
 def _error_of_retry(call: Call) -> str:
-    """Return the last line of the traceback that dramatiq sends with a retry. Celery and taskiq send none."""
+    """Return the last line of the traceback that dramatiq puts into a retry message.
+
+    For Celery and taskiq, the result is empty, because their retry messages have no traceback.
+    """
     traceback = string(nested(call.envelope.options).traceback)
     return traceback.rstrip().rpartition("\n")[2][:ERROR_CHARACTERS_MAX]
 
 
 def summarize(state: State, query: SummarizeMessages) -> Browsed | Refused:
-    """Summarize the requested messages, and skip those that no longer exist. Stop after `READ_BYTES_MAX`."""
+    """Summarize the requested messages that still exist. Stop early once `READ_BYTES_MAX` bytes have been read."""
     queue = find_queue(state, query.queue)
     if queue is None:
         return Refused(QUEUE_NOT_FOUND)

@@ -14,7 +14,8 @@ from trimaran.storage.roles import KINDS, admits
 def answer(state: State, query: ListOwners) -> OwnerList:
     """Return a page of owners."""
     is_wanted = {kind: listed(state, query.patterns, kind) for kind in KINDS}
-    # The owners of quotas belong to shard 0. A split leaves outdated copies of their records in a data shard.
+    # Only shard 0 lists the owner records of quotas. Another shard may have outdated copies of those records, which it
+    # inherited when it was split off.
     has_quotas = read_placement(state).shard == 0
     found = list[ResourceOwner]()
     bytes_left = LIST_BYTES_MAX

@@ -48,7 +48,9 @@ from trimaran.storage.work import rates, tracebacks
 from trimaran.storage.work.segments import message_sizes
 
 BYTES_PER_SEGMENT = 2048
-"""Grouping by task reads message bodies. This many bytes count towards the scan's limit like one segment."""
+"""A scan may visit only a limited number of segments (runs of messages with the same state). A scan that groups by task
+also reads message bodies. Reading this many bytes of bodies counts as visiting one segment.
+"""
 _IdRange = tuple[int, Chunk, DeadLetterInfo | None, range]
 
 
@@ -89,10 +91,11 @@ class DeadLetterFilter:
         """Whether the filter needs to read the messages' attributes or bodies."""
 
     def matches_details(self, segment: Segment, calendar: Calendar, budget: Budget, task: str | None = None) -> bool:
-        """Whether the dead-letter details of a segment, such as the reason and the source queue, match the filter.
+        """Whether the dead-letter details of a segment's messages, such as reason and source queue, match the filter.
 
-        If the filter tests the task and `task` is None, return True. `matches_content` repeats the test after it has
-        read the task from the body.
+        The filter may also test the task name, which is known only after a message's body has been read. If such a
+        filter gets None as `task`, the result is provisionally True. `matches_content` later reads the body, and calls
+        this method again with the task name.
         """
         if self._dead is None or (self._needs_task and task is None):
             return True
@@ -202,7 +205,8 @@ class _Scan:
             self._advance(chunk_id + first + taken - 1, taken)
             return taken == end - first
         sizes = message_sizes(chunk, first, end - first)
-        # The whole range is read from the log at once, so end it one message after the scan's remaining bytes.
+        # `read_messages` reads the whole range from the log at once. To avoid reading too much, shorten the range to
+        # the messages that fit into `_bytes_left`, plus one more message.
         end = min(end, first + sum(total <= self._bytes_left for total in accumulate(sizes)) + 1)
         for position, part in enumerate(read_messages(self._state, chunk, first, end)):
             is_enough = self._bytes_left < sizes[position] or self._budget.is_spent
@@ -330,7 +334,11 @@ def _group(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) ->
 
 
 def _id_ranges(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask) -> Iterator[_IdRange]:
-    """Yield ranges of message ids that fall into one group: a whole segment, or one dead letter for `GroupByTask`."""
+    """Yield ranges of message ids, such that all messages in one range belong to the same group of the result.
+
+    A range is normally a whole segment, whose messages share their dead-letter details. For `GroupByTask`, each dead
+    letter is a range of its own, because each body may name a different task.
+    """
     for chunk_id, chunk, segment in segments_after(state, queue, query.after):
         ids = range(max(chunk_id + segment.first, query.after + 1), chunk_id + segment.first + segment.count)
         dead = segment.dead if is_dead_letter(queue, segment) else None
@@ -339,7 +347,7 @@ def _id_ranges(state: State, queue: Queue, query: GroupDeadLetters | GroupByTask
 
 
 def joined(one: DeadLetterGroup, other: DeadLetterGroup) -> DeadLetterGroup:
-    """Merge two partial counts of the same group. The result has the reason of the newest message."""
+    """Merge two partial results for one group of dead letters. The merged `reason` is that of the newest message."""
     return DeadLetterGroup(
         one.reason if one.last_id > other.last_id else other.reason,
         one.queue,

@@ -213,14 +213,17 @@ def _leases(state: State, queue: records.Queue, query: ListLeases) -> LeaseList:
 
 
 def _leased_segments(state: State, queue: records.Queue) -> Iterator[tuple[int, records.Segment]]:
-    """Yield the leased segments that a bounded scan finds, each with the id of its first message."""
+    """Yield the queue's leased segments (runs of messages that share a lease), each with the id of its first message.
+
+    The scan stops after `HOLDER_SEGMENTS` segments, so it may miss some leases.
+    """
     left = queue.leased
     for chunk_id, segment in islice(_timed_segments(state, queue), HOLDER_SEGMENTS if left else 0):
         if segment.token > 0:
             yield chunk_id + segment.first, segment
             left -= segment.count
             if not left:
-                return  # all leases are found, so skip the timers that follow
+                return  # every leased message has been found, so the rest of the scan is unnecessary
 
 
 def _timed_segments(state: State, queue: records.Queue) -> Iterator[tuple[int, records.Segment]]:

@@ -44,7 +44,9 @@ from trimaran.storage.work.segments import is_scheduled
 WINDOW = 16
 """The number of chunks that are read from the front of each index of a queue."""
 TIMERS_MAX = 1000
-"""The maximum number of chunks with a timer that are read to find a queue's oldest lease and its oldest retry."""
+"""The maximum number of chunks (stored batches of messages) that are read to find a queue's oldest lease and oldest
+retry. Only chunks with a timer are read, because every leased or delayed message has a timer.
+"""
 PAGE_BYTES = LIST_BYTES_MAX // 8
 """The size of the records that one query reads, plus one queue or schedule: about 2 ms of the replica's time."""
 
@@ -118,10 +120,11 @@ class _Sample:
         return self._cache[chunk_id]
 
     def leases(self) -> tuple[StuckMessage | None, int]:
-        """Return the message with the oldest lease, and the start of the newest lease.
+        """Return the message with the oldest lease, and the time at which the newest lease began.
 
-        Chunks are found through their timers, which are ordered by due time. Each extension of a lease moves its timer
-        back in that order, so an old lease may be beyond the first `WINDOW` chunks. This reads up to `TIMERS_MAX`.
+        Leased messages are found through the timers that end their leases, and timers are sorted by due time. Extending
+        a lease makes its timer due later, so the oldest lease may be far down the list of timers. This method therefore
+        reads up to `TIMERS_MAX` timers, and not only the first `WINDOW` timers.
         """
         unseen = self._queue.leased
         leased: dict[int, list[Segment]] = {}
@@ -138,10 +141,11 @@ class _Sample:
         return _describe(chunk_id, self._chunk(chunk_id), oldest, oldest.last_ms), by_age[-1][1].last_ms
 
     def oldest_delivered(self) -> list[StuckMessage]:
-        """Return the oldest message that is running normally, and the oldest of the other delivered messages.
+        """Return at most two messages that have been delivered but not acked.
 
-        Either may be absent. Messages that were never delivered are left out, because `QueueInfo.oldest_ms` already
-        reports their age.
+        One is the oldest message for which `is_running_normally` is true. The other is the oldest message for which
+        `is_running_normally` is false. Messages that were never delivered are left out, because `QueueInfo.oldest_ms`
+        already reports their age.
         """
         self._read_retries()
         running = list[StuckMessage]()
@@ -160,7 +164,10 @@ class _Sample:
         return [min(each, key=attrgetter("since_ms", "message_id")) for each in (running, returned) if each]
 
     def _read_retries(self) -> None:
-        """Load more chunks into the cache to find retries, whose timers may come after many of scheduled messages."""
+        """Load more of the queue's delayed messages into the cache, to find the messages that wait for a retry.
+
+        The initial sample covers only the timers that are due first, and those may all belong to delayed sends.
+        """
         counts = self._queue.counts
         has_had_returns = counts.delivered > counts.acked + self._queue.leased
         if not (self._queue.delayed and has_had_returns):
@@ -280,7 +287,8 @@ def _failing_schedules(state: State, after: str) -> FailingSchedules:
 def _keeps_skipping(state: State, schedule: Schedule) -> bool:
     """Whether a schedule has been skipping runs for too long, because its previous message is still unfinished.
 
-    A paused queue is not reported. The time for which the message was deliberately delayed does not count.
+    The result is False if the message's queue is paused. If the message was sent with a delay, that delay does not
+    count as time in which the message was unfinished.
     """
     queue = find_queue(state, schedule.plan.queue)
     if read_level(state) < WORK_WARNINGS_LEVEL or queue is None or queue.number != schedule.last_number:

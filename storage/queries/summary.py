@@ -15,11 +15,13 @@ _POSTPONED_TURNS_MAX = 16
 
 
 def next_timer_ms(state: State, last_run_ms: float = inf) -> int | None:
-    """Return the cluster time at which timers must run next. It may be before any is due (`storage.work.lanes`).
+    """Return the cluster time at which the timers must next be processed, or None if there are no timers.
 
-    `last_run_ms` is when timers last ran. The clean-up of idempotency keys and dedup ids that have expired since then
-    is postponed until `CLEANUP_INTERVAL_MS` after that time. Otherwise every log entry that stored such an id would
-    later cause a second entry to delete it, with a disk sync on every replica.
+    The result may be earlier than the due time of the first timer (`storage.work.lanes` explains why).
+
+    `last_run_ms` is when the timers were last processed. Timers that delete expired idempotency keys and dedup ids are
+    batched: they wait until `CLEANUP_INTERVAL_MS` after `last_run_ms`. Without this batching, each expiring key could
+    need a log entry of its own, and each log entry costs a disk sync on every replica.
     """
     timer = state.first(keys.TIMERS)
     dues_ms = [keys.read_timer(timer[0])[0]] if timer else []

@@ -15,13 +15,17 @@ import msgspec
 from trimaran.storage.queries.task_names import DJANGO_TASKS, Call, is_object, nested, string
 
 READ_CHARACTERS = 1000
-"""The number of characters that are scanned of the positional arguments, and again of the keyword arguments."""
+"""The maximum number of characters that are scanned in the positional arguments, and separately in the keyword
+arguments.
+"""
 VALUE_CHARACTERS_MAX = 100
 ARGUMENTS_CHARACTERS_MAX = 300
 _WORKFLOW_ARGUMENTS = ('"$step"', '"$workflow"')
 """Keyword arguments that only link a call to its workflow. They are hidden, because the task does not receive them."""
 _TOKEN = re.compile(r""""(?:[^"\\]|\\.)*+"?|'(?:[^'\\]|\\.)*+'?|[][(){},]""", re.DOTALL)
-"""Matches one token of JSON or of a Python `repr`: a bracket, a comma, or a string, whose end may be cut off."""
+"""Matches a bracket, a comma or a quoted string in JSON or in a Python `repr`. A string may lack its closing quote,
+because the text may have been truncated.
+"""
 _KEYWORD = re.compile(r"""(["'])([^"'\\]*)\1\s*:\s*""")
 _ESCAPES = re.compile(r"\\\\|(?:\\u[0-9a-fA-F]{4})+")
 _LINE_BREAK = re.compile(r"\n\s*")
@@ -39,7 +43,7 @@ def format_arguments(call: Call) -> str:
 
 
 def _argument_texts(call: Call) -> tuple[str, str]:
-    """Return the start of two texts: the call's list of positional arguments, and its mapping of keyword arguments."""
+    """Return the call's positional arguments and its keyword arguments as two texts, cut off at `READ_CHARACTERS`."""
     envelope = call.envelope
     if is_object(envelope.arguments):
         if envelope.task not in DJANGO_TASKS:
@@ -48,8 +52,8 @@ def _argument_texts(call: Call) -> tuple[str, str]:
         return _start_of_text(inner.args), _start_of_text(inner.kwargs)
     if is_object(envelope.kwargs):
         return _start_of_text(envelope.args), _start_of_text(envelope.kwargs)
-    # For Celery, prefer the headers to the body. They describe the arguments with any serializer, and a sender may have
-    # overridden them to hide secrets.
+    # Celery repeats the arguments as text in the headers `argsrepr` and `kwargsrepr`. Prefer these headers to the body.
+    # The headers are readable whichever serializer encoded the body, and the sender may have masked secrets in them.
     positional = string(envelope.headers.argsrepr)[:READ_CHARACTERS]
     keywords = string(envelope.headers.kwargsrepr)[:READ_CHARACTERS]
     if positional or keywords:
@@ -75,9 +79,9 @@ def _arguments(positional: str, keywords: str) -> Iterator[str]:
 
 
 def _split_elements(text: str) -> Iterator[str]:
-    """Yield the text of each top-level element of a list, a tuple or a mapping, whose end may be cut off.
+    """Yield the text of each top-level element of the list, tuple or mapping in `text`. `text` may be truncated.
 
-    Text that does not begin with a bracket is yielded as one element.
+    If `text` does not begin with a bracket, all of it is yielded as one element.
     """
     if not text.startswith(("[", "(", "{")):
         yield from [text] if text else []

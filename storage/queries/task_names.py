@@ -1,4 +1,7 @@
-"""Finds the name of the task that a message calls. It is read from the body, so producers need to set nothing."""
+"""Finds the name of the task that a message calls, for messages from task libraries such as Celery.
+
+The name is read from the message's body, so producers do not have to label their messages.
+"""
 
 from __future__ import annotations
 
@@ -8,23 +11,23 @@ import msgspec
 
 NAME_CHARACTERS_MAX = 200
 DJANGO_TASKS = ("django", "django-with-timeout")
-"""The generic task names under which all Django tasks are sent. The real name is in the argument `path`."""
+"""Every Django task is sent under one of these generic task names. The task's real name is in the argument `path`."""
 ABSENT = msgspec.Raw(b'""')
 _BASE64_OBJECT = b"eyJ"
-"""The first bytes of a base64-encoded JSON object. Kombu encodes its messages in this way when it sends over SQS."""
+"""The first bytes of a base64-encoded JSON object. Kombu, Celery's messaging library, uses base64 to send over SQS."""
 _NO_RETRIES = (b'""', b"0", b'"0"', b"null")
 
 
 class Nested(msgspec.Struct, frozen=True):
     """The JSON members that are read from an object inside an `Envelope`. Each task library uses only some of them."""
 
-    task: msgspec.Raw = ABSENT  # in Celery's `headers`, like the next three
+    task: msgspec.Raw = ABSENT  # this field and the next three are in Celery's `headers`
     argsrepr: msgspec.Raw = ABSENT
     kwargsrepr: msgspec.Raw = ABSENT
-    retries: msgspec.Raw = ABSENT  # also in dramatiq's `options`
+    retries: msgspec.Raw = ABSENT  # dramatiq's `options` object has this field too
     traceback: msgspec.Raw = ABSENT
     taskiq_retries: msgspec.Raw = msgspec.field(default=ABSENT, name="_retries")
-    path: msgspec.Raw = ABSENT  # in Django's `arguments`, like the next two
+    path: msgspec.Raw = ABSENT  # this field and the next two are in Django's `arguments`
     args: msgspec.Raw = ABSENT
     kwargs: msgspec.Raw = ABSENT
 
@@ -35,15 +38,15 @@ class Envelope(msgspec.Struct):
     Values of type `Raw` stay undecoded, and all other members are skipped, so a large body is cheap to decode.
     """
 
-    task: str = ""  # Trimaran and Django
+    task: str = ""  # set by Trimaran's own task library and by Django tasks
     arguments: msgspec.Raw = ABSENT
-    headers: Nested = Nested()  # Celery
+    headers: Nested = Nested()  # set by Celery
     body: msgspec.Raw = ABSENT
-    actor_name: str = ""  # dramatiq
+    actor_name: str = ""  # set by dramatiq
     options: msgspec.Raw = ABSENT
-    task_name: str = ""  # taskiq
+    task_name: str = ""  # set by taskiq
     labels: msgspec.Raw = ABSENT
-    args: msgspec.Raw = ABSENT  # dramatiq and taskiq
+    args: msgspec.Raw = ABSENT  # set by dramatiq and by taskiq
     kwargs: msgspec.Raw = ABSENT
 
 
@@ -55,7 +58,10 @@ class Call(msgspec.Struct, frozen=True):
 
     @property
     def is_retry(self) -> bool:
-        """Whether Celery, dramatiq or taskiq sent this message to retry a failed call, as they do instead of a nack."""
+        """Whether Celery, dramatiq or taskiq sent this message to retry a failed call.
+
+        These libraries do not nack a failed message. They send a new message that carries a count of retries.
+        """
         envelope = self.envelope
         counts = envelope.headers.retries, nested(envelope.options).retries, nested(envelope.labels).taskiq_retries
         return any(bytes(count) not in _NO_RETRIES for count in counts)
@@ -67,7 +73,7 @@ def is_object(value: msgspec.Raw) -> bool:
 
 
 def nested(value: msgspec.Raw) -> Nested:
-    """Decode an object inside an envelope. If the value is not a valid object, return a `Nested` without members."""
+    """Decode a JSON object that is nested in an `Envelope`. If `value` is not a valid object, return `Nested()`."""
     try:
         return msgspec.json.decode(value, type=Nested) if is_object(value) else Nested()
     except (ValueError, RecursionError):
@@ -75,7 +81,7 @@ def nested(value: msgspec.Raw) -> Nested:
 
 
 def string(value: msgspec.Raw) -> str:
-    """Decode a JSON string. Any other value, and a string that is not valid Unicode, becomes an empty string."""
+    """Decode a JSON string. Return an empty string if `value` is not a string, or is not valid Unicode."""
     try:
         return msgspec.json.decode(value, type=str)
     except ValueError:

@@ -9,7 +9,7 @@ types may not, because stores of older releases are decoded with them.
     n NUMBER             Queue      a queue: settings, counts, the next message id
     X NAME               Activity   the last use of a queue that has `delete_unused_after_ms`
     c NUMBER CHUNK       Chunk      messages of one queue that arrived in one log entry, and their states
-    B NUMBER CHUNK       Lifetime   a chunk's time to live, the start of its retention and of its age, its `at`
+    B NUMBER CHUNK       Lifetime   when a chunk's messages expire, and from when their age is measured
     Vl NAME              Losses     the messages that a queue has lost recently
     Vo NUMBER CHUNK      Origin     where the messages of a chunk were first sent, if they arrived by a move
     r NUMBER RANK (PLACE) CHUNK  -  a ready mark: the chunk with the first such key is received next (see below)
@@ -23,7 +23,8 @@ types may not, because stores of older releases are decoded with them.
     Y NUMBER GONE CHUNK  -          a history whose messages have all been removed, by the time of the last removal
     I NUMBER KEY ID      -          producer-assigned key → a removed message that has a history
     N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
-    N NUMBER 0xff ID     text       the traceback of a message's failure; without ID, the total size of these (u64)
+    N NUMBER 0xff ID     text       the traceback of a message's failure
+    N NUMBER 0xff        u64        the total size of the queue's tracebacks
     E NUMBER ID          u64        a restore skipped the ids from ID up to this one, which is excluded
     C …                             workflows (`storage.records.workflows`), which also have chunks under their numbers
     j NAME               Schedule   a schedule: its plan and the results of its runs; a TrackedSchedule from level 11
@@ -50,7 +51,7 @@ types may not, because stores of older releases are decoded with them.
     k KEY                IdempotencyRecord  the outcome of the operation with the idempotency key KEY
     K INDEX OWNER        [KEY u32]  the idempotency keys that access key OWNER used in log entry INDEX, with their sizes
     O OWNER              u64        the total size of the idempotency records of access key OWNER
-    ~ POSITION k|u|P …              one of those three records, stored in order of arrival (`storage.work.identifiers`)
+    ~ POSITION k|u|P …              a `k`, `u` or `P` record, stored in order of arrival (`storage.work.identifiers`)
     A                    AccessSummary  the number of access keys, and the log index of their last change
     A ID                 AccessKey  an access key, by id; a subclass if it has several grants, a trust or an edit
     L                    [Quota]    the quotas, sorted by pattern
@@ -63,7 +64,7 @@ types may not, because stores of older releases are decoded with them.
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)
     Vs                   u64        when an existing cluster was raised to level 9
     Vk                   KeyRecord  the ids of the storage keys and seal keys, and whether encryption is required
-    Vc                   Calendar   the steps of the calendar against cluster time; absent if there were none
+    Vc                   Calendar   the jumps of the wall clock relative to cluster time; absent if there were none
     Vb                   LastBackup the newest restore point that a backup process has reported
     Vr                   Restore    present only in a cluster that was restored from a backup
     Vm                   ShardMap   only in shard 0, once a change of the shards has been requested
@@ -71,7 +72,7 @@ types may not, because stores of older releases are decoded with them.
     Vq                   u64        in a data shard, the version of its copy of the quotas
     Vh NAME              PushTarget the HTTP endpoint to which the queue's messages are delivered
     Vg                   u64        the last version that was given to a change of a push target
-    Vw RESOURCE          ResourceOwner  the definitions file or the program that owns a resource and its settings
+    Vw RESOURCE          ResourceOwner  the definitions file or the application that manages a resource
     W                    Migration  present only in a state that was migrated from store format 2
     S                    SigningKey the key that signs SNS notifications, if it was created at level 8
     Ss                   [SealedSigningKey]  the later signing keys and the replaced certificates, oldest first
@@ -121,8 +122,8 @@ Timers by kind:
     W NUMBER FILTER  delete an unused filter index and its marks
     X NUMBER CHUNK   expire the chunk's messages
     Y NUMBER         delete old histories of removed messages
-    a (NUMBER CHUNK) update the due times of messages with `at` from this chunk on, after a step of the calendar
-    j (NAME)         plan the schedules from NAME on again, after a step of the calendar backwards
+    a (NUMBER CHUNK) update the due times of messages with `at` from this chunk on, after a jump of the wall clock
+    j (NAME)         plan the schedules from NAME on again, after the wall clock has jumped backwards
 
 Invariants, checked by the model test after every step:
 
@@ -340,7 +341,7 @@ class Shard(msgspec.Struct, array_like=True):
     clock_ms: int = 0
     """Cluster time, which never decreases."""
     next_number: int = 1
-    """The counter that numbers queues, topics, workflows and filter indexes (`storage.work.numbers`)."""
+    """The next number to assign to a new queue, topic, workflow or filter index (`storage.work.numbers`)."""
     queues: int = 0
     keys: int = 0
     """The number of idempotency records."""

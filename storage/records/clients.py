@@ -35,13 +35,13 @@ class AccessSummary(msgspec.Struct, array_like=True, frozen=True):
     admins: int = 0
     """The number of admin keys without a trust."""
     changed_index: int = 0
-    """The index of the log entry that last changed a key or a quota."""
+    """The index of the log entry that last changed an access key or a quota."""
 
 
 class EmptiedAccessSummary(AccessSummary, frozen=True):
-    """The form of `AccessSummary` after the last access key was revoked, until a new one is created.
+    """Replaces `AccessSummary` when the last access key is revoked, until a new access key is created.
 
-    It is written from level 11 on.
+    This record is written only from cluster level 11 on.
     """
 
     all_revoked: bool = False
@@ -55,13 +55,16 @@ class KeyGrant(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Trust(msgspec.Struct, array_like=True, frozen=True):
-    """A rule that admits the holders of some tokens to an access key.
+    """A rule that lets the holder of an identity token get temporary credentials for an access key.
 
-    Whoever has a token from `issuer` in which `claim` has exactly `value` may get a temporary key.
+    The token must come from `issuer`, and the token's claim named `claim` must have exactly the value `value`.
 
-    If a trust has several conditions, their claims are joined in `claim` and their values in `value`. Use `conditions`
-    to read them. A separate field would be unsafe: an older release would ignore it, and admit too many holders. In the
-    joined form, an older release looks for a claim that no token has, and admits no holder.
+    A trust can require several claims. The names of the claims are then joined with `CONDITION_SEPARATOR` in `claim`,
+    and the required values are joined in the same way in `value`. The property `conditions` splits them again.
+
+    Storing the additional claims in a new field would be unsafe: an older release would ignore that field, and so
+    accept too many tokens. With joined names, an older release looks for a claim that no token has, and accepts no
+    token.
     """
 
     issuer: str
@@ -71,14 +74,14 @@ class Trust(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def conditions(self) -> list[tuple[str, str]]:
-        """The trust's conditions, as pairs of a claim and a value. A token must match all of them."""
+        """The claims that a token must have, as pairs of a claim's name and its required value. All must match."""
         claims = self.claim.split(CONDITION_SEPARATOR)
         values = self.value.split(CONDITION_SEPARATOR)
         return list(zip(claims, values, strict=True)) if len(claims) == len(values) else [(self.claim, self.value)]
 
     @property
     def digest(self) -> bytes:
-        """A short hash of this trust. The id of a temporary key includes it, to name the trust that admitted it."""
+        """A short hash of this trust. A temporary key that is issued under this trust has the hash in its id."""
         return hashlib.blake2b(msgspec.msgpack.encode(self), digest_size=4).digest()
 
     def covers(self, other: Trust) -> bool:
@@ -114,9 +117,9 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
         return 0
 
     def admits(self, digest: bytes) -> bool:
-        """Whether temporary keys that were issued under the trust with this `Trust.digest` are still valid.
+        """Whether a temporary key is still valid, given the `Trust.digest` of the trust under which it was issued.
 
-        An empty digest stands for a temporary key whose id names no trust.
+        Pass an empty `digest` if the temporary key's id does not say under which trust the key was issued.
         """
         return any(not digest or trust.digest == digest for trust in self.trusts)
 
@@ -145,16 +148,18 @@ class ExtendedAccessKey(AccessKey, frozen=True):
 
 
 class EditedAccessKey(ExtendedAccessKey, frozen=True):
-    """The form of an access key that has been edited. It is written from level 11 on."""
+    """The record of an access key that has been edited. It is written only from cluster level 11 on."""
 
     revision: int = 0
     has_lost_trust: bool = False
-    """Whether an edit has removed or narrowed a trust. If so, all temporary keys whose id names no trust are invalid,
-    because they may have been issued under the lost trust.
+    """Whether an edit has removed one of the key's `trusts`, or made one stricter.
+
+    The ids of some temporary keys do not say under which trust they were issued. If this flag is set, all such
+    temporary keys are invalid, because they may have been issued under the removed or changed trust.
     """
     widened: list[tuple[bytes, int]] = []
-    """Recent trusts that an edit has replaced with wider ones, so that their temporary keys stay valid. Each pair is
-    the digest of the old trust, and the position in `trusts` of the trust that covers it.
+    """Former trusts that recent edits have replaced with more permissive trusts. Temporary keys that were issued under
+    a former trust stay valid. Each pair has the former trust's digest, and the index of its replacement in `trusts`.
     """
 
     def admits(self, digest: bytes) -> bool:

@@ -169,14 +169,15 @@ class DatedLifetime(Lifetime):
 
 
 class AgedLifetime(DatedLifetime):
-    """A `Lifetime` that also records the start of the messages' age.
+    """A `Lifetime` that also records the time from which the age of the chunk's messages is measured.
 
-    It is written from level 12 on, and only for chunks whose retention has restarted.
+    This record is written only from cluster level 12 on. It is needed only if the messages' retention period has been
+    restarted, for example by a retry. Otherwise the age is measured from the time of the send.
     """
 
     first_due_ms: int = 0
-    """When the messages' age began: at their send, at the end of a scheduled delay, or at a redrive. A retry does not
-    change it.
+    """The time from which the messages' age is measured: when they were sent, when a scheduled delay ended, or when
+    they were redriven. A retry does not change this time.
     """
 
 

@@ -184,9 +184,10 @@ class Activity(msgspec.Struct, array_like=True):
 
 
 class Losses(msgspec.Struct, array_like=True, frozen=True):
-    """A series of `count` messages that a queue has lost to expiry or eviction (`storage.work.losses`).
+    """Counts the messages that recently expired in a queue, or were evicted from it (`storage.work.losses`).
 
-    `acked` is the queue's total count of acks at the time of the first loss.
+    `count` is the number of these lost messages. `acked` is the queue's total number of acks at the time when the first
+    of these messages was lost.
     """
 
     acked: int

@@ -48,18 +48,20 @@ class Schedule(msgspec.Struct, array_like=True):
 
 
 class TrackedSchedule(Schedule):
-    """The form in which a `Schedule` is stored from level 11 on. Queries return only the fields of `Schedule`."""
+    """A `Schedule` with additional internal fields, stored from cluster level 11 on. Queries omit these fields."""
 
     started_ms: int = 0
-    """The cluster time at which an edit or a resume last restarted the schedule. If 0, use `created_ms`."""
+    """When the schedule was last restarted by being edited or unpaused, in cluster time. If 0, use `created_ms`."""
     done: list[tuple[int, int]] | None = None
-    """The periods of calendar time for which the runs are done, sorted. Each is a start and an exclusive end. The field
-    is None if the record was written below level 11.
+    """The sorted ranges of wall-clock time in which the schedule has completed its runs. Each range is a pair of a
+    start and an exclusive end. The field is None if the record was written before cluster level 11.
     """
 
     @property
     def known_done(self) -> list[tuple[int, int]]:
-        """The periods whose runs are done. For a record without `done`, only the last run is known."""
+        """The time ranges in which the schedule has completed its runs. If `done` is None, only the last run
+        is known.
+        """
         if self.done is not None:
             return self.done
         return [(self.last_ms, self.last_ms + 1)] if self.last_ms else []

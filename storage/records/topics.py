@@ -83,7 +83,9 @@ class Original(msgspec.Struct, array_like=True, frozen=True):
     message_id: int
     at_ms: Instant
     external_id: str = ""
-    """The id that the gateway gave the first message, such as SNS's `MessageId`. A duplicate publish returns it."""
+    """The id that the client received for the original message, such as the `MessageId` of the SNS API. If the client
+    publishes a duplicate, the response has this same id.
+    """
 
 
 class SigningKey(msgspec.Struct, array_like=True, frozen=True):

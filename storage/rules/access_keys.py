@@ -52,8 +52,8 @@ def apply(work: UnitOfWork, operation: AccessKeyOperation) -> Outcome:
 def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
     """Create a key. The first must be an admin key without a trust, so that keys can be managed without an issuer."""
     if level_of(operation) > work.level:
-        # The operation has values that the cluster's level does not allow yet. A replica of an older release refuses
-        # them as malformed, and all replicas must reach the same outcome.
+        # The operation uses a feature that the cluster has not enabled yet. A replica that runs an older release
+        # refuses such an operation as malformed. All replicas must reach the same outcome, so refuse it here too.
         return Refused(MALFORMED)
     access = _access(work)
     if work.state.get(keys.access_key(operation.id)) is not None:
@@ -71,10 +71,11 @@ def create_access_key(work: UnitOfWork, operation: CreateAccessKey) -> Outcome:
 
 
 def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
-    """Replace the grants, the trusts or the note of an access key.
+    """Replace an access key's permissions (`grants`), its rules for identity tokens (`trusts`), or its note.
 
-    An edit cannot add a key's first trust: the secret of a key without trusts was shown at its creation, and anyone who
-    has it could forge temporary keys. An edit cannot remove the last trust either.
+    A key with trusts issues temporary keys, which are derived from the key's secret. That secret must therefore be
+    known to nobody. The secret of a key without trusts was shown to the user who created the key, so an edit cannot add
+    a trust to such a key. An edit also cannot remove the last trust of a key.
     """
     found = work.state.get(keys.access_key(operation.id))
     if found is None:
@@ -105,7 +106,11 @@ def edit_access_key(work: UnitOfWork, operation: EditAccessKey) -> Outcome:
 
 
 def _with_trusts(key: EditedAccessKey, trusts: list[Trust]) -> EditedAccessKey:
-    """Replace a key's trusts. Temporary keys stay valid if a new trust covers the trust that admitted them."""
+    """Return the access key with its trusts (its rules for accepting identity tokens) replaced by `trusts`.
+
+    A temporary key that was issued under an old trust stays valid if a new trust accepts every token that the old trust
+    accepted.
+    """
     moved = {at: to for at, old in enumerate(key.trusts) for to, new in enumerate(trusts) if new.covers(old)}
     replaced = [(old.digest, at) for at, old in enumerate(key.trusts) if old not in trusts]
     widened = [(digest, moved[at]) for digest, at in key.widened + replaced if at in moved][-ACCESS_TRUSTS_MAX:]

@@ -53,8 +53,9 @@ def release(
     if is_last or (attempts_max and segment.attempts >= attempts_max):
         _dead_letter(chunk, segment, why, traceback, is_final=is_last)
         return
-    # Store the traceback only for a real failure. A delivery that was handed back has the token 0, and has not failed.
-    # A dead letter keeps the traceback of the failure that dead-lettered it, until it is redriven.
+    # Replace the stored traceback, except in two cases. A token of 0 means that the consumer handed the message back
+    # unprocessed, so nothing has failed. A dead letter that has not been redriven keeps the traceback of the failure
+    # that made it a dead letter.
     if segment.token and (segment.dead is None or segment.redriven):
         _replace_tracebacks(chunk, segment, traceback)
     if delay_ms:
@@ -129,7 +130,8 @@ def move_to_dead_letters(
 def _replace_tracebacks(chunk: OpenChunk, segment: Segment, traceback: str) -> None:
     """Replace the stored tracebacks of the segment's messages with `traceback`.
 
-    An empty `traceback` only deletes the old ones, which would otherwise be shown as the cause of the new failure.
+    If `traceback` is empty, the old tracebacks are still deleted. Otherwise an old traceback would be shown as the
+    cause of the latest failure.
     """
     first_id = chunk.id + segment.first
     tracebacks.take(chunk.work.state, chunk.queue.number, first_id, segment.count)

@@ -70,8 +70,8 @@ def _may_create_or_delete(operation: QueueOperation) -> bool:
 def put_queue(work: UnitOfWork, operation: PutQueue) -> Outcome:
     """Create a queue, or replace its settings."""
     if level_of(operation) > work.level:
-        # The operation has values that the cluster's level does not allow yet. A replica of an older release refuses
-        # them as malformed, and all replicas must reach the same outcome.
+        # The operation uses a feature that the cluster has not enabled yet. A replica that runs an older release
+        # refuses such an operation as malformed. All replicas must reach the same outcome, so refuse it here too.
         return Refused(MALFORMED)
     name = operation.queue
     settings = operation.settings

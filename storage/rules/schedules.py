@@ -1,12 +1,13 @@
-"""Schedules: messages that are sent at times which the leader computes.
+"""Schedules, which send messages at planned times. Each such send is called a *run*.
 
-Replicas need not agree on calendars and time zones. A schedule's record holds its next due time. At that time, the
-leader proposes `FireSchedule` with the following due time. If the record is unchanged since the leader read it, one
-entry both sends the message and stores the new due time. Each run is therefore sent once, however often it is proposed
-and by whichever leader.
+Only the leader computes the times of the runs, so the replicas need not have the same time zone data. A schedule's
+record holds the due time of the next run. At that time, the leader proposes a `FireSchedule` command, which carries the
+due time of the run after that. The command takes effect only if the record is unchanged since the leader read the
+record. One log entry then both sends the message and stores the new due time. Each run is therefore sent only once,
+even if several leaders propose the same run.
 
-The record also lists the periods whose runs are done. If the calendar is set back into such a period, the leader skips
-those runs.
+The record also lists the time ranges in which the schedule has completed its runs. If the wall clock is set back into
+such a range, the leader does not repeat the runs in that range.
 """
 
 from __future__ import annotations

@@ -234,8 +234,9 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
             if found is None:
                 break
             work.state.delete(found[0])
-            # An appended dedup record has no key prefix of its queue, so this loop would miss it. Delete it together
-            # with its entry in the expiry order.
+            # A dedup id's record may be stored outside the queue's key prefixes (`storage.work.identifiers`), where
+            # this loop would miss the record. So delete the record when the loop reaches the id's entry in the queue's
+            # expiry index.
             if prefix == keys.dedup_age_prefix(number):
                 identifiers.delete(work.state, keys.dedup_key(number, keys.read_dedup_age(found[0])[1]))
             steps += 1

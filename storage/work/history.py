@@ -144,7 +144,11 @@ def cut(work: Work, queue: Queue, chunk_id: int, pieces: list[tuple[int, int]], 
 
 
 def chunk_gone(work: Work, queue: Queue, chunk_id: int) -> None:
-    """Retain or delete the history of a chunk whose last message was removed, and delete its tracebacks."""
+    """Clean up after the last message of a chunk (a stored batch of messages) has been removed.
+
+    The tracebacks of the chunk's messages are deleted. The chunk's history of events is deleted too, unless the history
+    must be kept for later queries.
+    """
     key = keys.history_key(queue.number, chunk_id)
     history = _read(work, key)
     if history is None:

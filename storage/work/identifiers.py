@@ -1,11 +1,12 @@
-"""Stores the records whose keys are random: idempotency keys, and the dedup ids of queues and topics.
+"""Stores the records of idempotency keys, and of the dedup ids of queues and topics.
 
-If such a record is stored under its own key, writing it changes a random page of the database, and so does deleting it.
-From level 11 on, the record is *appended* instead: it is stored right after the previous one, so that dozens of records
-share a page. An in-memory index (`storage.base.key_index`) finds it by its key.
+These keys and ids are usually random. If each record were stored under its own key, every insertion and every deletion
+would rewrite a different page of the database. From cluster level 11 on, a new record is therefore *appended*: its
+database key gets a prefix that sorts after the previous record. Dozens of consecutive records then share one page. An
+in-memory index (`storage.base.key_index`) maps each record's own key to the prefixed key.
 
-While that index is full, new records are stored under their own keys, as at older levels. Where a record is stored
-never changes the outcome of an operation.
+The index has a maximum size. While the index is full, new records are stored under their own keys, as they are below
+level 11. Where a record is stored never changes the outcome of an operation.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def get(state: State, key: bytes) -> bytes | None:
-    """Return the record of `key`, whether it was appended or stored under its own key. Return None if there is none."""
+    """Return the record for `key`, or None. The record may be stored under a key from the index, or under `key`."""
     for stored in state.key_index.candidates(key):
         if (found := state.get(stored)) is not None:
             return found
@@ -27,7 +28,10 @@ def get(state: State, key: bytes) -> bytes | None:
 
 
 def add(work: UnitOfWork, key: bytes, record: bytes, window_ms: int) -> None:
-    """Store a record for `key`, which must not have one yet. The caller will delete it after about `window_ms`."""
+    """Store a record for `key`. No record for `key` may exist yet.
+
+    `window_ms` is roughly how long the caller will keep the record before deleting it.
+    """
     count_max = APPENDED_IDS_MAX if window_ms <= KEY_WINDOW_MS else APPENDED_LONG_IDS_MAX
     if work.level >= APPENDED_IDS_LEVEL and work.state.key_index.count < count_max:
         key = APPENDED + keys.u64(work.next_position) + key

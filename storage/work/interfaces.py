@@ -15,7 +15,7 @@ from trimaran.storage.work.segments import Tally
 
 
 class Work(Protocol):
-    """The part of `UnitOfWork` that helper modules use."""
+    """The members of `UnitOfWork` that the other modules of this package use."""
 
     state: State
     index: int
@@ -78,7 +78,7 @@ class Work(Protocol):
 
 
 class ChunkHandle(Protocol):
-    """The part of `OpenChunk` that helper modules use."""
+    """The members of `OpenChunk` that the other modules of this package use."""
 
     work: Work
     queue: Queue
@@ -99,7 +99,7 @@ class ChunkHandle(Protocol):
 
 
 class GroupHandle(Protocol):
-    """The part of `OpenGroup` that helper modules use."""
+    """The members of `OpenGroup` that the other modules of this package use."""
 
     def count(self, chunk_id: int, before: Tally, after: Tally) -> None:
         """Update the group after one of its chunks has changed."""

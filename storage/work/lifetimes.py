@@ -1,21 +1,24 @@
 """Message expiry. `docs/use/message-lifetime.md` has the rules as users see them.
 
-From level 8 on, a message has one of two lifetimes:
+Messages are stored in batches called *chunks*. From cluster level 8 on, a message expires in one of two ways:
 
-- Its own time to live ends at `Extras.expires_ms`. The length is in the chunk's `Lifetime` record, so that it can count
-  again from a new due time or from a redrive. In a dead letter it is suspended: only the length is stored.
-- Otherwise the queue's current retention counts from the message's *start*: when it was sent, or when it last became
-  due, was dead-lettered or was redriven. Later starts are in the `Lifetime` record.
+- A message with its own time to live (TTL) expires at `Extras.expires_ms`. The chunk's `Lifetime` record holds the
+  length of the TTL, so that the TTL can start again after a rescheduling or a redrive. While the message is a dead
+  letter, the TTL does not run, and only its length is stored.
+- Any other message expires when the queue's retention period has passed since the message's *start*. At first, the
+  start is the time of the send. The start moves forward when a delay ends, and when the message is dead-lettered or
+  redriven. The `Lifetime` record holds the starts that have moved.
 
-The queue's retention timer visits each chunk when the retention has passed since it was sent. From then on the chunk
-has a timer of its own, `Lifetime.check_ms`, for messages that started later. Leased and delayed messages do not expire:
-they are checked when their lease or delay ends.
+Each queue has one retention timer, which visits a chunk one retention period after the chunk was sent. If some messages
+of the chunk have a later start, the chunk then gets a timer of its own (`Lifetime.check_ms`). A message does not expire
+while it is leased or delayed. Its expiry is checked when the lease or the delay ends.
 
-From level 12 on, the `Lifetime` record also holds the time at which the messages' *age* began. Messages are reported as
-overdue by their age. A retry restarts their retention, but not their age. See `first_due_ms`.
+From level 12 on, the `Lifetime` record also holds `first_due_ms`, the time from which the messages' *age* is measured.
+A message whose age is too high is reported as overdue. A retry restarts a message's retention period, but does not
+reset the message's age.
 
-Level 7 has no `Lifetime` records. It stores the retention of a delayed message in `Extras.expires_ms` too, where it
-looks like a time to live. See `own_ttl_ms` for how level 8 tells the two apart.
+Level 7 has no `Lifetime` records. At that level, `Extras.expires_ms` holds either the end of a TTL, or the end of a
+delayed message's retention period. `own_ttl_ms` tells the two cases apart for messages that were stored at level 7.
 """
 
 from __future__ import annotations
@@ -64,7 +67,11 @@ def write(work: Work, number: int, chunk_id: int, lifetime: AgedLifetime) -> Non
 
 
 def _shortest_form(lifetime: AgedLifetime) -> Lifetime:
-    """Return the record as the oldest class that can hold its values. Lower levels must keep their stored bytes."""
+    """Convert the record to the simplest `Lifetime` class that can hold its values.
+
+    A record that uses no newer field must be encoded exactly as older releases encode it, because replicas of different
+    releases must store identical bytes.
+    """
     if lifetime.first_due_ms:
         return lifetime
     if lifetime.at_ms:
@@ -103,9 +110,10 @@ def _clipped(starts: list[RetentionStart], first: int, end: int) -> list[Retenti
 
 
 def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int, *, is_retry: bool = False) -> None:
-    """Restart the retention of these messages at `at_ms`. Their age restarts too, unless `is_retry` is set.
+    """Let the retention period of the messages in `segments` start again at `at_ms`.
 
-    At level 7, this does nothing.
+    Unless `is_retry` is set, the age of the messages is also measured from `at_ms`. At cluster level 7, this function
+    does nothing.
     """
     work = chunk.work
     number = chunk.queue.number
@@ -129,22 +137,28 @@ def restart(chunk: ChunkHandle, segments: list[Segment], at_ms: int, *, is_retry
 
 
 def start_age(work: Work, lifetime: AgedLifetime, at_ms: int) -> None:
-    """Set the start of the age in a chunk's lifetime record, from level 12 on. The caller writes the record."""
+    """Set `at_ms` as the time from which the messages' age is measured. The caller must write `lifetime` back.
+
+    Below cluster level 12, this function does nothing.
+    """
     if work.level >= MESSAGE_AGE_LEVEL:
         lifetime.first_due_ms = at_ms
 
 
 def age_start_ms(lifetime: AgedLifetime, chunk: Chunk) -> int:
-    """Return when the messages of a chunk first became due. If their times differ, return the latest.
+    """Return when the messages of a chunk first became available for delivery. Their age is measured from that time.
 
-    A record that was written below level 12 does not distinguish retries from other delays. The age then counts from
-    the end of the latest delay of either kind.
+    If the messages have different times, return the latest time. A record that was written below cluster level 12 lacks
+    `first_due_ms`. For such a record, return the end of the latest delay, even if that delay was for a retry.
     """
     return lifetime.first_due_ms or max((each.at_ms for each in lifetime.starts), default=chunk.sent_ms)
 
 
 def first_due_ms(state: State, number: int, chunk_id: int, chunk: Chunk) -> int:
-    """Read a chunk's lifetime record, and return its `age_start_ms`. Queries use this, as they have no unit of work."""
+    """Read a chunk's lifetime record from `state`, and return the result of `age_start_ms` for that record.
+
+    This function is for read-only queries, which have no `Work` object to pass to `read`.
+    """
     found = state.get(keys.lifetime_key(number, chunk_id))
     return age_start_ms(AgedLifetime() if found is None else records.decode_lifetime(found), chunk)
 

@@ -99,11 +99,12 @@ def waits_for_retry(segment: Segment, now_ms: int) -> bool:
 def is_scheduled(segment: Segment) -> bool:
     """Whether a segment's delayed messages were deliberately scheduled for later, as opposed to waiting for a retry.
 
-    They were if they have never been due, or if a consumer handed them back with a delay above `HAND_BACK_MS_MAX`.
+    Messages count as scheduled in two cases. Either they were sent with a delay that has not ended yet, or a consumer
+    handed them back unprocessed with a delay longer than `HAND_BACK_MS_MAX`.
     """
     if not segment.ready_ms:
         return True
-    is_handed_back = segment.token == 0  # a failed delivery would have left its token, negated
+    is_handed_back = segment.token == 0  # after a failed delivery, the token would be negative
     return is_handed_back and segment.due_ms - segment.ready_ms > HAND_BACK_MS_MAX
 
 

@@ -1,7 +1,11 @@
-"""Stores one traceback for each message: that of its latest failure, or of the failure that dead-lettered it.
+"""Stores the tracebacks that consumers report when they fail to process a message.
 
-When a message moves to another queue, its traceback moves too. Tracebacks are deleted when the last message of their
-chunk is removed. They do not share the size limit of notes, so a flood of failures cannot displace stored task results.
+A message has at most one traceback, which is from the message's latest failure. A dead letter keeps the traceback of
+the failure that made it a dead letter. When a message moves to another queue, its traceback moves too. Messages are
+stored in batches called chunks, and a chunk's tracebacks are deleted when the chunk's last message is removed.
+
+Tracebacks have their own size limit, separate from the limit for task results (`storage.work.notes`). A flood of
+failures therefore cannot displace stored results.
 """
 
 from __future__ import annotations
@@ -17,18 +21,22 @@ def read(state: State, number: int, message_id: int) -> str:
 
 
 def movable(state: State, number: int, wanted: int) -> int:
-    """Return how many messages, at most `wanted`, one operation may move out of the queue `number`.
+    """Return how many messages one operation may move out of the queue `number`. The result is at most `wanted`.
 
-    If the queue has tracebacks, the count is limited so that moving them stays within `TRACEBACK_BATCH_BYTES_MAX`.
+    A message's traceback moves with the message. If the queue has any tracebacks, the result is lowered so that the
+    moved tracebacks cannot exceed `TRACEBACK_BATCH_BYTES_MAX` in total.
     """
     has_any = int.from_bytes(state.get(keys.traceback_prefix(number)) or b"") > 0
     return min(wanted, TRACEBACK_BATCH_BYTES_MAX // TRACEBACK_BYTES_MAX) if has_any else wanted
 
 
 def put(state: State, number: int, message_id: int, text: bytes) -> None:
-    """Store a traceback for a message that has none. It is discarded if the queue's tracebacks are at their limit.
+    """Store a traceback for a message that has no traceback yet.
 
-    The message's chunk must have a history record, because `history.chunk_gone` deletes tracebacks only then.
+    Nothing is stored if the queue's tracebacks would exceed `TRACEBACKS_BYTES_MAX` in total.
+
+    The caller must make sure that the message's chunk has a history record. Tracebacks are cleaned up by
+    `history.chunk_gone`, which skips a chunk without a history record.
     """
     prefix = keys.traceback_prefix(number)
     total = int.from_bytes(state.get(prefix) or b"") + len(text)
@@ -38,7 +46,10 @@ def put(state: State, number: int, message_id: int, text: bytes) -> None:
 
 
 def take(state: State, number: int, first_id: int, count: int) -> dict[int, bytes]:
-    """Delete the tracebacks of `count` messages from `first_id` on, and return them by offset from `first_id`."""
+    """Delete and return the tracebacks of `count` consecutive messages, beginning with the message `first_id`.
+
+    Each key of the result is a message's id minus `first_id`.
+    """
     prefix = keys.traceback_prefix(number)
     total = int.from_bytes(state.get(prefix) or b"")
     end = prefix + keys.u64(first_id + count)

@@ -96,8 +96,9 @@ class UnitOfWork:
         self.keys: dict[str, OpenIdempotencyKeys] = {}
         """The idempotency records that the entry has touched, by access key."""
         self.next_position = index << 16
-        """The position for the next appended record (`storage.work.identifiers`). Two records may get the same
-        position, because their stored keys also include their own keys.
+        """The sequence number for the next record of an idempotency key or a dedup id (`storage.work.identifiers`). The
+        number becomes a prefix of the record's database key. The number need not be unique, because the rest of the
+        database key already identifies the record.
         """
         self.histories: dict[bytes, History] = {}
         """Modified histories that have not been written yet, by key."""

@@ -46,7 +46,9 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
     keeps_health: bool = False
     """Whether a failing, throttled or disabled target stays so."""
     by_program: bool = False
-    """Whether a running program, and not an operator, declares the target. See `storage.records.owners`."""
+    """True if an application declares this push target in its code, and False if an operator sets the target. The value
+    is recorded as the target's owner (`storage.records.owners`).
+    """
 
     @property
     def level_required_by_values(self) -> int:

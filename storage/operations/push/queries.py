@@ -30,7 +30,7 @@ class ListPushTargets(Returns["PushTargetList"], frozen=True, tag=177):
     after: str = ""
     limit: int = 250
     patterns: list[str] = []
-    """Only names that match one of these (`storage.roles.admits`); if empty, all names."""
+    """List only the targets of queues that match one of these patterns (`storage.roles.admits`). If empty, list all."""
 
 
 class ListHttpSubscriptions(Returns["PushTargetList"], frozen=True, tag=178):

@@ -57,7 +57,10 @@ class ReadStepInput(Returns["ResultPage"], frozen=True, tag=166):
 
 
 class ListSteps(Returns["StepPage"], frozen=True, tag=167):
-    """List one page of a workflow's steps. The page covers a bounded number of nodes, beginning with node `start`."""
+    """List one page of a workflow's steps.
+
+    A workflow is a tree of numbered nodes. One page covers a limited number of nodes, beginning with node `start`.
+    """
 
     traits = Traits(TASK_VIEWS_LEVEL, Right.LOOK, Scope.QUEUE)
 
@@ -65,7 +68,9 @@ class ListSteps(Returns["StepPage"], frozen=True, tag=167):
     workflow: str
     start: int = 0
     with_containers: bool = False
-    """Whether to list chains and groups too: those on the page, and those that enclose the page's first node."""
+    """Whether to also list the container nodes (chains and groups of steps). The result then includes the containers on
+    this page, and all containers that enclose the page's first node.
+    """
 
     @property
     def level_required_by_values(self) -> int:
