@@ -45,10 +45,10 @@ from trimaran.storage.rights import Right
 
 
 def _after_connecting(route: Route) -> Route:
-    """Wrap a route so that it first waits for the gateway's pending connections to other nodes.
+    """Wrap a route so that it first waits until the gateway's current attempts to connect to other nodes have ended.
 
-    These routes report or check the state of the nodes. Without the wait, they would take a node that has just started
-    for unreachable.
+    This is for routes that report or check the state of the nodes. Without the wait, such a route would report a node
+    that has just started as unreachable.
     """
 
     @wraps(route.handler)

@@ -1,10 +1,14 @@
 """Collects the changes made through any API for the audit log (`cluster.audit`).
 
-A request that is known to have changed nothing leaves no record, unless it was refused because its key lacked a right.
-For commands that go through a `Submitter`, `track` finds out whether they changed anything.
+A request that is known to have changed nothing gets no audit record. The exception is a request that was refused
+because its access key lacked a right.
 
-Some routes make changes without a `Submitter`. Such a request is recorded unless it is refused, or its handler calls
-`note_no_change`. A handler that can still fail after it has made a change calls `keep_record`.
+Most handlers submit their commands through a `Submitter`. The function `track` then finds out whether each command
+changed anything.
+
+Some handlers make changes without a `Submitter`. Their requests are recorded by default, but not if the request is
+refused or the handler calls `note_no_change`. A handler that can still fail after it has made a change must call
+`keep_record`, so that the change is recorded despite the failure.
 """
 
 from __future__ import annotations
@@ -56,7 +60,9 @@ class Change(NamedTuple):
     """The part of the resource that is changed, such as a message id. A merged record lists the parts."""
     details: tuple[Detail, ...] = ()
     needs_record: bool | None = None
-    """Whether the request is written to the audit log. None means that its effect is unknown, and counts as True."""
+    """Whether the request is written to the audit log. None means that it is not known whether the request has changed
+    anything. Such a request is written to the log.
+    """
 
 
 CHANGE = web.RequestKey("change", Change)
@@ -82,29 +88,37 @@ def add_details(request: web.Request, *details: Detail) -> None:
 
 
 def keep_record(request: web.Request) -> None:
-    """Make sure that an audited request is written to the audit log, even if it later fails or changes nothing more."""
+    """Make sure that an audited request is written to the audit log.
+
+    The decision is final. Neither a later error nor a later call of `note_no_change` reverses it.
+    """
     if (change := request.get(CHANGE)) is not None:
         request[CHANGE] = change._replace(needs_record=True)
 
 
 def note_no_change(request: web.Request) -> None:
-    """Note that one step of an audited request changed nothing. Unless another step does, no record is written."""
+    """Note that one step of an audited request changed nothing.
+
+    The request then gets no audit record, unless an earlier or later step calls `keep_record`.
+    """
     if (change := request.get(CHANGE)) is not None and change.needs_record is None:
         request[CHANGE] = change._replace(needs_record=False)
 
 
 async def track(request: web.Request, operation: Operation, execute: Callable[[], Awaitable[_Reply]]) -> _Reply:
-    """Call `execute`, which submits the command `operation`, and note for the audit log whether it changed anything.
+    """Run a command, and note for the audit log whether the command changed anything.
 
-    The audit record lists old and new values only for the request's first change. A request may make thousands of
-    further changes, which follow from the first.
+    `operation` is the command, and `execute` is the function that submits it.
+
+    One request may run thousands of commands. The audit record lists old and new values only for the first command that
+    changes something, because the later commands are consequences of that first change.
     """
     client = request.app[AUDIT].client
     old = await read_old_values(client, operation)
     was_redundant = await is_redundant(client, request.app[KEYS].seal_file, operation)
     try:
         reply = await execute()
-    except BaseException as error:  # includes the cancellation when the client disconnects
+    except BaseException as error:  # includes the `CancelledError` that is raised when the client disconnects
         if not is_not_done(error):
             keep_record(request)
         raise
@@ -139,7 +153,8 @@ class Audit:
         if change is None or change.needs_record is False:
             return
         second_ms = int(time.time()) * 1000  # identical records within one second are merged
-        # A refused name may contain a secret, as in `trimaran keys revoke ID:SECRET`.
+        # In a refused request, the resource's name may contain a secret that the user typed by mistake, as in `trimaran
+        # keys revoke ID:SECRET`. Keep that secret out of the audit log.
         if refusal:
             change = change._replace(on=_without_secrets(change.on), part=_without_secrets(change.part))
         on = change.on[:NAME_CHARACTERS_MAX]

@@ -242,10 +242,13 @@ def _key(key: AccessKey) -> Values:
 
 
 def _values_of_edit(key: AccessKey, other: AccessKey, label: str) -> Values:
-    """Return the audit values of `key`, which is an access key before or after an edit. `other` is the other version.
+    """Return the values that the audit log records for one version of an edited access key.
 
-    Each grant and trust that `other` lacks also gets a value of its own, named `label.N`. The complete lists may be cut
-    off in the audit log, and would then not show the difference.
+    `key` is the version before or after the edit, and `other` is the opposite version.
+
+    The audit log may truncate the complete lists of grants and trusts, which could hide what the edit changed. So each
+    grant or trust that is in `key` but not in `other` is also returned as a separate value. These values are named
+    `label` plus a dot and a number.
     """
     grants, other_grants = (
         [f"{role}:{pattern}" for grant in each.grants for role in grant.roles for pattern in grant.queues]

@@ -1,8 +1,10 @@
 """Decides whether a command has changed anything, for the audit log.
 
-The outcome of most commands says whether they changed anything. For the others, the gateway first reads the resource,
-and compares it with the command. In case of doubt, a command counts as a change: if this module does not know its type,
-or if its resource cannot be read.
+For most commands, the outcome says whether anything changed. For the remaining commands, the gateway reads the resource
+beforehand, and checks whether the resource is already in the state that the command asks for.
+
+In case of doubt, a command counts as a change. That happens if this module does not know the command's type, or if the
+resource cannot be read.
 """
 
 from __future__ import annotations
@@ -45,13 +47,17 @@ class _UnreadableError(Exception):
 
 
 def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) -> bool:
-    """Whether a command has changed anything. `was_redundant` is what `is_redundant` returned before it ran."""
+    """Whether a command has changed anything.
+
+    `was_redundant` is the result of calling `is_redundant` before the command ran.
+    """
     match outcome:
         case Refused():
             return False
         case QueuePut() | TopicPut() | SchedulePut() | RegistrationPut():
             return outcome.changed
-        # The quota may have looked unchanged only because an earlier attempt with this idempotency key created it.
+        # Ignore `was_redundant` here. If this request is a retry, its first attempt may have created the quota. The
+        # read before the retry then found the quota already in place, although this request created it.
         case QuotaPut(created=True):
             return True
         case RetriedNow():
@@ -64,9 +70,10 @@ def has_changed(operation: Operation, outcome: Outcome, *, was_redundant: bool) 
 
 
 async def is_redundant(client: ShardRouter, seal_file: SealFile, operation: Operation) -> bool:
-    """Read a command's resource, and return whether the command would leave it unchanged.
+    """Read the resource that a command is about to write, and return whether the command would leave it unchanged.
 
-    Return False for the commands that need no such read, because their outcome says whether they changed anything.
+    For many types of command, the outcome will say whether anything changed. For those types, read nothing and return
+    False.
     """
     try:
         return await _is_already_applied(client, seal_file, operation)

@@ -71,9 +71,10 @@ def authentication_middleware(rights: Mapping[tuple[str, str], Right]) -> Middle
 
 
 async def authorize_and_handle(request: web.Request, right: Right, handler: Handler) -> web.StreamResponse:
-    """Run the handler for an authenticated request, if its key has the right that the route needs.
+    """Run the handler for an authenticated request, if the request's access key has the right that the route needs.
 
-    Changes and missing rights are recorded in the audit log. Raises `Problem` and `ClusterError`.
+    For a route that changes a resource, the audit log records the change, or else the refusal for lack of a right.
+    Raises `Problem` and `ClusterError`.
     """
     if right not in AUDITED_RIGHTS or request.method in READ_METHODS or _only_checks(request):
         _check_route(request, right)
@@ -115,7 +116,8 @@ async def authorize_and_handle(request: web.Request, right: Right, handler: Hand
 async def _handle_change(request: web.Request, right: Right, handler: Handler) -> web.StreamResponse:
     """Check the key's right for a route that changes a resource, and run the route's handler.
 
-    On the `DECLARING_ROUTES`, the right to read is enough to reach the handler (`api.access.declarations`).
+    For the routes in `DECLARING_ROUTES`, the handler also runs if the key may only read the resource. The request then
+    succeeds only if it would change nothing (`api.access.declarations`).
     """
     resource = request.match_info.route.resource
     reads = DECLARING_ROUTES.get((request.method, "" if resource is None else resource.canonical), right)
@@ -125,8 +127,9 @@ async def _handle_change(request: web.Request, right: Right, handler: Handler) -
     try:
         return await handler(request)
     except Problem as problem:
-        # A key that may only read can succeed only by declaring what already exists. An invalid request, or one for a
-        # missing resource, cannot be such a declaration, so report the missing right.
+        # A key that may only read the resource gets this far because its request might change nothing, which is
+        # allowed. If the request is invalid, or the resource does not exist, that exception does not apply. So report
+        # that the key lacks the right to write, instead of the handler's error.
         if problem.status in (400, 404, 413, 415) and not grant.allows(need):
             raise forbidden(grant, need) from None
         raise
@@ -167,7 +170,10 @@ def revoked() -> Problem:
 
 
 def expired() -> Problem:
-    """Return the error for a temporary key that has expired, or whose trust was removed from its access key."""
+    """Return the error for a temporary key that has expired.
+
+    The same error is used if the temporary key was issued under a `Trust` that its access key no longer has.
+    """
     remedy = "Exchange a token for a new one: POST /v1/temporary-keys. If this one is new, check the node's clock."
     problem = Problem(
         401, "key-expired", "The temporary key has expired", "The temporary key has expired.", remedy=remedy

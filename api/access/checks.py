@@ -27,8 +27,9 @@ _BROWSER_HEADERS = tuple(istr(name) for name in ("Origin", "Sec-Fetch-Site"))
 _PROXY_HEADERS = tuple(istr(name) for name in _PROXY_HEADER_NAMES)
 _INDIRECT_HEADERS = (*_PROXY_HEADERS, *_BROWSER_HEADERS)
 _SIDECAR_ADDRESS = ipaddress.IPv4Address("127.0.0.6")
-"""The source address of connections that an Istio or Kuma sidecar forwards. It is a loopback address, but the client
-may be on any machine. Their IPv6 address, ::6, needs no exception, because it is not loopback.
+"""The source address of connections that an Istio or Kuma sidecar forwards. Although this is a loopback address, the
+real client may be on any machine, so the address must not count as local. For IPv6, these sidecars use ::6, which is
+not a loopback address and so needs no special case.
 """
 
 
@@ -80,9 +81,10 @@ def is_from_browser(request: web.Request) -> bool:
 def _is_local_peer(request: web.Request) -> bool:
     """Whether the connection comes from a program on this machine, and was not forwarded by a service mesh's sidecar.
 
-    A sidecar that forwards TCP adds no header by which it could be recognized. Some sidecars, such as Consul's, even
-    connect from 127.0.0.1. With `local_same_user`, the peer must therefore run as this process's user or as root. Root
-    is allowed because `kubectl port-forward` connects through the container runtime, which runs as root.
+    A sidecar that forwards TCP adds no HTTP header. Some sidecars, such as Consul's, also connect from 127.0.0.1, and
+    so look exactly like a local program. To exclude such sidecars, the setting `local_same_user` requires the
+    connecting process to run as the same user as this process, or as root. Root is allowed because `kubectl
+    port-forward` connects through the container runtime, which runs as root.
     """
     if not _is_local_address(request.remote or ""):
         return False

@@ -1,8 +1,11 @@
-"""Lets a key that may only read a resource *declare* it: a PUT or PATCH succeeds if it would change nothing.
+"""Lets a PUT or PATCH succeed without the right to write, provided that the request would change nothing.
 
-The gateway answers such a request by reading the resource with the caller's own rights, and writes nothing. A
-declaration therefore reveals nothing that the key could not read anyway. Push targets and subscriptions of URLs cannot
-be declared in this way, because only managers may read their URLs.
+Such a request is called a *declaration*. An example is a PUT of a queue that already exists with the same settings. The
+caller's access key needs only the right to read the resource.
+
+The gateway answers a declaration by reading the resource with the caller's own rights, and writes nothing. A
+declaration therefore reveals nothing that the caller could not read anyway. Push targets and HTTP subscriptions cannot
+be declared, because they contain a URL that only managers and admins may read.
 """
 
 from __future__ import annotations
@@ -26,15 +29,22 @@ DECLARING_ROUTES = {
     ("PUT", "/v1/producers/{producer}"): Right.LOOK,
     ("PUT", "/v1/consumers/{consumer}"): Right.LOOK,
 }
-"""The routes that accept declarations, each with the right that is enough if the request changes nothing."""
+"""The routes on which a request that would change nothing succeeds without the right to write. Each route maps to the
+weaker right that such a request needs.
+"""
 
 
 class Declaration(NamedTuple):
-    """How to answer one type of command without running it. `query` builds the query that reads its resource."""
+    """How to answer one type of command without running it, if the command would change nothing.
+
+    `query` takes the command, and returns the query that reads the command's resource.
+    """
 
     query: Callable[[Any], Operation]
     outcome: Callable[[Any, Any], Outcome | None]
-    """Takes the command and the query's outcome. Returns the command's outcome, or None if it would make a change."""
+    """A function that takes the command and the result of the query. If the command would change nothing, the function
+    returns the outcome that the command would have. Otherwise the function returns None.
+    """
 
 
 def _declare_queue(put: queues.PutQueue, found: queues.QueueInfo) -> Outcome | None:

@@ -100,10 +100,13 @@ class FirstKeyCache(KeyCache):
         return UNUSED if is_first else super().explain_refusal(key_id, secret)
 
     def restored_id(self) -> str:
-        """Return the id of the configured first key, which this node creates again if the cluster has no keys.
+        """Return the id of the access key that this node would create again if all access keys were revoked.
 
-        Return an empty string if the configured secret differs from the stored one. Revoking the key then does
-        invalidate the stored secret.
+        That key is the "first key" in this node's configuration. Revoking it would be useless, because the key would
+        come back with the same secret.
+
+        Return an empty string if the cluster stores that key with a secret other than the configured secret. In that
+        case, revoking the key is effective, because the stored secret does not come back.
         """
         stored = self._key_set.keys.get(self._first.id)
         with suppress(SealError):

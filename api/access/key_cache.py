@@ -59,9 +59,10 @@ class KeySet(NamedTuple):
     all_revoked: bool = False
 
     def updated(self, key: AccessKey) -> AccessKey | None:
-        """Return a previously authenticated key with its current grants.
+        """Return a copy of a previously authenticated key, with the grants that the key has now.
 
-        Return None if the key has been revoked, or if it is a temporary key whose trust has been removed.
+        Return None if the key has been revoked. Also return None for a temporary key that was issued under a `Trust`
+        which has since been removed.
         """
         record = self.keys.get(key.id)
         if record is None or (key.temporary is not None and not record.admits(key.temporary.trust)):
@@ -114,9 +115,10 @@ class KeyCache:
         return self._key_set
 
     async def withhold_if_revoked(self, grant: Grant, operation: Operation, outcome: Outcome) -> bool:
-        """Return whether to withhold a long poll's response, because its key was revoked or lost a right meanwhile.
+        """Return whether to withhold the response to a long poll from the client.
 
-        In that case, release the messages that a receive has leased.
+        The response is withheld if the client's access key was revoked, or lost a required right, while the poll
+        waited. If the withheld response has leased messages, this method normally also releases those messages.
         """
         inner = operation.inner
         if grant.key is None or not inner.traits.waits or self._client.shard_0.access_index() is None:
@@ -134,8 +136,9 @@ class KeyCache:
             if isinstance(operation, Receive):
                 self._client.release_messages(operation, outcome)
             raise
-        # If a temporary key has lost its trust, the client gets `key-expired`, and retries with a new key and the same
-        # idempotency key. The retry gets the same lease, so that lease must not be released.
+        # A temporary key becomes invalid when the `Trust` under which it was issued is removed. The client then gets
+        # the error `key-expired`, fetches a new temporary key, and retries. If the receive has an idempotency key, the
+        # retry returns the same leased messages, so these messages must not be released.
         is_retried = inner is not operation and grant.key.id in key_set.keys and not key_set.updated(grant.key)
         if isinstance(inner, Receive) and not is_retried:
             self._client.release_messages(inner, outcome)
@@ -150,8 +153,9 @@ class KeyCache:
             return None
         present = Grant(key)
         for need in operation.required_rights():
-            # Check the required right, and then the rights to read or to send. A key with either of those also gets a
-            # consumer's note or a result in the response, so losing both matters too.
+            # First check the right that the operation requires. Then check the rights to read and to send. A response
+            # includes a consumer's note or a message's result only if the key has one of these two rights. So a key
+            # that has lost both must not get the response that was prepared for it.
             for alternatives in ([need], [need._replace(right=Right.READ), need._replace(right=Right.SEND)]):
                 if any(map(grant.allows, alternatives)) and not any(map(present.allows, alternatives)):
                     return present, alternatives[0]
@@ -170,10 +174,10 @@ class KeyCache:
         if key is None or key.temporary is None or record.admits(key.temporary.trust):
             return key
         if key_set.error is None:
-            await self.refetch()  # the trust may have been added a moment ago
+            await self.refetch()  # the cache may be too old to have the `Trust` that this key was issued under
             key_set = self._key_set
-        # If the key's trust is gone, report the key as expired. The client then exchanges its token again, which
-        # succeeds if the token matches another trust.
+        # If the `Trust` that this temporary key was issued under has been removed, return the key as expired. The
+        # client then exchanges its identity token for a new key, which succeeds if the token matches another trust.
         return key_set.updated(key) or key._replace(temporary=key.temporary._replace(expires_s=0))
 
     def has_key(self, key_id: str) -> bool:

@@ -60,7 +60,8 @@ def write_request(data: Path, request: ResetRequest) -> None:
 
 def read_request(data: Path) -> ResetRequest | None:
     """Read the pending request, if there is one. Raises `OSError` and `msgspec.MsgspecError`."""
-    # Check first, because a process that has run out of descriptors cannot even open a file to find it missing.
+    # Check that the file exists before opening it. In a process that has run out of file descriptors, opening fails
+    # with another error than "not found", even if the file is missing.
     if not os.path.lexists(data / REQUEST_FILE):
         return None
     try:

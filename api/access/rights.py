@@ -75,7 +75,8 @@ def describe(need: Need) -> str:
 def least_grant(need: Need) -> str:
     """Return the narrowest grant that gives a required right, as ROLE:PATTERN, for use in an error's remedy.
 
-    If the need has no name that could serve as a pattern, the text has the placeholder `PATTERN`.
+    The pattern is the resource's name, `need.name`. If that name is missing or is not usable as a pattern, the result
+    contains the literal word `PATTERN` instead.
     """
     name = need.name or ""
     pattern = name if is_pattern(name) and "*" not in name else "PATTERN"
@@ -84,10 +85,11 @@ def least_grant(need: Need) -> str:
 
 
 def _patterns_of(grant: KeyGrant, right: Right) -> tuple[str, ...]:
-    """Return the patterns of the resources on which a grant gives `right`.
+    """Return the name patterns of the resources on which a grant gives `right`.
 
-    A pattern that matches a topic also matches the topic's subscription queues. The role consumer must not reach those
-    queues, so a right that only this role gives is limited to the kind `queues/`.
+    A pattern that matches a topic also matches the queues of that topic's subscriptions. The role `consumer` must not
+    give access to those queues. So if `right` comes only from the role `consumer`, each pattern gets the prefix
+    `queues/`, which restricts the pattern to ordinary queues.
     """
     if right in _rights(tuple("monitor" if role == "consumer" else role for role in grant.roles)):
         return grant.queues
@@ -95,9 +97,10 @@ def _patterns_of(grant: KeyGrant, right: Right) -> tuple[str, ...]:
 
 
 def needs_in_path(right: Right, path: Mapping[str, str]) -> list[Need]:
-    """Return a `Need` for `right` on each resource that a route's path names.
+    """Return one `Need` for each resource that a route's path names. Each `Need` asks for `right` on that resource.
 
-    If the path names no resource, return one `Need` without a name, which a right on any resource satisfies.
+    If the path names no resource, return a single `Need` without a name. A key satisfies such a `Need` if the key has
+    `right` on at least one resource.
     """
     return [Need(right, path[each], KIND_OF.get(each, "")) for each in NAMED_RESOURCES if each in path] or [Need(right)]
 
@@ -119,7 +122,9 @@ class Temporary(NamedTuple):
     expires_s: int
     """Seconds since 1970, by the gateway's wall clock."""
     trust: bytes = b""
-    """The `Trust.digest` of the trust that admitted the holder; empty if the key's id does not name its trust."""
+    """The digest of the `Trust` (the rule for accepting identity tokens) under which this temporary key was issued. The
+    digest is read from the key's id, and is empty if the id contains none.
+    """
 
 
 class AccessKey(NamedTuple):
@@ -278,6 +283,7 @@ class AccessErrors(NamedTuple):
     too_many: Callable[[Excess], Exception]
     revoked: Callable[[], Exception]
     expired: Callable[[], Exception] | None = None
-    """Builds the error for a temporary key whose trust was removed during a long poll. Only protocols whose clients
-    then fetch a new key set it. The others use `revoked`.
+    """Builds the error for a temporary key that became invalid during a long poll, because the `Trust` that it was
+    issued under was removed. A protocol sets this field only if its clients react to the error by fetching a new key.
+    If the field is None, the error from `revoked` is used.
     """

@@ -75,9 +75,10 @@ def check_seal_key(
 
 
 def check_against_targets(seal: SealFile, targets: Sequence[PushTarget]) -> list[Finding]:
-    """Warn if the seal key file was replaced, and has lost a key with which push targets are encrypted.
+    """Warn if push targets are encrypted with a key that is no longer in this node's seal key file.
 
-    This check is needed only until the cluster has recorded its seal key, which it does with the first access key.
+    That happens when the file is replaced. The check applies only while the cluster has no record of which seal key is
+    in use. The cluster makes that record when the first access key is created.
     """
     try:
         dropped = {id_of(key) for key in seal.held_keys() if key not in seal.needed_keys()}

@@ -208,5 +208,8 @@ def make(path: Path) -> bool:
 
 
 def push_subject(queue: str) -> str:
-    """Return the subject under which a queue's push endpoint is encrypted. Decryption needs the same subject."""
+    """Return the text that ties a queue's encrypted push endpoint to that queue.
+
+    The text is the associated data of the encryption, so decryption succeeds only with the same text.
+    """
     return f"push {queue}"

@@ -187,13 +187,14 @@ def verify(
 
 
 class Verifier:
-    """Quickly verifies the signatures of requests that resemble one verified request. The hot path uses this.
+    """Quickly verifies the signatures of requests that are nearly identical to one already verified request.
 
-    The requests may differ from the verified one only in their bodies and in the values of the `varying` headers.
+    A later request may differ from that first request only in its body, and in the values of the headers that are
+    listed in `varying`. The hot path (`api.hot_path`) uses this class.
 
-    As long as consecutive requests have the same time and the same signed header values, the hash of the text before
-    the body is reused. No result is cached: each signature is computed from its own request's body, and each request's
-    time is compared with the clock.
+    The signed text consists of the request's head, followed by the hash of the body. If consecutive requests have the
+    same signing time and the same signed header values, the head is hashed only once. The verdict itself is never
+    cached. Each signature is computed from its own request's body, and each signing time is compared with the clock.
     """
 
     def __init__(
@@ -206,7 +207,8 @@ class Verifier:
         signed = [name.lower() for name in claim.signed_headers]
         if len(set(signed)) < len(signed):
             raise ValueError("a header is signed repeatedly, so the templates could take megabytes")
-        # A NUL marks the place of each varying value. No real header has one, because the HTTP parser refuses it.
+        # Build the signed text with a NUL character as the placeholder for each varying header value. A real header
+        # cannot contain a NUL, because the HTTP parser refuses that character.
         blanks = {name: "\0" for name in signed if name in varying}
         headers = CIMultiDict(request.headers)
         headers.update(blanks)
@@ -219,9 +221,10 @@ class Verifier:
         self._last_signed_values: list[str] = []
 
     def accepts(self, values: list[str], body: bytes, now: datetime) -> bool:
-        """Whether a request has a valid signature and a current time. Raises `SignatureError`.
+        """Whether a request has a valid signature, and a signing time that is close to `now`. Raises `SignatureError`.
 
-        `values` are those of the `varying` headers. For Authorization, the value is only the signature's digits.
+        `values` has the request's value for each header that was listed in the constructor's `varying`. For the
+        Authorization header, the value is only the hexadecimal signature.
         """
         signature, *covered = self._pick_signed_values(values)
         if covered != self._last_signed_values:
@@ -261,7 +264,11 @@ def _check_time(claim: SignatureClaim, now: datetime) -> None:
 
 
 def _signature_checker(heads: Iterable[str], secret: str, scope: str, at: datetime) -> Callable[[str, bytes], bool]:
-    """Return a function that checks a signature against a body. `heads` are the candidates from `_canonical_heads`."""
+    """Return a function that takes a signature and a request body, and returns whether the signature is valid.
+
+    `heads` has the possible texts of the canonical request, up to the body's hash (`_canonical_heads`). A signature is
+    valid if it matches any of these texts.
+    """
     hashed_heads = [hashlib.sha256(head.encode("utf-8", "surrogateescape")) for head in heads]
     keyed = _keyed_mac(secret, scope)
     start = f"{ALGORITHM}\n{_stamp(at)}\n{scope}\n"

@@ -15,7 +15,10 @@ _INODE_COLUMN = 9
 
 
 def peer_uid(transport: asyncio.BaseTransport | None) -> int | None:
-    """Return the user id that owns the peer's socket, or None if no process in this network namespace has it open."""
+    """Return the id of the user who owns the socket at the other end of a connection.
+
+    Return None if no process in this network namespace has that socket open.
+    """
     if transport is None or transport.is_closing():
         return None
     inode = os.fstat(transport.get_extra_info("socket").fileno()).st_ino
@@ -33,7 +36,8 @@ def _find_owner(source: tuple[str, int], destination: tuple[str, int], _inode: i
         ends = f" {_format_address(*source, table)} {_format_address(*destination, table)} "
         with suppress(OSError), open(f"{_TABLES_FOLDER}/{table}") as rows:
             for columns in (row.split() for row in rows if ends in row):
-                # Skip a socket that its process has already closed. Its inode is 0, and it may be listed as root's.
+                # Skip a socket that has already been closed. Linux lists such a socket with the inode 0, and may
+                # wrongly list root as the owner.
                 if columns[_INODE_COLUMN] != "0":
                     return int(columns[_UID_COLUMN])
     return None

@@ -1,10 +1,14 @@
-"""Temporary keys. Nothing is stored for one: every node recomputes it from its id and from a stored key's secret.
+"""Derives temporary keys, which clients get in exchange for an identity token.
 
-    id     = TRS | the stored key's id without TRI | base32 of: expiry, 5 bytes | holder's digest | holder's name
-    secret = HMAC-SHA256 of the id, under the stored key's secret
+A temporary key is not stored. Any node can recompute it from the temporary key's id and from the secret of a stored
+access key, called the parent here. The *holder* is the person or workload that the identity token names.
 
-The holder's name may be followed by a zero byte and the digest of the trust that admitted the holder. The secret is
-computed from the whole id, so a holder cannot change any part of the id.
+    id     = "TRS" + the parent's id without its prefix "TRI" + base32(facts)
+    facts  = the expiry time (5 bytes) + the holder's digest + the holder's name
+    secret = HMAC-SHA256 of the id, keyed with the parent's secret
+
+The facts may end with a zero byte and the digest of the `Trust` that accepted the token. The secret is computed from
+the whole id, so a holder cannot change any part of the id.
 """
 
 from __future__ import annotations
@@ -48,7 +52,10 @@ def _shortened(holder: Holder, bytes_max: int) -> Holder:
 
 
 def derive(stored: AccessKey, holder: Holder, expires_s: int, trust: bytes = b"") -> AccessKey:
-    """Return the temporary key of a holder. `trust` is the digest of the trust that admits the holder."""
+    """Derive a temporary key for `holder` from the access key `stored`.
+
+    `trust` is the digest of the `Trust` that accepted the holder's identity token, or is empty.
+    """
     tail = trust and b"\0" + trust
     holder = _shortened(holder, NAME_BYTES_MAX - len(tail))
     facts = expires_s.to_bytes(_EXPIRY_BYTES) + holder.digest + _pack(holder.name) + tail

@@ -162,7 +162,7 @@ async def _handle(request: web.Request) -> web.Response:
 
 
 def _begin_audit_record(request: web.Request, grant: Grant) -> Change:
-    """Begin the audit record of an AWS action. It is written only if a later step calls `keep_record`."""
+    """Begin the audit record of an AWS action. The record is written only if `keep_record` is called later."""
     note = request.app[KEYS].note_of(grant.owner)
     return Change(grant.owner, note, grant.holder_name, request[ACTION], "", needs_record=False)
 
@@ -331,7 +331,8 @@ def _submit(
         if audited is None or (change := audited.get(CHANGE)) is None:
             assert target is None, "an action that changes a resource is in _AUDITED_ACTIONS, and not on the hot path"
             return submitter.submit(reservation, operation, block, idempotency_key)
-        # Name the resource for queries too. An action may read before it writes, and be refused at the read.
+        # Put the resource's name into the audit record even if this operation only reads. An action may read a resource
+        # before writing it. If that read is refused, the record must still say which resource was meant.
         if not change.needs_record:
             audited[CHANGE] = change._replace(on=target or change.on or resource_of(operation))
         tracked = None if target is None else audited
@@ -346,6 +347,7 @@ async def call_aws(request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (Route("POST", "/", call_aws, Right.ADMINISTER, None, {200: dict[str, Any]}),)
-"""The path that SDKs post to. It has a route because aiohttp takes 50% longer for an unrouted path. `aws_middleware`
-handles all AWS requests at any path, so only other requests reach this handler.
+"""The route for `POST /`, the path to which AWS SDKs send their requests. The route exists only for speed: aiohttp
+takes 50% longer to handle a request whose path has no route. AWS requests never reach the handler `call_aws`, because
+`aws_middleware` answers them first. The handler sees only requests that are not AWS requests.
 """

@@ -74,10 +74,12 @@ def set_session_cookie(response: web.StreamResponse, request: web.Request, key: 
 def own_cookie(request: web.Request) -> str:
     """Return the name of the session cookie that is specific to this cluster.
 
-    Browsers share cookies between all ports of a host, so two clusters on one host overwrite each other's `COOKIE`.
-    Each cluster therefore sets a second cookie, whose name includes the cluster's id.
+    Browsers share cookies between all ports of a host. Two clusters on one host therefore overwrite each other's
+    session cookie, whose name is `COOKIE`. To keep its session, each cluster sets a second cookie, whose name includes
+    the cluster's id.
 
-    Below level 11, return `COOKIE`. A sign-out at a node of an older release would not delete the second cookie.
+    While the cluster's level is below `CLUSTER_COOKIE_LEVEL`, return `COOKIE`, so that no second cookie is set. Some
+    nodes may then run an older release, which would not delete the second cookie when the user signs out.
     """
     status = request.app[CLIENT].status()
     return f"{COOKIE}-{status.cluster}" if status.cluster and status.level >= CLUSTER_COOKIE_LEVEL else COOKIE

@@ -11,7 +11,7 @@ from trimaran.api.responses import LiveConsumersOut
 
 
 async def show(visit: Visit) -> web.Response:
-    """List the workers, oldest lease first."""
+    """List the live consumers, grouped into workers. The worker that holds the oldest lease comes first."""
     live = await visit.read_local("/v1/live-consumers", returns=LiveConsumersOut)
     return await visit.render("consumers.html", live=live, workers=group_by_worker(live["consumers"]))
 

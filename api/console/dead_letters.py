@@ -16,8 +16,8 @@ from trimaran.api.responses import DeadLettersOut
 QUEUES_MAX = 20
 """The number of queues whose reasons are shown. Each needs a scan of its dead letters."""
 BY_TASK_S = 1.0
-"""The time that one page may spend on grouping by task, which reads message bodies. The remaining queues are then
-grouped only by reason.
+"""The time that one page view may spend on grouping dead letters by task. That grouping is slow, because it reads
+message bodies. When the time is used up, the dead letters of the remaining queues are grouped only by reason.
 """
 GROUPS_MAX = 5
 SHOWN_MAX = 100

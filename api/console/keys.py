@@ -97,8 +97,9 @@ async def edit(visit: Visit) -> web.Response:
     """Save the edited access key, unless another user has changed the key since the form was shown."""
     form = visit.form
     old = await visit.call("GET", _path(visit), returns=KeyOut)
-    # For an unchanged line, reuse the stored trust instead of parsing the line. A trust that was created through the
-    # API may have a claim that does not survive the conversion to text and back.
+    # The form shows each of the key's trusts as one line of text. If the user has not changed a line, reuse the stored
+    # trust instead of parsing the line. A trust that was created through the API may contain a claim that would be
+    # parsed differently after being formatted as text.
     known = {trust_text(trust): trust for trust in old["trusts"]}
     revision = form.get("revision", "")[:15]
     grants = join_grants(split_grants(_read_lines(form, "grants", _read_grant)))

@@ -140,13 +140,14 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def _note(visit: Visit, queue: str, message_id: str) -> str:
-    """Return the note that a consumer stored on a message; empty if there is none, or the visitor may not read it.
+    """Return the note that a consumer has stored on a message.
 
-    The note is the progress of a running message, or the result of an acked one.
+    While the message is being processed, the note reports the progress. After the ack, the note is the result. Return
+    an empty string if there is no note, or if the console's user may not read it.
     """
     try:
         found = await visit.get_from_leader(path_of(queue, "await"), returns=CompletionOut, message_id=message_id)
-    except Problem:  # the message's history has expired since it was read
+    except Problem:  # the message's history has expired since the caller read it
         return ""
     return "" if found is None else found.get("note", "")
 

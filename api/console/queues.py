@@ -85,7 +85,8 @@ async def show(visit: Visit) -> web.Response:
         "queues.html",
         shown=shown.values(),
         queues=queues,
-        # Count each consumer name once per queue. A worker and its supervisor are two processes with one name.
+        # Count each consumer name only once per queue. A task worker and its supervisor are two processes that share a
+        # name, and should count as one consumer.
         consumers=Counter(queue for queue, _ in {(queue, name or process) for queue, name, process in consumers}),
         incomplete=incomplete,
         losing={found.queue for found in stuck.findings(queues.sources) if found.code == "messages-lost"},

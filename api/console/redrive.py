@@ -28,12 +28,14 @@ def grouping(visit: Visit) -> str:
 
 
 async def task_groups(visit: Visit, queue: str) -> DeadLettersOut | None:
-    """Return a queue's dead letters grouped by task, or None if none of them calls a task or the query fails.
+    """Return a queue's dead letters, grouped by the task that they call.
 
-    The query reads message bodies, so it goes to this node's own replica and not to the leader.
+    Return None if no dead letter is a task call, or if the query fails. The query is expensive because it reads message
+    bodies, so it goes to this node's own replica and not to the leader.
     """
     if visit.level >= TASK_VIEWS_LEVEL:
-        # After an error, the caller groups by reason instead. If that fails too, the caller shows its error.
+        # Ignore errors. When this function returns None, the caller groups the dead letters by reason instead. If that
+        # second query also fails, the caller shows the second query's error.
         with suppress(Problem, ClusterError):
             found = await visit.read_local(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by="task")
             return found if any(group["task"] for group in found["groups"]) else None

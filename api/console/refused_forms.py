@@ -1,8 +1,10 @@
-"""Show a refused form again: restore what was typed, mark the invalid field, and name it by its label.
+"""Shows a form again after the submission was refused, with the user's input restored and the invalid field marked.
 
-This module edits the rendered HTML, so templates need no code for errors. An error names its field by the field's
-`data-label` attribute, or else by the start of its label. Regular expressions are safe on this HTML, because <, > and
-quotes are escaped in all text that comes from users.
+This module edits the rendered HTML, so templates need no code for errors. The error message refers to the invalid field
+by the field's `data-label` attribute, or else by the first words of the field's label.
+
+It is safe to search this HTML with regular expressions, because <, > and quotes are escaped in all text that comes from
+users.
 """
 
 from __future__ import annotations
@@ -91,7 +93,8 @@ def show_refusal(page: str, refusal: Refusal) -> str:
 def _find_form(page: str, refusal: Refusal) -> _Form:
     """Return the form on the page that was most likely submitted. Raises `FormNotFoundError`.
 
-    Prefer a form with the pressed button, then one with the invalid field, then the one with the most submitted fields.
+    The forms are ranked first by whether they contain the pressed button, then by whether they contain the invalid
+    field, and last by how many of the submitted fields they contain.
     """
     button = f'name="do" value="{escape(refusal.typed.get("do", ""))}"'
 
@@ -120,7 +123,8 @@ def _find_invalid_control(form: _Form, refusal: Refusal) -> _Control | None:
             return controls[name]
     if refusal.problem.status == 413:
         return controls[max(controls, key=lambda name: len(refusal.typed.get(name, "")))]
-    # The form has only one field, which the API knows under another name.
+    # The error names a field that the form does not have. If the form has only one field, the error must be about that
+    # field, which the API knows under another name.
     if field and field not in refusal.typed and len(controls) == 1:
         return next(iter(controls.values()))
     return None
@@ -129,15 +133,17 @@ def _find_invalid_control(form: _Form, refusal: Refusal) -> _Control | None:
 def _values_to_restore(form: _Form, refusal: Refusal) -> dict[str, str]:
     """Return the submitted values to put back into the form. The other fields keep their newly rendered values."""
     typed = refusal.typed
-    # A field `was.NAME` holds the value that the form first showed. If the user did not edit a field, show its current
-    # value. Otherwise, saving again would revert a change that another user has made meanwhile.
+    # For a field NAME, the hidden field `was.NAME` holds the value that the form first showed. If the two are equal,
+    # the user did not edit the field, so show the value that is stored now. Restoring the submitted value would let the
+    # next save revert a change that another user has made meanwhile.
     unedited = {name for name, value in typed.items() if typed.get(f"was.{name}") == value}
     omitted = unedited | {f"was.{name}" for name in unedited}
     # Hidden fields hold the state that the user saw, such as a revision. After a conflict that state is outdated, and
     # submitting it again would fail again.
     if refusal.problem.status in (409, 412):
         omitted |= {each.name for each in form.controls if each.kind == "hidden"}
-    # The field `once` is the idempotency key. Keep it only if the refused request may have taken effect.
+    # The field `once` holds the form's idempotency key. After status 503, the request may have taken effect, so the
+    # next submission must reuse the key. After any other error, the form gets a new key.
     if refusal.problem.status != 503:
         omitted.add("once")
     return {name: value for name, value in typed.items() if name not in omitted}
@@ -153,7 +159,8 @@ def _rewrite_control(control: _Control, values: dict[str, str], *, is_invalid: b
         _set_flag(attributes, "checked", is_set=value == unescape(attributes.get("value", "on")))
     elif value is not None and control.kind != "password":
         if tag == "textarea":
-            # Browsers drop a line break at the start of a textarea, so add one to protect the value's own.
+            # Browsers drop the first line break at the start of a textarea. Add one for them to drop, so that a value
+            # that begins with a line break stays intact.
             content = f"\n{escape(value)}"
         elif tag == "select":
             content = _OPTION.sub(lambda option: _rewrite_option(option, value), content)
@@ -183,7 +190,10 @@ def _start_tag(tag: str, attributes: dict[str, str]) -> str:
 
 
 def _label(form: _Form, control: _Control) -> str:
-    """Return the name that the user sees for a control: its `data-label`, its `aria-label`, or its label's start."""
+    """Return the name by which an error message refers to a control.
+
+    The name is the control's `data-label` attribute, or its `aria-label` attribute, or else the start of its label.
+    """
     for name in ("data-label", "aria-label"):
         if name in control.attributes:
             return unescape(control.attributes[name])
@@ -203,7 +213,10 @@ def _banner(problem: Problem, label: str) -> str:
 
 
 def _enclosing_details(page: str, positions: list[int]) -> set[int]:
-    """Find the `details` elements that enclose any of `positions`. Return the offsets at which to insert `open`."""
+    """Find the HTML `<details>` elements that enclose any of the offsets in `positions`.
+
+    For each such element, return the offset in `page` at which the attribute `open` must be inserted to expand it.
+    """
     found = set()
     starts = []
     for tag in _DETAILS_TAG.finditer(page):

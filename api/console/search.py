@@ -57,7 +57,7 @@ async def show(visit: Visit) -> web.Response:
 
 
 async def _topic_names(visit: Visit, text: str) -> tuple[list[str], bool]:
-    """Return the first topics whose names contain `text`, and whether there may be more."""
+    """Return the first few topic names that contain `text`, and whether more topics may match."""
     if not (_PART_OF_NAME.fullmatch(text) and visit.may_somewhere(Right.LOOK)):
         return [], False
     # If the topics cannot be read, the search still shows its other results.

@@ -20,8 +20,8 @@ from trimaran.api.responses import MatchingOut
 from trimaran.cluster.client.errors import ClusterError
 
 WORK_S = 15.0
-"""The time for which one request changes messages. The page then shows its progress, with a button to continue. This is
-well below the 30 s after which proxies commonly time out.
+"""The maximum time that one request spends on retrying or deleting messages. If messages remain, the page shows the
+progress so far, with a button to continue. The value is well below the 30 s after which proxies commonly time out.
 """
 COUNT_S = 5.0
 _FILTERS = ("state", "task", "reason_type", "source")
@@ -29,7 +29,11 @@ _FILTERS = ("state", "task", "reason_type", "source")
 
 @dataclass
 class Progress:
-    """The totals of the API responses for one page. `cursor` is None before the first response, and after the last."""
+    """The running totals of the API calls that one console request makes to count, retry or delete messages.
+
+    `cursor` is the position at which the next call continues. It is None before the first call, and when no messages
+    remain to be scanned.
+    """
 
     last_id: int | None = None
     cursor: str | None = None
@@ -39,7 +43,10 @@ class Progress:
 
 
 async def confirm(visit: Visit, action: str) -> web.Response:
-    """Show the confirmation page, which counts by state the messages that match the filters in the query string."""
+    """Show the confirmation page, with the number of matching messages in each state.
+
+    The filters are taken from the query string.
+    """
     filters = _filters(visit.request.query)
     progress = Progress()
     await _call_repeatedly(visit, action, filters | {"dry_run": True}, progress, COUNT_S)
@@ -47,7 +54,10 @@ async def confirm(visit: Visit, action: str) -> web.Response:
 
 
 async def perform(visit: Visit, action: str) -> web.Response:
-    """Start or continue the confirmed change. Messages that were sent after the confirmation page are left alone."""
+    """Start or continue retrying or deleting the matching messages, after the user has confirmed.
+
+    Messages that were sent after the confirmation page was shown are left alone.
+    """
     progress = Progress(read_number(visit.form, "last_id"), visit.form.get("cursor") or None)
     filters = _filters(visit.form)
     error = await _change(visit, action, filters, progress)
@@ -71,8 +81,8 @@ async def retry_all_now(visit: Visit) -> web.Response:
 async def _change(visit: Visit, action: str, filters: dict[str, Any], progress: Progress) -> str:
     """Retry or delete matching messages for up to `WORK_S`, and add the results to `progress`.
 
-    If the cluster fails and the change can be continued later, return the error's text instead of raising it. Return an
-    empty string after success.
+    Return an empty string if there was no error. After a `ClusterError`, return the error's text, so that the page can
+    offer to continue. But if `progress` has no position from which to continue, raise the error.
     """
     try:
         await _call_repeatedly(visit, action, filters, progress, WORK_S)
@@ -84,7 +94,10 @@ async def _change(visit: Visit, action: str, filters: dict[str, Any], progress: 
 
 
 def _filters(given: Mapping[str, str]) -> dict[str, Any]:
-    """Pick the filters from a form or a query string. An empty task or reason selects the messages that have none."""
+    """Pick the filters from a form or a query string.
+
+    An empty `task` is kept, because it selects the messages without a task. The same holds for `reason_type`.
+    """
     return {name: given[name] for name in _FILTERS if name in given and (given[name] or name != "state")}
 
 
@@ -115,7 +128,10 @@ async def _render(
     earlier: int = 0,
     error: str = "",
 ) -> web.Response:
-    """Render the confirmation page or the result. `earlier` counts the messages that previous requests have changed."""
+    """Render the confirmation page or the result page.
+
+    `earlier` is the number of messages that were already changed before the user pressed the button to continue.
+    """
     return await visit.render(
         "selection_by_filter.html",
         503 if error else 200,

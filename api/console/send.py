@@ -29,8 +29,8 @@ async def show(visit: Visit) -> web.Response:
     except Problem:
         if visit.refusal is None or "body" not in visit.form:
             raise
-        # The message that was being copied has left its queue. Keep the form, so that the user can still send the
-        # edited text as a new message.
+        # The user was editing a copy of a message, and the original message is no longer in its queue. Show the form
+        # anyway, so that the user can still send the edited text as a new message.
         like = ""
         message = await _original(visit, queue, like)
     attributes = {name: value for name, value in message["attributes"].items() if not isinstance(value, bytes)}

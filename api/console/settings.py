@@ -105,7 +105,8 @@ async def post(visit: Visit) -> web.Response:
     differences = _differences(queue, fields.join_parts(visit.form))
     new = {each.name: fields.value_of(each.name, each.new) for each in differences}
     loss = ""
-    # An undo is submitted as `unreviewed`. If it would drop messages, show the review page instead of saving.
+    # The Undo button saves without first showing the review page, and marks its form as `unreviewed`. If the undo would
+    # drop messages, show the review page instead of saving.
     if do != "save" or "unreviewed" in visit.form:
         loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
     saved = await _save(visit, name, differences, new) if do == "save" and not loss else None

@@ -21,8 +21,8 @@ _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 async def show(visit: Visit) -> web.Response:
     """Show the sign-in form.
 
-    A successful sign-in redirects here with `check`, to test that the browser returns the cookie. If it does, continue
-    to the requested page.
+    A successful sign-in redirects back to this page with the query parameter `check`, to test that the browser sends
+    the new session cookie. If the cookie arrives, redirect to the page that the user originally asked for.
     """
     if "check" in visit.request.query:
         if COOKIE in visit.request.cookies:
@@ -68,8 +68,9 @@ async def post(visit: Visit) -> web.Response:
 async def sign_out(visit: Visit) -> web.Response:
     """Delete the session cookies.
 
-    If this node does not know the name of its cluster's cookie, `own_cookie` returns the common prefix. The cookies of
-    all clusters on this host are then deleted.
+    Each cluster has its own cookie, whose name is `COOKIE` followed by the cluster's id. If this node does not know
+    that name, `own_cookie` returns just `COOKIE`. That prefix matches the cookies of all clusters on this host, so all
+    of those cookies are deleted.
     """
     response = visit.redirect("/console/sign-in")
     own = own_cookie(visit.request)

@@ -44,8 +44,8 @@ STEP_S = 10 * 60
 PATH_CHARACTERS_MAX = 2000
 """The longest path to return to. Browsers drop a cookie of more than 4,096 bytes."""
 NAME_CLAIMS = ("email", "preferred_username", "oid")
-"""The claims that are logged at each sign-in to identify the person, because `sub` may be an opaque id. They are logged
-as unverified, because some issuers let people choose these values.
+"""The token claims that are logged at each sign-in to identify the person, because the claim `sub` may be an opaque id.
+The log marks these claims as unverified, because some issuers let people choose the values themselves.
 """
 CLAIMS_SHOWN_MAX = 20
 VALUES_SHOWN_MAX = 50
@@ -71,7 +71,10 @@ class _Choice(_Step, frozen=True):
 
 
 class _StaleStepError(IdentityError):
-    """The request does not belong to the browser's current sign-in. Another tab may have begun or completed one."""
+    """The request belongs to a sign-in attempt that is no longer the browser's current attempt.
+
+    For example, the user may since have begun or completed a sign-in in another tab.
+    """
 
 
 _S = TypeVar("_S", bound=_Step)

@@ -16,7 +16,7 @@ from trimaran.api.responses import DryRunOut, TopicOut, VerdictOut
 
 SHOWN_MAX = 100
 READ_ITEMS = 500
-"""The number of topics or subscriptions in each API request that a filtered list makes."""
+"""The number of topics or subscriptions to fetch in each API request while searching a list for a filter's text."""
 READS_MAX = 25
 """The maximum number of API requests for one page of a filtered list. That is enough to scan all topics, unless many of
 them have large labels.
@@ -38,17 +38,22 @@ async def show_all(visit: Visit) -> web.Response:
 
 
 async def find_topics(visit: Visit, text: str, after: str, limit: int) -> tuple[list[_Item], str]:
-    """Return up to `limit` topics whose names contain `text`, and the next page's `after`; empty at the end."""
+    """Return up to `limit` topics whose names contain `text`, and the value of `after` for the next page.
+
+    That value is an empty string if there is no next page.
+    """
     return await _find(visit, "/v1/topics", "topic", lambda each: each["topic"], text, after, limit)
 
 
 async def _find(
     visit: Visit, path: str, field: str, text_of: Callable[[_Item], str], text: str, after: str, limit: int
 ) -> tuple[list[_Item], str]:
-    """Return up to `limit` items of the API list at `path` that contain `text`, and the next page's `after`.
+    """Search the API's list at `path` for up to `limit` items that contain `text`.
 
-    `field` is the member that names an item, and `text_of` returns an item's searchable text. A search may read the
-    whole list, so it reads from this node's own replica and not from the leader.
+    Return the items, and the value of `after` for the next page. `field` is the JSON field that holds an item's name.
+    `text_of` returns the text of an item in which to search.
+
+    A search may read the whole list, so it reads from this node's own replica and not from the leader.
     """
     if not text:
         items = (await visit.get(path, returns=dict, limit=limit, after=after))[f"{field}s"]
@@ -72,7 +77,10 @@ def _subscription_text(subscription: _Item) -> str:
 
 
 async def show(visit: Visit) -> web.Response:
-    """Show a topic with one page of its subscriptions. For a test message, also show which subscriptions match it."""
+    """Show a topic with one page of its subscriptions.
+
+    If the user has entered a test message, also show which subscriptions match that message.
+    """
     topic = visit.path_params["topic"]
     params: Mapping[str, str] = visit.form or visit.request.query
     name = params.get("name", "").strip()
@@ -112,9 +120,10 @@ def _fits_url(fields: dict[str, str]) -> bool:
 
 
 async def post(visit: Visit) -> web.Response:
-    """Test which subscriptions match a message.
+    """Show which subscriptions match the test message in the submitted form.
 
-    A short message is redirected into the URL, so that the result can be reloaded and shared.
+    If the message is short, redirect to a URL that has the message in its query string. The user can then reload and
+    share the result.
     """
     if _fits_url(visit.form):
         return visit.redirect(f"{visit.request.rel_url.raw_path}?{urlencode(visit.form)}")

@@ -96,7 +96,9 @@ class Visit:
         self.form: dict[str, str] = {}
         """The submitted form fields."""
         self.refusal: Refusal | None = None
-        """Set while a refused form is shown again. `render` then inserts the error and the typed values."""
+        """The error and the user's input, if a form is being shown again because its submission was refused. `render`
+        inserts both into the page.
+        """
         self.is_stale = False
         """Whether some data came from this node's own replica because no leader responded."""
 
@@ -140,9 +142,10 @@ class Visit:
         return await self.read_local(path, returns=returns, **params) if found is None else found
 
     async def next_page(self, path: str, items: Sequence[Mapping[str, Any]], field: str) -> str:
-        """Return the query string for the page after `items`, or an empty string if they are the last.
+        """Return the query string for the page that follows `items`, or an empty string if no more items follow.
 
-        This asks the API for one more item, because even a page with fewer items than requested may not be the last.
+        To find out, this method asks the API for one more item. The length of `items` does not tell, because the API
+        may return fewer items than requested even when more follow.
         """
         if not items or not (await self.get(path, returns=dict, limit=1, after=items[-1][field]))[f"{field}s"]:
             return ""
@@ -359,7 +362,7 @@ async def _show_error(page: Page, visit: Visit, problem: Problem) -> web.Respons
     """Show a refused form again, with the error and the typed values. Without such a form, show an error page."""
     request = visit.request
     typed = visit.form
-    # The refused form is a filter or a search, so its values are in the query string.
+    # A refused GET request comes from a filter form or a search form, whose values are in the query string.
     if request.method != "POST" and problem.status in (400, 413):
         typed = dict(request.query)
         request = request.clone(rel_url=request.rel_url.with_query(None))

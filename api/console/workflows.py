@@ -1,4 +1,4 @@
-"""The list of a queue's workflows, and the page of one: its progress, its steps, retry and cancel."""
+"""The console pages that list a queue's workflows and show one workflow, with buttons to retry or cancel it."""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
 """Tracks which client processes consume through this gateway, and which leases they hold.
 
-The cluster stores at most a consumer's name with a lease, and not its process. Receives that named their process could
-not be pooled or merged. So the gateway itself remembers the latest deliveries to each consumer. If a lease is too old
-to be among them, its holder becomes known again when it extends the lease.
+The cluster does not store which process holds a lease. It stores at most the consumer's name. The reason is that the
+gateway combines the receives of several processes into one operation, which would be impossible if each receive named
+its process.
+
+So the gateway itself remembers the latest deliveries to each consumer. For a lease that is older than these deliveries,
+the holding process is unknown until that process extends the lease.
 """
 
 from __future__ import annotations
@@ -21,7 +24,9 @@ from trimaran.storage.operations.settle import Extend
 PRESENT_S = 30
 """A consumer is listed for this many seconds after the start of its last poll. A poll lasts at most 20 s."""
 CONSUMERS_MAX = 10_000
-"""The maximum number of consumers in one report. It also limits the polling consumers that a gateway remembers."""
+"""The maximum number of consumers in one `ConsumersReport`. When a gateway has records of this many consumers, it also
+begins to forget the consumers that have not polled for the longest time.
+"""
 DELIVERIES_MAX = 64
 EXTENSIONS_MAX = 20_000
 _PROCESS_HEADER = re.compile(r"([0-9]{1,10})@([ -~]{1,64})")
@@ -46,8 +51,9 @@ class Activity:
         self.polled_s = 0.0
         self.subscriptions = 0
         self.deliveries = deque[tuple[int, Sequence[int], int, int]](maxlen=DELIVERIES_MAX)
-        """The latest deliveries, each as (lease token, ids, start, size). If a pool divided the lease among several
-        consumers, this one got `ids[start : start + size]`. If `ids` is empty, it got all of the lease's messages.
+        """The latest deliveries to this consumer, each as (lease token, ids, start, size). The messages of one lease
+        may be divided among several consumers. In that case, this consumer got the message ids `ids[start : start +
+        size]`. If `ids` is empty, this consumer got all of the lease's messages.
         """
 
 

@@ -129,9 +129,11 @@ class Submitter:
     ) -> Awaitable[Reply[OutcomeT | Refused]]:
         """Authorize and submit an operation. Raises the errors of `authorize`, and `Problem` if memory is short.
 
-        as_error: converts a refusal to the exception that is raised. Without it, a refusal is returned.
+        as_error: a function that converts a `Refused` outcome to an exception, which is then raised. If `as_error` is
+        None, a `Refused` outcome is returned like any other outcome.
 
-        audited: the HTTP request, if its audit record should show whether the operation changed anything.
+        audited: the HTTP request in whose audit record to note whether the operation changed anything. None means that
+        nothing is noted.
         """
         assert not block or operation.traits.message_count, "an operation with a block needs the trait message_count"
         if type(operation) in DECLARATIONS and (need := self._grant.missing(operation)) is not None:
@@ -152,9 +154,10 @@ class Submitter:
         as_error: Callable[[Refused], Exception] | None,
         audited: web.Request,
     ) -> Reply[Any]:
-        """Like `_execute`, but also note the operation's effect in the request's audit record.
+        """Like `_execute`, but also note in the request's audit record whether the operation changed anything.
 
-        A refusal is raised only after `track` has returned, because `track` treats an exception as an unknown outcome.
+        A `Refused` outcome is converted to an exception only after `track` has returned. If `track` saw the exception,
+        it would assume that the refused operation might have changed something.
         """
         reply = await track(audited, operation, partial(self._execute, reservation, operation, block, key, None))
         if isinstance(reply.outcome, Refused) and as_error is not None:
@@ -169,9 +172,10 @@ class Submitter:
         as_error: Callable[[Refused], Exception] | None,
         audited: web.Request | None,
     ) -> Reply[Any]:
-        """Handle a command for which the key lacks the right `missing` (see `api.access.declarations`).
+        """Handle a command that the access key may not run, because the key lacks the right `missing`.
 
-        If the command would change nothing, return the outcome that it would have. Otherwise raise the access error.
+        Such a command still succeeds if it would change nothing (`api.access.declarations`). In that case, return the
+        outcome that the command would have, without running it. Otherwise raise the error for the missing right.
         """
         declaration = DECLARATIONS[type(put)]
         outcome = None

@@ -1,8 +1,10 @@
 """Groups live consumers into workers, for the console and for `trimaran consumers live`.
 
-Two consumers belong to the same worker if they share a process or a name. One process may use a different name for each
-queue, as Celery does. Several processes on one host may share a name, as a task worker's supervisor does with each of
-its children.
+A worker is one running application, which may appear as several consumers. Two consumers belong to the same worker in
+either of these cases:
+
+- They are in the same process. For example, a Celery process uses a different consumer name for each queue.
+- They have the same name on the same host. For example, a task worker's supervisor and its child process share a name.
 """
 
 from __future__ import annotations
@@ -49,9 +51,10 @@ def group_by_worker(consumers: Sequence[LiveConsumerOut]) -> list[Worker]:
 
 
 def _links(consumer: LiveConsumerOut) -> list[Hashable]:
-    """Return the keys that link a consumer to others of its worker: its name and its process, where known.
+    """Return up to two keys for a consumer: one for its name, and one for its process if the process is known.
 
-    Unnamed consumers are linked by their empty name only if their process is unknown too.
+    Consumers that have a key in common belong to the same worker. A consumer without a name normally gets only the key
+    for its process. If the process is unknown too, the consumer gets a key for the empty name.
     """
     origin = consumer["host"], consumer["address"], consumer["key"]
     links: list[Hashable] = []

@@ -1,6 +1,7 @@
-"""What the hot path caches for one header template: the authenticated caller, and the route that serves it.
+"""Defines `CachedRoute`, which remembers the authenticated caller and the route of a request that has been served.
 
-A cached route passes each request's body to the same functions as the route's ordinary handler.
+Later requests with the same header template (`api.hot_path.header_templates`) reuse both. A `CachedRoute` passes the
+body of each such request to the same functions that the route's ordinary handler calls.
 """
 
 from __future__ import annotations
@@ -25,15 +26,17 @@ from trimaran.api.http.memory_budget import Reservation
 Headers = CIMultiDict[str]
 Content = bytes | ChunkedJson
 Layout = Callable[[str], re.Match[str] | None]
-"""A function that splits a request head into its fixed text and its varying values (`header_templates._layout_of`)."""
+"""A function that splits a request's head into the text that is the same in all of a client's requests, and the header
+values that vary. `header_templates._layout_of` builds these functions.
+"""
 
 
 class CachedRoute(ABC):
-    """Serves the requests that have one header template."""
+    """Serves all requests that have the same request line and headers, apart from a few varying header values."""
 
     status = 200
     metric_label: str
-    """The value of the label `route` under which its requests are counted."""
+    """The value of the metric label `route` for the requests that this object serves."""
     response_headers: Mapping[str, str]
     id_header = ""
     """The response header for a new request id, if there is one."""
@@ -43,10 +46,13 @@ class CachedRoute(ABC):
     layout: Layout | None = None
 
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
-        """Cache the caller and the route of `request`. `prefixes` has the text before each varying header value.
+        """Cache the caller and the route of `request`.
 
-        Raises `ValueError` if the request cannot be cached: its Content-Length, or the signature that authenticates it,
-        is not among the varying values.
+        `prefixes` has an entry for each header whose value varies between requests. The entry is the start of the
+        header's line, such as "Content-Length: ".
+
+        Raises `ValueError` if the request cannot be cached. That is the case if Content-Length is not among these
+        headers, or if the request is authenticated by a signature that is not among them.
         """
         # Drop the headers: a response does not need them, and a hundred short ones would take 25 KiB.
         self.message = request._message._replace(headers=CIMultiDictProxy(Headers()), raw_headers=())
@@ -69,18 +75,28 @@ class CachedRoute(ABC):
             self._verifier = sigv4.Verifier(claim, signed, self.grant.key.secret, names, native=native)
 
     def is_current(self) -> bool:
-        """Whether the route is still valid: no access key or quota has changed, and its own key has not expired."""
+        """Whether this cached route may still be used.
+
+        It becomes invalid when any access key or quota in the cluster changes, or when the caller's key expires.
+        """
         return self.client.shard_0.access_index() == self.grant.access_index and not self.grant.has_expired()
 
     def is_authentic(self, values: list[str], body: bytes) -> bool:
-        """Whether the request with these varying header values and this body is validly signed, or need not be."""
+        """Whether a request's signature is valid. Always True if this route's requests need no signature.
+
+        `values` has the values of the headers that vary between requests.
+        """
         try:
             return self._verifier is None or self._verifier.accepts(values, body, datetime.now(UTC))
         except sigv4.SignatureError:
             return False
 
     def headers(self, values: list[str]) -> Headers:
-        """Return a request's headers. The varying `values` are included only if `reads_headers` is set."""
+        """Return a request's headers.
+
+        `values` has the values of the headers that vary between requests. Those headers are left out of the result
+        unless `reads_headers` is true.
+        """
         if not self.reads_headers:
             return self._fixed
         headers = self._fixed.copy()
@@ -88,7 +104,10 @@ class CachedRoute(ABC):
         return headers
 
     def part(self, values: list[str], body: bytes) -> Part | None:
-        """Return the request's part of a batch. If this returns None or raises, the request runs alone."""
+        """Convert a request to a `Part`, which can be submitted in one batch with the parts of other requests.
+
+        If this method returns None or raises an exception, the request is served on its own.
+        """
         return None
 
     def content(self, part: Any, result: Any) -> Content:

@@ -48,9 +48,12 @@ def cached_route_for(request: web.Request, prefixes: list[str]) -> CachedRoute |
 
 
 class HotConnection(Connection):
-    """Serves requests with a known header template itself, one at a time, and passes all other data to aiohttp.
+    """An HTTP connection that bypasses aiohttp for requests whose headers match a `CachedRoute`.
 
-    While it has such a request, it may be a member of a batch (`api.gateway.batcher.Member`).
+    The connection serves these requests itself, one at a time. It passes all other data to aiohttp.
+
+    Such a request may be submitted in one batch with the requests of other connections. For that purpose, this class
+    implements `api.gateway.batcher.Member`.
     """
 
     __slots__ = (
@@ -63,9 +66,13 @@ class HotConnection(Connection):
         self._route_cache = route_cache
         self._batcher = batcher
         self._last_data = b""
-        """The data that the parser has received since it was last idle, kept to learn the request's header template."""
+        """The data that aiohttp's parser has received since the parser was last idle. Once aiohttp has served the
+        request in this data, the request's headers are cached, so that similar requests can bypass the parser.
+        """
         self._pending_data = b""
-        """Data that is held back from the parser: a head that waits for its body, or what follows a hot request."""
+        """Received data that has not been passed to aiohttp's parser. It is either a request head whose body has not
+        arrived yet, or data that arrived behind the request that this connection is serving without aiohttp.
+        """
         self._is_parser_idle = True
         """Whether all data given to the parser has been responded to, so that the parser may be bypassed. aiohttp
         itself becomes idle one event-loop iteration later, and by then a fast client has sent its next request.
@@ -121,7 +128,7 @@ class HotConnection(Connection):
         super()._on_request_data(data)
 
     def _on_response_sent(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
-        """Learn the header template of a request that aiohttp has served."""
+        """After aiohttp has served a request, cache its route, so that similar requests can bypass aiohttp."""
         if self._last_data and response.keep_alive and is_exactly(self._last_data, request):
             self._is_parser_idle = True
             if isinstance(request, web.Request) and response.status < 300:
@@ -161,7 +168,7 @@ class HotConnection(Connection):
             self.run_alone()
 
     def prepare(self) -> Part | None:
-        """Decode the request, and return its part of a batch, or None if it must run alone."""
+        """Decode the request into a `Part` that can join a batch. Return None if the request cannot be batched."""
         return self._route.part(self._values, self._content)
 
     def run_alone(self) -> None:
@@ -183,7 +190,7 @@ class HotConnection(Connection):
         self._respond(self._route.content(part, result))
 
     def fail(self, error: Exception) -> None:
-        """Respond with an error, and count it."""
+        """Respond with an error, and count the error in the metrics."""
         response = self._route.refusal(error)
         self._count(response.status)
         self._server.meter.record_refusal(response[PROBLEM])

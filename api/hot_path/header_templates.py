@@ -1,11 +1,11 @@
 """Recognizes a request by its *header template*.
 
-The template is the request's head, that is its request line and its headers, without the header values that vary
-between a client's requests, such as the length, the idempotency key or the signature.
+A request's *head* is its request line and its headers. Some header values vary between the requests of one client, such
+as the length, the idempotency key and the signature. The header template is the head without those values.
 
 aiohttp parses and authenticates the first request with a given template, and the result is cached as a `CachedRoute`. A
-later head with that template differs only in printable header values, so it needs no parser. All other data goes to
-aiohttp unchanged.
+later head with the same template can differ only in header values that consist of printable characters, so that head
+needs no parsing. Any data that matches no cached template goes to aiohttp unchanged.
 """
 
 from __future__ import annotations
@@ -20,11 +20,14 @@ from aiohttp import web
 from trimaran.api.hot_path.cached_route import CachedRoute, Layout
 
 HeaderTemplate = tuple[str, ...]
-"""The pieces of a head that remain without its varying values, followed by the client's address. The pieces alternate
-between fixed text and the start of a varying header's line.
+"""A request head without the header values that vary between requests, split into pieces. The pieces alternate between
+a stretch of fixed text and the start of a line whose value was removed, such as "Content-Length: ". The last element of
+the tuple is the client's address.
 """
 KnownHead = tuple[CachedRoute, list[str], int]
-"""A head whose template is cached: its route, its varying values, and its length in bytes."""
+"""The result of finding a request head in the cache: the cached route, the head's varying header values, and the head's
+length in bytes.
+"""
 
 CACHED_ROUTES_MAX = 4096
 """The maximum number of cached routes. Each takes 3 to 12 KiB, plus a `sigv4.Verifier` if its requests are signed."""
@@ -37,11 +40,15 @@ FIXED_HEADERS = (
     "Accept|Authorization|Connection|Content-Type|Host|Origin|Proxy-Connection|Sec-Fetch-Site|User-Agent|"
     "Trimaran-Process|X-Amz-Target|X-Amz-User-Agent|X-Forwarded-Host|X-Forwarded-Proto"
 )
-"""The headers whose values are part of the header template. If the value of any other header affects a request, the
-cached route must read that value from each request.
+"""The headers whose values must be the same in all requests that share a `CachedRoute`. The values of all other headers
+may vary. If one of those other headers affects how a request is served, the `CachedRoute` must read that header from
+each request.
 """
 _BEFORE_SIGNATURE = r"[Aa]uthorization: AWS4-[ -~]*, ?Signature=(?=[0-9a-f]{64}\r)"
-"""Only the digits of a signature vary. A parameter after them would change the claim."""
+"""Matches an Authorization header up to its hexadecimal signature, which is the only part that may vary between
+requests. The signature must end the line. Otherwise a further parameter could follow it, and change the meaning of the
+header without changing the header template.
+"""
 _VALUE = r"([!-~][ -~]*+)(?<! )"
 _VARYING = re.compile(rf"\r\n((?!(?i:{FIXED_HEADERS}):)[\w-]++: |{_BEFORE_SIGNATURE}){_VALUE}(?=\r\n)", re.ASCII)
 
@@ -53,27 +60,36 @@ class RouteCache:
     """
 
     def __init__(self, make: Callable[[web.Request, list[str]], CachedRoute | None]) -> None:
-        """`make` builds a route from a request that was served, and the text before each of its varying values."""
+        """`make` is the function that builds a `CachedRoute`.
+
+        Its arguments are a request that aiohttp has served, and the start of each header line whose value varies, such
+        as "Content-Length: ".
+        """
         self._make_route = make
         self._known: OrderedDict[HeaderTemplate, CachedRoute] = OrderedDict()
 
     def find(self, remote: str, data: bytes, layout: Layout | None) -> KnownHead | None:
         """Look up the request head at the start of `data`. Return None if its header template is not cached.
 
-        `layout` is that of the connection's previous request, and is tried first.
+        `layout` is the fast splitting function that was compiled for the connection's previous request, if any. It is
+        tried before the general function `_split`.
         """
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         found = layout and layout(data[:end].decode("latin-1"))
         template, values = _template_and_values(remote, list(found.groups())) if found else _split(remote, data[:end])
         if (route := self._known.get(template)) is None:
             return self.find(remote, data, None) if found else None
-        # Only signed heads get a layout. Unsigned ones are short or repeat exactly, so `_split` is fast enough.
+        # Compile a faster splitting function (a `Layout`) only for signed requests. The heads of unsigned requests are
+        # short or repeat exactly, so the general, cached function `_split` is fast enough for them.
         if route.is_signed and route.layout is None and data.count(b"\n", 0, end) <= LAYOUT_LINES_MAX:
             route.layout = _layout_of(template)
         return route, values, end
 
     def learn(self, remote: str, data: bytes, request: web.Request) -> None:
-        """Cache the route of a request that was served. `data` must be exactly that request (`is_exactly`)."""
+        """Cache the route of a request that aiohttp has served.
+
+        `data` must be the bytes of that request and nothing else. The caller checks this with `is_exactly`.
+        """
         end = data.find(b"\r\n\r\n", 0, HEAD_BYTES_MAX) + 4
         if request.method == "POST" and end > 3:
             template, _ = _split(remote, data[:end])
@@ -95,12 +111,14 @@ def _template_and_values(remote: str, parts: list[str]) -> tuple[HeaderTemplate,
 
 
 def _layout_of(template: HeaderTemplate) -> Layout:
-    """Compile a regular expression that splits the heads of one header template faster than `_VARYING` does.
+    """Compile a regular expression that splits a request head into its fixed text and its varying header values.
 
-    It relies on the varying values being on the same lines as in `template`.
+    The expression is faster than the general `_VARYING`, because it assumes that the varying values are on the same
+    lines as in `template`.
 
-    A connection tries the layout of its previous request, which may not fit. That is harmless: the result is then no
-    cached template, and `RouteCache.find` splits the head again with `_VARYING`.
+    A connection first tries the expression that was compiled for its previous request, although the new request may
+    have another template. A wrong split is harmless, because its pieces match no cached template. `RouteCache.find`
+    then splits the head again with `_VARYING`.
     """
     first, *others = ["(" + r"\r".join([r"[^\r]*+"] * (fixed.count("\r") + 1)) + ")" for fixed in template[::2]]
     lines = [r"([^\r]*=)([0-9a-f]{64})" if prefix[-1] == "=" else f"([^ ]*+ ){_VALUE}" for prefix in template[1:-1:2]]
@@ -108,10 +126,12 @@ def _layout_of(template: HeaderTemplate) -> Layout:
 
 
 def is_exactly(data: bytes, request: web.BaseRequest) -> bool:
-    """Whether `data` is exactly this request in HTTP/1.1, and no header changes how the request is read.
+    """Whether `data` is exactly the HTTP/1.1 bytes of `request`, with no header that changes how the body is read.
 
-    Looking like a request is not enough: the bytes may be the end of a head that began earlier. An attacker who got
-    them cached with that head's meaning could redirect other clients' bodies to a queue of the attacker's choice.
+    It is not enough that `data` looks like a complete request. An attacker could send the start of a head first, and
+    then send `data` as the rest of that head. aiohttp would serve the attacker's request line, but its route would be
+    cached for the request line in `data`. The messages of other clients could then go to a queue of the attacker's
+    choice.
     """
     start = f"{request.method} {request.raw_path} HTTP/1.1".encode(errors="surrogateescape")
     head = b"\r\n".join((start, *map(b": ".join, request.raw_headers), b"\r\n"))

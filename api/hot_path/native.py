@@ -106,4 +106,4 @@ KINDS: dict[object, type[_Send | _Receive | _Ack]] = {
     receive.receive_messages: _Receive,
     settle.ack_messages: _Ack,
 }
-"""The class of cached route for each handler that the hot path can replace."""
+"""Maps each aiohttp handler that can be bypassed to the subclass of `CachedRoute` that serves its requests instead."""

@@ -51,7 +51,8 @@ class SqsRoute(CachedRoute):
 
     async def serve(self, values: list[str], body: bytes, reservation: Reservation) -> Content:
         params = SQS_JSON.read(self._action, body)
-        # A receive needs the SDK's invocation id only if it has a `ReceiveRequestAttemptId`, so skip reading it.
+        # A receive needs the SDK's invocation id only if the receive has a `ReceiveRequestAttemptId`. For all other
+        # receives, save the time of reading that id from the headers.
         is_plain_receive = type(params) is shapes.ReceiveMessage and params.receive_request_attempt_id is None
         invocation = Invocation() if is_plain_receive else endpoint.read_invocation(self.headers(values), body)
         call = self._new_call(reservation, invocation)

@@ -90,8 +90,8 @@ class Connection(RequestHandler):
         self._head_timeout_s = server.settings.header_timeout_ms / 1000
         self._write_timeout_s = server.settings.body_timeout_ms / 1000
         self._successor: asyncio.Protocol | None = None
-        """The protocol that handles this connection in place of aiohttp: after a protocol upgrade, or if the connection
-        is refused because it exceeds a limit.
+        """The protocol that has taken over this connection from aiohttp, if any. That happens after a protocol upgrade,
+        and when the connection is refused because it exceeds a connection limit.
         """
         self._head_timer: Deadline | None = None
         self._write_timer: Deadline | None = None
@@ -139,7 +139,7 @@ class Connection(RequestHandler):
             self._end_head()
         elif self._head_timer is None and self._waiter is not None and not self._waiter.done():
             if len(data) <= 4 and not data.strip(b"\r\n"):
-                return  # a blank line after a request does not begin a head (RFC 9112, section 2.2)
+                return  # a blank line after a request is not the start of a new one (RFC 9112, section 2.2)
             self._head_timer = Deadline(self._head_timeout_s, self.force_close)
             self._unchecked_bytes = 0
         self._unchecked_bytes += len(data)
@@ -188,8 +188,8 @@ class Connection(RequestHandler):
     async def shutdown(self, timeout: float | None = None) -> None:
         """Wait until the current request has arrived and has been answered, and then close the connection.
 
-        The time counts from the start of the gateway's shutdown, so waiting for the request and waiting for its
-        response share one `timeout`.
+        `timeout` covers both waits together. It is measured from the start of the gateway's shutdown, not from this
+        call.
         """
         until_s = self._server.drain.begun_s + LINGER_S + (timeout or 0)
         while not self._force_close and self._is_request_arriving():

@@ -1,4 +1,4 @@
-"""Timeouts for slow clients that do not expire merely because the gateway itself was paused.
+"""Timeouts that detect slow clients, and that do not expire merely because the gateway itself was paused.
 
 A gateway can be paused, for example by the live migration of its virtual machine. Afterwards, the event loop runs its
 overdue timers before it reads the data that has arrived. A plain timer would then close the connections of clients that
@@ -12,14 +12,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 LAST_PART = 0.1
-"""The fraction of a timeout that runs on a second timer, which starts only when the first timer has fired."""
+"""A `Deadline` splits its timeout between two consecutive timers. This is the second timer's share of the timeout."""
 
 
 class Deadline:
-    """Calls `expire` after `timeout_s`, unless it is cancelled.
+    """Calls `expire` after `timeout_s`, unless `cancel` is called first.
 
-    The time runs on two consecutive timers. If a pause of the gateway outlasts the first, the second still leaves
-    `LAST_PART` of the timeout to read the client's data.
+    The timeout is split between two timers, and the second timer starts only when the first has fired. If the gateway's
+    process is paused for longer than the whole timeout, only the first timer is overdue afterwards. The gateway then
+    still has the second timer's share (`LAST_PART`) in which to read the data that the client sent.
     """
 
     __slots__ = ("_expire", "_timeout_s", "_timer")
@@ -52,7 +53,7 @@ def _do_nothing() -> None:
 
 @asynccontextmanager
 async def client_timeout(timeout_s: float) -> AsyncIterator[Deadline]:
-    """Like `asyncio.timeout`, but with a `Deadline`."""
+    """Like `asyncio.timeout`, but uses a `Deadline`, which does not expire merely because the gateway was paused."""
     async with asyncio.timeout(None) as timeout:
         deadline = Deadline(timeout_s, lambda: None if timeout.expired() else timeout.reschedule(0))
         try:

@@ -1,7 +1,7 @@
 """Handles the connections that exceed a connection limit.
 
-Each gets one error response, and is closed. A liveness probe gets a success instead, because a failed probe would
-restart the node, which does not help a node that is merely full.
+Each such connection gets one error response, and is then closed. A liveness probe gets a successful response instead. A
+failed probe would cause a restart of the node, which does not help a node that merely has too many clients.
 """
 
 from __future__ import annotations
@@ -93,10 +93,11 @@ class ExcessConnection(asyncio.Protocol):
             self._transport.write(_ALIVE_HEAD + _ALIVE_BODY if probe[1] == b"GET" else _ALIVE_HEAD)
         self._transport.close()
         self._deadline.cancel()
-        # Abort the connection later, because closing a TLS connection waits for the client to close its side.
+        # Closing a TLS connection waits for the client to close its side. In case the client never does, abort the
+        # connection after `WAIT_S`.
         self._deadline = Deadline(WAIT_S, self._transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Free the connection's slot."""
+        """Stop the timer, and remove this connection from the set of open excess connections."""
         self._deadline.cancel()
         self._connections.discard(self)

@@ -30,17 +30,17 @@ A handshake takes about as much memory as an open connection. It also needs a fi
 allows fewer handshakes when the gateway is close to its limit of connections.
 """
 STALL_S = 3.0
-"""How long a client may stall in one step of its TLS handshake while other connections wait for a free slot.
+"""How long a client may stall in one step of its TLS handshake while other connections wait to begin their handshakes.
 
-Stalled clients can delay a liveness probe by this time, so it must stay below the 5 s that the Helm chart's probe
-waits.
+Stalled clients can delay a liveness probe by this time. The value must therefore stay below 5 s, which is the probe's
+timeout in the Helm chart.
 """
 SKIPPED_MAX = 4
 """The maximum number of abandoned connections that are closed in one event-loop iteration.
 
-A connection is abandoned if its client left while it waited in the kernel's accept queue. In an overload, closing all
-of them would take a third of the gateway's CPU time. With this limit, the accept queue fills up instead, and the kernel
-ignores further connection attempts.
+A connection is abandoned if the client disconnected while the connection waited in the kernel's accept queue. In an
+overload, accepting and closing all abandoned connections would take a third of the gateway's CPU time. With this limit,
+the accept queue fills up instead, and the kernel ignores further connection attempts.
 """
 LOST_HOSTS_S = 3600.0
 """How long to warn that a new certificate lacks host names of its predecessor. The change may be intended."""
@@ -138,7 +138,10 @@ class HttpsPort(Listener):
         }
 
     async def _accept(self, listening: socket.socket) -> tuple[socket.socket, Any]:
-        """Accept the next connection, and close those whose clients left while they waited in the accept queue."""
+        """Return the next connection from the accept queue whose client is still connected.
+
+        Connections whose clients have already disconnected are closed and skipped.
+        """
         while True:
             accepted, address = await super()._accept(listening)
             with suppress(BlockingIOError):
@@ -152,7 +155,8 @@ class HttpsPort(Listener):
     def _limit(self) -> int:
         """Return how many TLS handshakes may run at once: one for each connection that the gateway can still accept.
 
-        A full gateway still allows a few, so that it can send error responses and answer liveness probes.
+        A gateway that has reached its connection limit still allows a few handshakes, so that it can send error
+        responses and answer liveness probes.
         """
         free = self._server.clients_max() - len(self._server.clients)
         return min(HANDSHAKES_MAX, max(self._server.spare(), free))

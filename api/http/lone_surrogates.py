@@ -26,10 +26,11 @@ def decode_repaired(
 ) -> _T | None:
     """Decode `data` after replacing each lone surrogate with U+FFFD.
 
-    Return None if decoding still fails, or if a surrogate was in a part that must not change.
+    `exact_parts` takes the decoded value, and returns the parts of the value in which no character may be replaced.
+    Return None if one of those parts had a lone surrogate, or if decoding fails even after the replacement.
 
-    `exact_parts` picks those parts from the decoded value. To find out whether they had a surrogate, `data` is decoded
-    again with another replacement character, and the parts of both results are compared.
+    To detect a surrogate in those parts, `data` is decoded a second time with a different replacement character. The
+    parts had a surrogate if they differ between the two results.
     """
     if len(data) > REPAIR_BYTES_MAX or (repaired := _replaced(data, "\ufffd", in_json)) == data:
         return None

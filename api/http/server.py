@@ -29,7 +29,9 @@ READ_BUFFER_BYTES = 64 * 1024
 """aiohttp's read buffer size. It buffers twice this much of a body that no handler reads yet, plus one more read."""
 SPARE_MIN = 4
 SPARE_MAX = 256
-"""Bounds of `GuardedServer.spare`, the number of connections that a full gateway keeps open just to refuse them."""
+"""The bounds of `GuardedServer.spare`. That method returns how many extra connections a gateway at its connection limit
+keeps open, only to send them an error response.
+"""
 Connect = Callable[..., RequestHandler]
 """Creates an `api.http.connection.Connection`, given the server and aiohttp's options."""
 
@@ -68,13 +70,13 @@ class GuardedServer(web.Server):
         self._refusals = RateLimitedWarning("client connections refused")
 
     def clients_max(self) -> int:
-        """Return how many clients may be connected: the setting, or fewer if too few file descriptors are left."""
+        """Return how many clients may be connected: `connections_max`, or fewer if file descriptors are short."""
         return max(1, min(self.settings.connections_max, self._sockets_max() - 2 * SPARE_MIN))
 
     def spare(self) -> int:
-        """Return how many connections a full gateway may keep open just to refuse them.
+        """Return how many connections beyond the connection limit may stay open, only to be sent an error response.
 
-        It may run the same number of TLS handshakes in addition.
+        In addition to these connections, the same number of connections may be in their TLS handshake.
         """
         return max(SPARE_MIN, min(SPARE_MAX, (self._sockets_max() - self.settings.connections_max) // 2))
 
@@ -109,10 +111,10 @@ class GuardedServer(web.Server):
             del self._addresses[address]
 
     def pre_shutdown(self) -> None:
-        """Close only the excess connections.
+        """Begin the shutdown by closing only the connections that exceed a connection limit.
 
-        aiohttp's version makes every connection discard further input, which would cut off requests that are still
-        arriving.
+        The overridden method of aiohttp makes every connection discard further input, which would cut off requests that
+        are still arriving.
         """
         self._excess.evict(keep=0)
 

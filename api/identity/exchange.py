@@ -43,8 +43,10 @@ def issue(app: web.Application, stored: records.AccessKey, identity: Identity, l
     holder = identity.holder
     _log_holder(stored.id, holder.name, identity.claims["sub"])
     lifetime_s = min(lifetime_ms, identity.issuer.settings.lifetime_max_ms) / 1000
-    # Put the digest of the matching trust into the temporary key's id, so that the key stays valid if another trust is
-    # removed. Older releases cannot read such an id, so this needs level 11, which any edit implies.
+    # Put the digest of the `Trust` that the token matches into the temporary key's id. The temporary key then stays
+    # valid if a different trust is removed from the stored key. Older releases cannot read such an id, so the cluster
+    # must have reached `KEY_EDITS_LEVEL`. If the stored key has a revision, the key has been edited, which proves that
+    # the cluster has reached that level.
     names_trust = stored.revision or (len(stored.trusts) > 1 and app[CLIENT].status().level >= KEY_EDITS_LEVEL)
     trust = next(filter(identity.matches, stored.trusts)).digest if names_trust else b""
     return derive(app[KEYS].open(stored), holder, math.ceil(time.time() + lifetime_s), trust)

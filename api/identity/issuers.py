@@ -78,7 +78,10 @@ class Identity(NamedTuple):
         return next(_values_at(self.claims, name), None)
 
     def matches(self, trust: Trust) -> bool:
-        """Whether the token meets all conditions of a trust. A claim that is a list must contain the trusted value."""
+        """Whether the token is from the trust's issuer, and has every claim value that the trust requires.
+
+        If a claim in the token is a list, the list must contain the required value.
+        """
         return trust.issuer == self.issuer.name and all(self._has_claim(*each) for each in trust.conditions)
 
     def _has_claim(self, claim: str, wanted: str) -> bool:
@@ -102,7 +105,10 @@ def _as_text(value: Any) -> str | None:
 
 
 class Issuer:
-    """An OIDC issuer, and its cached signing keys. `error` says why the last fetch of keys failed or found none."""
+    """An OIDC issuer, and its cached signing keys.
+
+    If the last attempt to fetch the keys failed, or returned no usable key, `error` gives the reason.
+    """
 
     def __init__(self, name: str, settings: IssuerSettings) -> None:
         self.name = name
@@ -225,8 +231,8 @@ class Issuer:
 def _read_key_set(content: bytes) -> tuple[list[Key], str | None]:
     """Parse an issuer's JWK set. Return its usable keys, and an error text if there are none.
 
-    A set without keys is not raised as an error: the issuer may have withdrawn all its keys, and the cached ones must
-    then be dropped. Raises `FetchError` if the content is not a JWK set.
+    An empty set does not raise an exception. The issuer may have withdrawn all its keys, and the caller must then
+    replace its cached keys with the empty list. Raises `FetchError` if the content is not a JWK set.
     """
     from trimaran.api.identity.tokens import RSA_BITS_MIN, read_key_set
 
@@ -274,8 +280,8 @@ class Issuers(dict[str, Issuer]):
             with suppress(InvalidClaimError):
                 if claims := token.verify(issuer.keys, issuer.settings.issuer, issuer.settings.audience):
                     return Identity(issuer, claims)
-        # No cached key has verified the token, so the issuers may refetch their keys. Try them concurrently, so that an
-        # issuer that hangs does not delay the others.
+        # No cached signing key has verified the token. Try again with `verify_parsed`, which may fetch an issuer's
+        # current keys. Try all matching issuers concurrently, so that an issuer that hangs does not delay the others.
         attempts = [asyncio.create_task(each.verify_parsed(token, each.settings.audience)) for each in matching]
         try:
             for attempt in asyncio.as_completed(attempts):

@@ -24,7 +24,11 @@ def split_grants(grants: Iterable[GrantOut]) -> list[tuple[str, str]]:
 
 
 def join_grants(pairs: list[tuple[str, str]]) -> list[GrantOut]:
-    """Combine (role, pattern) pairs into grants. Each pattern occurs once, because a key's patterns are limited."""
+    """Combine (role, pattern) pairs into grants.
+
+    Each pattern appears in only one grant, which lists all roles for that pattern. Repeating a pattern would be
+    wasteful, because an access key may have only a limited number of patterns.
+    """
     grants: list[GrantOut] = []
     given = set(pairs)
     for pattern in dict.fromkeys(pattern for _, pattern in pairs):

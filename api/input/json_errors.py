@@ -30,7 +30,7 @@ def syntax_error(data: bytes, error: Exception) -> str:
         return f"{_position(data, len(data))}: a string, surrogate pair, array or object is incomplete"
     offset = int(found[2])
     if found[1] == "trailing characters":
-        offset -= 1  # msgspec reports the position after the first of them
+        offset -= 1  # msgspec reports the position after the first trailing character
     cause = next((cause for starts, cause in _CAUSES.items() if data.startswith(starts, offset)), found[1])
     return f"{_position(data, offset)}: {cause}"
 

@@ -1,4 +1,7 @@
-"""Describes in words who can use an access key and what it allows. Also warns of trusts that look like mistakes."""
+"""Describes in words who can use an access key, and what the key allows.
+
+This module also warns of likely mistakes in the key's trusts, which are its rules for accepting identity tokens.
+"""
 
 from __future__ import annotations
 
@@ -54,17 +57,19 @@ def _describe_resources(kinds: str, pattern: str) -> str:
 
 
 def mixed_issuers(trusts: Iterable[tuple[str, list[tuple[str, str]]]]) -> list[str]:
-    """Return the issuers for which a key has several trusts that test different claims.
+    """Return the issuers for which an access key has several trusts that test different claims of a token.
 
-    This is often a mistake: the author meant to require all the claims, but any one trust is enough. `trusts` has the
-    issuer and the conditions of each trust.
+    Such trusts are often a mistake. The author meant to require all the claims, but a token is accepted if it matches
+    any one trust.
+
+    `trusts` has a pair for each trust: the issuer, and the list of (claim, value) conditions.
     """
     tested = {(issuer, frozenset(dict(conditions))) for issuer, conditions in trusts}
     return sorted(issuer for issuer, count in Counter(issuer for issuer, _ in tested).items() if count > 1)
 
 
 def trust_warnings(trusts: Sequence[TrustOut]) -> Iterator[str]:
-    """Yield a warning for each likely mistake in a key's trusts that would admit the wrong holders."""
+    """Yield a warning for each likely mistake in a key's trusts that would let the wrong people use the key."""
     for issuer in mixed_issuers((trust["issuer"], conditions_of(trust)) for trust in trusts):
         yield f"the trusts of {issuer} test different claims, and any one trust is enough. {REQUIRE_ALL}"
     for trust in trusts:

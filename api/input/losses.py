@@ -1,7 +1,7 @@
 """Counts the messages that new queue settings would drop. `docs/use/message-lifetime.md` has the rules.
 
-Nodes run this for the API, the console and the command line (`api.native.losses`). Nodes before release 0.5.0 cannot,
-so `trimaran apply` runs it itself when it talks to one.
+Normally a node does the counting (`api.native.losses`), for the API, the console and the command line. Nodes older than
+release 0.5.0 lack this feature. With such a node, the command `trimaran apply` uses this module on the client side.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
 NextOlder = Callable[[int, int], Awaitable[int]]
-"""A function that takes a message id and an age in milliseconds, and looks at the first message after that id. It
-returns that message's id if the message is at least that old, and otherwise 0.
+"""A function that takes a message id and an age in milliseconds. The function finds the queue's first message with a
+higher id. If that message has at least the given age, the function returns the message's id. Otherwise it returns 0.
 """
 
 
@@ -61,8 +61,9 @@ def stored_count(queue: Mapping[str, Any]) -> int:
 async def _count_older(next_older: NextOlder, last_id: int, age_ms: int) -> int:
     """Return an upper bound for the number of messages that are at least `age_ms` old.
 
-    Message ids rise with time, so a binary search finds the last such message. The result is the size of the range of
-    ids, which may include messages that are gone.
+    Message ids rise with time, so a binary search finds the newest message of that age. The result is the number of ids
+    from the queue's oldest message to that message. Some of these ids may belong to messages that have already left the
+    queue.
     """
     if not (first := await next_older(0, age_ms)):
         return 0

@@ -18,9 +18,10 @@ class NotAnIntegerError(ValueError):
 
 
 def field_name(key: str, value: object) -> str:
-    """Return the API's name for a setting. A definitions file may write a duration without `_ms`, as in `lease`.
+    """Return the API's name for the setting `key` of a definitions file.
 
-    Raises `ValueError` if the name and the value both lack a unit.
+    The file may omit the suffix `_ms` from the name of a duration. For example, `lease` stands for `lease_ms`. The
+    value must then have a unit, as in "30s". Raises `ValueError` if the unit is missing.
     """
     if f"{key}_ms" not in (*_TYPES, *Backoff.__struct_fields__, *Rate.__struct_fields__):
         return key

@@ -64,7 +64,10 @@ def parse_duration_ms(text: str, *, bare_unit_ms: int = SECOND_MS) -> int:
 
 
 def require_unit(text: str) -> None:
-    """Raise `ValueError` if a duration is a bare number other than 0. Use this if the setting's name has no unit."""
+    """Raise `ValueError` if a duration is a number without a unit. The number 0 needs no unit.
+
+    Call this function for settings whose name does not state the unit, such as `lease` as opposed to `lease_ms`.
+    """
     if re.fullmatch(r"[+\d._]*[1-9][\d._]*", text.strip()):
         raise ValueError(f'a duration needs a unit: write "{text}s", or use ms, m, h or d')
 

@@ -1,7 +1,8 @@
-"""The Grafana dashboards: a cluster overview, one queue, and the nodes.
+"""The Grafana dashboards: one for the whole cluster, one for a single queue, and one for the nodes.
 
-The current leader exports the queue metrics. Around a leader change Prometheus has them from two nodes, so every query
-first reduces them with `max`. The metrics of replicas have the label `shard` only once shards are enabled.
+The current leader exports the queue metrics. Around a leader change, Prometheus has these metrics from two nodes, so
+every query first merges the duplicates with `max`. The metrics of replicas have the label `shard` only in a cluster
+that has enabled shards.
 
 The step of every subquery is a multiple of the scrape interval. A finer step would repeat samples, which distorts
 rates.
@@ -51,9 +52,9 @@ def _events(events: str, labels: str) -> str:
 def _per_second(events: str, labels: str, window: str) -> str:
     """Build the query for the rate of message events, such as sends or acks.
 
-    It normally sums the per-queue counters. A shard exports those only for a limited number of queues, so with more
-    queues the query also uses the totals of all queues. The totals are the second choice, because they fall when a
-    queue is deleted.
+    The query normally sums the per-queue counters. However, a shard exports these counters only for a limited number of
+    queues. If the cluster has more queues than that, the query also uses a metric that has the total of all queues.
+    That total is only the second choice, because it falls when a queue is deleted, which distorts the rate.
     """
     counted = f"sum by (event) (rate({_events(events, labels)}[{window}]))"
     totals = f'max by (shard, event) (trimaran_message_events{{{JOB},event=~"{events}"}})'
@@ -63,16 +64,22 @@ def _per_second(events: str, labels: str, window: str) -> str:
 
 
 def _per_second_now(events: str, labels: str) -> str:
-    """Build the rate query for a single-number panel. Its window is fixed, whatever range the dashboard shows."""
+    """Build the rate query for a panel that shows a single number.
+
+    The rate is always taken over the last 4 minutes, whatever time range the dashboard shows.
+    """
     return _per_second(events, labels, f"4m:{SCRAPE_INTERVAL_MAX}")
 
 
 def _per_second_charted(events: str, labels: str) -> str:
-    """Build the rate query for a chart. It samples at the chart's step: a finer one would be too slow over weeks.
+    """Build the rate query for a chart.
 
-    A rate needs two samples, and the window is sure to contain two only if it ends on a step. Prometheus aligns steps
-    to UTC, but Grafana aligns the chart's points to the time zone. So the outer subquery picks the latest window that
-    ends on one of Prometheus's steps.
+    The inner subquery takes one sample per step of the chart (`$__interval`). A finer step would make a chart of
+    several weeks too slow.
+
+    A rate needs two samples in its time window. The window is sure to contain two samples only if it ends exactly at
+    the time of a sample. Prometheus aligns these times to UTC, but Grafana aligns the chart's points to the local time
+    zone. So for each point, the outer subquery picks the latest window that ends at the time of a sample.
     """
     rate = _per_second(events, labels, "$__rate_interval:$__interval")
     return f"last_over_time(({rate})[$__interval:$__interval])"
@@ -81,7 +88,9 @@ def _per_second_charted(events: str, labels: str) -> str:
 def _messages(labels: str) -> str:
     """Build the query for the number of messages by state.
 
-    For all queues, it uses the totals. It falls back to the per-queue metrics, because release 0.4 exports no totals.
+    If `labels` selects one queue, the query uses the per-queue metric. Otherwise the query uses the metric that has the
+    total of all queues. Release 0.4 does not export that total, so the query falls back to summing the per-queue
+    metric.
     """
     counted = f"sum by (state) (max by (queue, state) ({_series('queue_messages', labels)}))"
     of_all = f"sum by (state) (max by (shard, state) ({_series('messages', labels)}))"
@@ -141,7 +150,9 @@ def _total(metric: str) -> str:
 
 
 _PROBLEMS = f"max_over_time({_series('problems')}[$__interval]) or {_series('problems')}"
-"""The query for the chart of problems. It includes those that began and ended between two points of the chart."""
+"""The query for the chart of problems. It also finds short problems that began and ended between two of the chart's
+points.
+"""
 _CLUSTER = {"job": "trimaran_info", "namespace": 'trimaran_info{job="$job"}'}
 _TARGETS = f"count(up{{{JOB}}})"
 _MEMBERS = f"max(count by (instance) ({_series('peer_connected', SHARD_0)})) + 1"

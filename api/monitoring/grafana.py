@@ -13,8 +13,9 @@ DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
 file.
 """
 SCRAPE_INTERVAL_MAX = "60s"
-"""The longest scrape interval that the dashboards support, which is Prometheus's default. It is set as the minimum step
-of rate queries. Grafana would otherwise assume 15 s, and choose windows with too few samples.
+"""The longest scrape interval that the dashboards support. It equals Prometheus's default interval. The dashboards give
+this value to Grafana as the minimum step of rate queries. Without that, Grafana would assume an interval of 15 s, and
+compute rates over time windows that contain too few samples.
 """
 
 

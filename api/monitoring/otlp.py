@@ -58,7 +58,10 @@ class _SdkWarnings(logging.Handler):
 
 
 class _CompanyCaAdapter(HTTPAdapter):
-    """Makes `requests` verify the collector with Trimaran's TLS context, which accepts more company CAs."""
+    """Makes `requests` verify the trace collector's certificate with Trimaran's own TLS context.
+
+    That context accepts certificates from private company CAs that Python's defaults would refuse.
+    """
 
     def build_connection_pool_key_attributes(
         self, request: requests.PreparedRequest, verify: bool | str, cert: Any = None
@@ -69,9 +72,11 @@ class _CompanyCaAdapter(HTTPAdapter):
 
 @cache
 def _tls_context(*, trusts_system: bool) -> ssl.SSLContext:
-    """Return the TLS context for the collector. With `trusts_system`, it trusts the system's CAs.
+    """Return the TLS context for connections to the trace collector.
 
-    urllib3 adds more CAs for each connection: the file that an environment variable names, or else those of certifi.
+    If `trusts_system` is true, the context trusts the operating system's CAs. In either case, urllib3 loads further CAs
+    into the context when it connects. They come from the CA file that an environment variable names, or else from the
+    package certifi.
     """
     return context_trusting(None) if trusts_system else accept_company_cas(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 

@@ -1,4 +1,7 @@
-"""Counts the messages that a change of queue settings would drop, by giving `api.input.losses` the cluster's data."""
+"""Counts the messages that a change of queue settings would drop.
+
+This module reads the necessary data from the cluster. The calculation itself is in `api.input.losses`.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,8 @@ async def loss_of(
 
     async def next_older(after: int, age_ms: int) -> int:
         if (page := await ask(name, Browse(name, after, 1))) is None:
-            # If the messages cannot be read, assume that they are old. The result is an upper bound.
+            # If the messages cannot be read, assume that they are old enough to be dropped. Overestimating is safe,
+            # because the final count is only an upper bound.
             return after + 1
         cutoff_ms = (router.date_ms_for(name) or 1000 * time.time()) - age_ms
         return next((each.message_id for each in page.messages if each.sent_ms <= cutoff_ms), 0)

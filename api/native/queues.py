@@ -156,8 +156,10 @@ async def put_queue(request: web.Request) -> web.Response:
     is_empty = not await read_bytes(request)
     put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
     if only_new and (need := request[GRANT].missing(put)) is not None:
-        # Below level 11, refuse the declaration with 403, after which task workers simply continue. If they got
-        # "exists" instead, they would PATCH their settings next, which a node of an older release would refuse.
+        # The key may not create this queue, but normally the request is still answered if the queue exists
+        # (`api.access.declarations`). Until the upgrade to `PATTERN_KINDS_LEVEL`, answer 403 instead, which task
+        # workers ignore. If a worker were told that the queue exists, it would next PATCH the queue's settings, and a
+        # node of an older release would refuse that PATCH.
         if router_of(request).level_for(name) < PATTERN_KINDS_LEVEL:
             raise forbidden(request[GRANT], need)
         put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])
@@ -333,8 +335,9 @@ def _level(request: web.Request) -> int:
 def _settings(settings: QueueSettings, level: int) -> dict[str, Any]:
     """Return all of a queue's settings for a response, including those that have their default values.
 
-    During an upgrade, a setting of a higher level is omitted if it has its default. A client may send the settings back
-    to a node of an older release, which would refuse the unknown field.
+    The exception is a setting that was introduced after the cluster's current `level`, and that has its default value.
+    Such a setting is omitted, because some nodes may still run an older release. If a client sent the settings back to
+    such a node, the node would refuse the unknown field.
     """
     out = msgspec.structs.asdict(settings)
     if level < WORK_WARNINGS_LEVEL and settings.loss_warning and not settings.lease_warning_ms:

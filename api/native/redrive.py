@@ -345,7 +345,10 @@ async def undo_redrive(request: web.Request) -> web.Response:
 
 
 async def group_dead_letters(request: web.Request) -> web.Response:
-    """Count a queue's dead letters in groups, largest first: by reason, by type of reason, or by task and type."""
+    """Count a queue's dead letters, grouped by reason, by type of reason, or by task and type of reason.
+
+    The largest group comes first.
+    """
     by = choice(request, "group_by", *_GROUP_BY)
     scan = GroupByTask if by == "task" else GroupDeadLetters
     queue = queue_name(request)
@@ -353,7 +356,8 @@ async def group_dead_letters(request: web.Request) -> web.Response:
     groups: dict[tuple[str | UnsetType, str, str], DeadLetterGroup] = {}
     for _ in range(SCANS_MAX):
         (found, _), headers = await query(request, scan(queue, after))
-        # The request has now been counted towards its rate quota. Its further queries must not count again.
+        # The first query has counted this request towards the access key's rate quota. Remove the throttle, so that the
+        # further queries of this loop do not count the request again.
         request[GRANT] = request[GRANT]._replace(throttle=None)
         for position, group in enumerate(found.groups):
             task = found.tasks[position] if isinstance(found, TaskGroups) else UNSET

@@ -1,7 +1,11 @@
-"""The identity that streams share: an access key, a holder of its temporary keys, or an address if there are no keys.
+"""Defines `Caller`, the state that all streams of one identity share on a gateway.
 
-All temporary keys with the same holder and the same trust share one caller, and so its batches and pools. The caller
-itself never expires. Each stream tracks the expiry of its own key (`Channel.expires_s`).
+The identity is normally an access key. For temporary keys, the identity is the person or workload that holds the key,
+together with the `Trust` under which the key was issued. If the cluster has no access keys, the identity is the
+client's address.
+
+Streams with different temporary keys can thus share one `Caller`, which lets the gateway combine their requests. A
+`Caller` never expires. Each stream tracks the expiry of its own key (`Channel.expires_s`).
 """
 
 from __future__ import annotations
@@ -41,9 +45,9 @@ def shared_key(key: AccessKey | None) -> AccessKey | None:
 
 
 def identity_of(grant: Grant, reservation: Reservation) -> AccessKey | str:
-    """Return the dictionary key under which streams share a `Caller`.
+    """Return the value that identifies a stream's `Caller`. Streams with equal values share one `Caller`.
 
-    It leaves out the access key's grants, so that it stays the same when the access key is edited.
+    The value leaves out the access key's grants, so that an edit of the access key does not change the value.
     """
     key = shared_key(grant.key)
     return reservation.account if key is None else key._replace(grants=())
@@ -65,8 +69,9 @@ class Caller:
         self.meter = app[METER]
         self.start = start
         self._first_key = grant.key
-        """The access key of the caller's first stream. `refresh` uses it to check that the secret and the trust are
-        still valid, which works even after this temporary key has expired.
+        """The access key with which this caller's first stream authenticated. `refresh` uses this key to check that the
+        caller's credentials have not been revoked. For a temporary key, that check works even after the key has
+        expired.
         """
         self.grant = grant._replace(key=shared_key(grant.key))
         self.submitter = Submitter(app, self.grant, ACCESS_PROBLEMS)

@@ -76,7 +76,10 @@ class Channel(asyncio.Protocol, ABC):
         self.expires_s = inf
         """When the stream's temporary key expires, by the wall clock."""
         self.renewed_with: AccessKey | None = None
-        """The temporary key that last extended `expires_s`. Its trust may differ from that of the first key."""
+        """The temporary key with which the client last renewed this stream, and so extended `expires_s`. This key may
+        have been issued under another `Trust` than the key that opened the stream, so it needs its own check for
+        revocation.
+        """
         self._pinged_s = -inf
         self._silence_ms = 0
         """The limit that the client has chosen, if any."""
@@ -93,8 +96,10 @@ class Channel(asyncio.Protocol, ABC):
         self._is_paused = False
         """Whether the transport's buffer is full."""
         self._holds_back = False
-        """Whether output stays in the backlog while the transport is full. As soon as the client reads a little, a TLS
-        transport passes on all that it holds and stops reporting it, so it must never hold much.
+        """Whether output is kept in `_backlog`, instead of being written, while the transport's buffer is full. This is
+        true for TLS. As soon as the client reads a little, a TLS transport moves its whole buffer to the underlying
+        socket transport, and no longer reports those bytes as buffered. That memory could not be accounted for, so a
+        TLS transport must never be given much data at once.
         """
         self._is_reading = True
         self._is_flush_due = False

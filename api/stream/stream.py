@@ -153,7 +153,8 @@ class Stream(OpenStream):
                 raise too_large(REQUEST_BODY_BYTES_MAX)
             check_existing_name(frame.queue, "queue")
             need = Need(Right.RECEIVE, frame.queue)
-            # If the cached grant is outdated, an edit may have added the right. `_start_subscription` checks later.
+            # Check the right now only if the cached grant is up to date. An outdated grant may lack a right that has
+            # since been added to the key. `_start_subscription` refreshes the grant, and checks the right in any case.
             if caller.is_current():
                 caller.submitter.require(need)
             params = parse(bytes(frame.body), frames.SubscribeIn, self.encoding.form)
@@ -185,8 +186,8 @@ class Stream(OpenStream):
                 await caller.refresh()
             caller.submitter.require(Need(Right.RECEIVE, queue))
             receive = receive_of(queue, params, form)
-            # `_subscribe` has not announced the consumer if its name was generated, or if the key only now has the
-            # right.
+            # Announce the consumer to the leader, unless `_subscribe` has already done so. `_subscribe` could not do so
+            # if the consumer's name was only generated above, or if the outdated grant lacked the right to receive.
             if receive.consumer and not subscription.consumer:
                 subscription.consumer = queue, receive.consumer
                 subscription.refresh()

@@ -130,7 +130,8 @@ class Streams:
             self.check_pools(time.monotonic())
             if rounds % SILENCE_CHECK_ROUNDS == 0:
                 now_s = time.monotonic()
-                # If this process was paused, let the event loop read the waiting data before judging clients silent.
+                # This process may have been paused, with data from clients waiting unread in its sockets. Let the event
+                # loop read that data first, so that those clients are not mistaken for silent ones.
                 await asyncio.sleep(0)
                 await self.check_silence(now_s)
         self._checks = None

@@ -37,7 +37,8 @@ def checked_labels(labels: Mapping[str, str], *, fifo: bool, is_check: bool) -> 
 
     There is a warning for each label that SNS would refuse, ignore or spell differently.
 
-    Raises `Problem` if the labels are too large. With `is_check`, an invalid value of a known attribute is raised too.
+    Raises `Problem` if the labels are too large. If `is_check` is true, `Problem` is also raised if a known SNS
+    attribute has an invalid value.
     """
     checked = dict(labels)
     problems: dict[str, Problem] = {}

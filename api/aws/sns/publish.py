@@ -146,10 +146,11 @@ def _with_dedup_ids(topic: TopicInfo, messages: dict[str, TopicMessage]) -> dict
 
 
 def _message_ids(call: Call, topic: str, entries: Iterable[str]) -> Iterable[str]:
-    """Yield a `MessageId` for each entry of a publish.
+    """Yield a `MessageId` for each message of a publish request.
 
-    If the SDK sends an invocation id, the ids are derived from it. A retry must return the same ids, because the stored
-    messages have those of the first attempt.
+    AWS SDKs send an invocation id, which stays the same when they retry a request. If the request has an invocation id,
+    the message ids are derived from it. A retry thus returns the same message ids that the first attempt has stored
+    with the messages.
     """
     for entry in entries:
         if call.invocation.id is None:

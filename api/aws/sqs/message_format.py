@@ -122,9 +122,10 @@ def _attributes(given: Mapping[str, shapes.AttributeValue]) -> dict[str, Attribu
 
 
 def _exceeds_limit_by_trace(attributes: Mapping[str, object]) -> bool:
-    """Whether a message exceeds SQS's limit of attributes only because of its trace attributes.
+    """Whether a message has more attributes than SQS allows, but only because it has trace attributes.
 
-    Tracing adds these without the sender's knowledge. They must not make a program fail that forwards the message.
+    Tracing adds those attributes without the sender's knowledge. A program may receive such a message, and send it on
+    with all its attributes. That send must not fail.
     """
     return len(attributes) > ATTRIBUTES_MAX >= len(attributes.keys() - TRACE_ATTRIBUTES)
 

@@ -23,7 +23,10 @@ _DOCS = "See docs/use/sqs.md for the attributes."
 
 
 def attribute_problems(queue: str, settings: QueueSettings) -> Iterator[Problem]:
-    """Yield a warning for each attribute in `settings.sqs` that SQS would refuse or ignore. It is stored anyway."""
+    """Yield a warning for each attribute in `settings.sqs` that SQS would refuse or ignore.
+
+    A warning does not prevent the attribute from being stored.
+    """
     checked: dict[str, str] = {}
     for name, text in settings.sqs.items():
         field = f"$.sqs.{name[:100]}"

@@ -20,7 +20,9 @@ _FORM_REMEDIES = {
     "name-in-use": "Choose another name.",
     "not-a-member": "This page lists the nodes.",
 }
-"""The remedies to show in a form, by type of problem, in place of the API's remedies for programs."""
+"""The advice to show in a form, by type of problem. It replaces the advice in the API's error, which is written for
+programmers.
+"""
 _API_TERMS = re.compile(r"/openapi\.json|\b(?:GET|PUT|POST|PATCH|DELETE) /|body_json|smaller batches")
 """Matches the remedies that refer to the HTTP API. They are not shown, because a console user cannot follow them."""
 _REWORDED_DETAILS = {
@@ -40,7 +42,9 @@ _REWORDED_DETAILS = {
 }
 """Patterns for the request decoder's error messages, each with the text to show instead. The first match applies."""
 DETAIL_CHARACTERS_MAX = 400
-"""The longest error detail that is shown in full. A longer one quotes a long value, and its middle is cut out."""
+"""The maximum length of an error text that is shown in full. A longer text is shown with its middle cut out. Such a
+text is long only because it quotes a long value.
+"""
 
 
 def field_of(problem: Problem) -> str:
@@ -52,7 +56,7 @@ def field_of(problem: Problem) -> str:
 def explain(problem: Problem, label: str = "") -> tuple[str, str]:
     """Return a problem's cause and its remedy as sentences for the console.
 
-    `label` is the form's label of the invalid field, if there is one. The cause then begins with it.
+    `label` is the caption that the invalid field has in the form. If `label` is given, the cause begins with it.
     """
     detail = str(problem).removeprefix(f"{problem.document.get('field')}: ")
     for pattern, replacement in _REWORDED_DETAILS.items():

@@ -1,4 +1,4 @@
-"""Arrange a page of a workflow's nodes as an outline, in which chains and groups enclose their members."""
+"""Arranges one page of a workflow's steps as an indented outline, nested in the workflow's chains and groups."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ INDENTS_MAX = 8
 class Row(NamedTuple):
     """One row of the outline: either a step, or a container (a chain or a group).
 
-    `enclosing` has the kinds of the containers around the row, outermost first. It has at most the innermost
-    `INDENTS_MAX`.
+    `enclosing` lists the kind ("chain" or "group") of each container around the row, outermost first. If there are more
+    than `INDENTS_MAX` such containers, the outermost containers are left out.
     """
 
     node: int
@@ -25,7 +25,7 @@ class Row(NamedTuple):
 
 
 def outline(page: WorkflowStepsOut) -> list[Row]:
-    """Return a row for each node of the page, in the order of their numbers."""
+    """Return a row for each step and each container on the page, ordered by their `node` numbers."""
     steps = {each["node"]: each for each in page["steps"]}
     containers = {each["node"]: each for each in page.get("containers", [])}
     rows = []

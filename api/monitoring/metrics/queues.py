@@ -132,8 +132,9 @@ def _stuck(scrape: Scrape, is_led: Callable[[str], bool], now_ms: int) -> Iterat
         f"The age of a queue's or schedule's problem, or 0 if unknown. At most {QUEUES_MAX} of each code.",
         *("code", "queue", "schedule"),
     )
-    # A queue can have two problems with the same code, but only one sample. The older problem is listed first, so
-    # reversing the list lets it overwrite the newer one.
+    # A queue can have two problems with the same code, but the metric has only one sample for each queue and code. That
+    # sample should describe the older problem, which comes first in the list. The list is reversed because the last
+    # entry wins in a dict comprehension.
     found = {(each.code, each.queue, getattr(each, "schedule", "")): each for each in reversed(scrape.problems.worst)}
     for (code, queue, schedule), each in found.items():
         if (schedule or queue) and each.severity != "note" and is_led(schedule or queue):

@@ -69,7 +69,7 @@ class ConditionIn(RequestBody):
 
 
 class TrustIn(RequestBody):
-    """The tokens whose holders may get a temporary key. It needs `claim` and `value`, or `conditions`."""
+    """A rule that says which tokens may be exchanged for a temporary key. Give `claim` and `value`, or `conditions`."""
 
     issuer: _Issuer
     claim: _Claim | UnsetType = UNSET
@@ -81,7 +81,7 @@ _Grants = Annotated[list[GrantIn], msgspec.Meta(min_length=1, max_length=ACCESS_
 
 
 class KeyEditIn(RequestBody):
-    """The parts of an access key to replace. Omitted parts, the key's id and its secret do not change."""
+    """The parts of an access key to replace. An omitted part is kept. The key's id and secret never change."""
 
     grants: _Grants | UnsetType = UNSET
     trusts: Annotated[list[TrustIn], msgspec.Meta(max_length=ACCESS_TRUSTS_MAX)] | UnsetType = UNSET
@@ -256,7 +256,8 @@ def _trust(given: TrustIn, path: str) -> Trust:
     if len(trust.claim.encode()) > TRUST_CLAIM_BYTES_MAX or len(trust.value.encode()) > TRUST_VALUE_BYTES_MAX:
         detail = f"the claims may have {TRUST_CLAIM_BYTES_MAX} bytes in all, and the values {TRUST_VALUE_BYTES_MAX}"
         raise invalid(path, detail, "Use fewer or shorter conditions.")
-    # Accept `claim` and `value` beside `conditions` if they agree. A trust copied from a response has all three.
+    # A request may give `claim` and `value` in addition to `conditions`, provided that they agree with the conditions.
+    # Responses contain all three fields, and a client may copy a trust from a response.
     if (given.claim, given.value) not in ((UNSET, UNSET), (trust.claim, trust.value)):
         raise invalid(path, "cannot be combined with another claim or value", "Give only the conditions.")
     return trust

@@ -134,7 +134,8 @@ async def retire_old_keys(request: web.Request) -> web.Response:
     use = next(each for each in key_uses(context.router) if each.kind == params.kind)
     _check_complete(use, params.key_id)
     rotation = KeyRotation(context.router, context.seal_file, context.timeout_ms)
-    # Audit the request even if it is refused below, because it may have recorded keys and resealed secrets by then.
+    # Write this request to the audit log even if a later check refuses it. The steps before that check may already have
+    # made the new key the cluster's current key, and re-encrypted stored secrets.
     keep_record(request)
     await rotation.record(use)
     if use.kind == "seal":

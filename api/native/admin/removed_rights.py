@@ -1,7 +1,8 @@
 """Finds the resources that keep using a right after an edit has removed that right from an access key.
 
-Rights are checked only when a subscription, schedule, push target or dead-letter queue is set up. Afterwards the
-cluster moves the messages by itself, so editing the key does not stop them. The admin gets a warning instead.
+A key's rights are checked only when the key sets up a subscription, a schedule, a push target or a dead-letter queue.
+Afterwards the cluster moves the messages by itself, so removing the right does not stop the flow of messages. The admin
+who edits the key therefore gets a warning about each such resource.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ WARNINGS_MAX = 100
 
 
 async def warnings_after_edit(request: web.Request, old: records.AccessKey, new: records.AccessKey) -> list[str]:
-    """Return a warning for each resource that still uses a right which the edit removed, with a command to stop it."""
+    """Return a warning for each resource that still uses a right which was removed from an access key.
+
+    `old` and `new` are the key before and after the edit. Each warning includes a command that stops the resource.
+    """
     if all(grant in new.grants for grant in old.grants):
         return []
     search = _RemovedRightsSearch(request, old, new)
@@ -44,9 +48,10 @@ async def warnings_after_edit(request: web.Request, old: records.AccessKey, new:
 
 
 class _RemovedRightsSearch:
-    """Searches each type of resource for uses of the rights that an edit has removed from a key.
+    """Searches each type of resource for uses of the rights that an edit has removed from an access key.
 
-    Only schedules record which key created them. Any other resource is reported if the key could have set it up.
+    Only a schedule records which key created it. For the other types, the creator is unknown, so a resource is reported
+    if the key's old rights were enough to set it up.
     """
 
     def __init__(self, request: web.Request, old: records.AccessKey, new: records.AccessKey) -> None:
@@ -78,10 +83,11 @@ class _RemovedRightsSearch:
             after = page[-1].name
 
     def _bypasses_the_edit(self, subscription: SubscriptionInfo) -> bool:
-        """Whether a subscription gives the key indirect access that the edit has removed.
+        """Whether a subscription lets the access key do indirectly what the edit of the key has forbidden.
 
-        The key may have lost the topic but still read the subscribed queue. Or it may have lost the right to send to
-        the queue, but still publish to the topic.
+        There are two cases. In the first, the key may no longer subscribe to the topic, but may still read the queue
+        that the subscription fills. In the second, the key may no longer send to that queue, but may still publish to
+        the topic.
         """
         topic = subscription.topic
         queue = subscription.queue

@@ -2,7 +2,8 @@
 
 One request handles a bounded part of the queue, and returns a cursor with which the client continues.
 
-The rules have no operation for this. The gateway lists the matching messages, and submits one operation for each.
+The replicated state machine has no operation that changes messages by filter. The gateway therefore lists the matching
+messages, and submits one operation for each message.
 """
 
 from __future__ import annotations
@@ -37,8 +38,8 @@ from trimaran.storage.rights import Right
 MATCHES_MAX = 1000
 """A request stops scanning, and returns a cursor, once it has handled this many matching messages."""
 _CURSOR = r"^([0-9]{1,15})-([0-9]{1,15})-([0-9]{1,15})$"
-"""The syntax of a cursor, DUE-ID-BEGAN. The scan continues at the due time DUE and the message id ID. BEGAN is the
-cluster time at which the first request began.
+"""The syntax of a cursor, which is three numbers: DUE-ID-BEGAN. The scan continues at the message with the due time DUE
+and the id ID. BEGAN is the time, by the cluster's clock, at which the client's first request began the scan.
 """
 _Operation = CancelMessage | ChangeMessage | RetryDeadLetter | RetryNow
 _Action = Literal["retry", "delete"]
@@ -71,9 +72,9 @@ class MatchingOut(msgspec.Struct):
 
 
 async def retry_matching(request: web.Request) -> web.Response:
-    """Deliver the matching retries now, and return the matching dead letters to their source queues.
+    """Retry the matching messages: end their retry delays, and return dead letters to their source queues.
 
-    Scheduled messages keep their time, unless `state` is `scheduled` or `delayed`.
+    A message that was scheduled for later keeps its delivery time, unless `state` is `scheduled` or `delayed`.
     """
     return await _change_matching(request, "retry")
 
@@ -85,7 +86,8 @@ async def delete_matching(request: web.Request) -> web.Response:
 
 async def _change_matching(request: web.Request, action: _Action) -> web.Response:
     params = await read_either(request, MatchingIn, MatchingIn)
-    # In a dead-letter queue, dead letters are stored as `ready`. So scan all states there, and filter afterwards.
+    # A dead letter that has been moved to a separate dead-letter queue has the state `ready` there, not `dead`. To find
+    # the dead letters in such a queue, scan the messages of all states, and filter them afterwards.
     scans_all = params.state == "dead" and queue_name(request) in (await visible_queues(request)).sources
     state = "all" if scans_all else params.state
     wanted = selecting_query(request, state, params.task, params.reason_type, params.source, dead_only=False)
@@ -93,8 +95,9 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
     if params.dry_run:
         note_no_change(request)
     else:
-        # Submit a `RetryNow` without messages to learn the cluster time. It is the only operation that carries the
-        # request's idempotency key, so a repeated request gets the same time and then handles the remaining messages.
+        # Read the cluster's clock by submitting a `RetryNow` for no messages. Of this request's operations, only this
+        # one carries the idempotency key. If the client repeats the request, this operation returns the same time as
+        # before. The later operations run again, and handle the messages that still match.
         now_ms = (await submit(request, RetryNow(wanted.queue, []))).outcome.now_ms
         began_ms = began_ms or now_ms
     resume: tuple[int, int] | None = after_ms, after_id
@@ -111,7 +114,8 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
             last_id = page.last_id if last_id is None else last_id
             resume = page.resume
             if resume is not None and not resume[0] and resume[1] >= last_id:
-                # The scan goes by id, and has passed `last_id`. Only messages that were sent later remain.
+                # The scan is in the order of message ids, and has reached `last_id`, the newest id when the scan began.
+                # All remaining messages were sent after that, so the scan is complete.
                 resume = None
             matches = [each for each in summaries_in(page) if each[0].info.message_id <= last_id]
             if scans_all:
@@ -162,9 +166,11 @@ def _state_of(summary: Summary) -> str:
 
 
 def _is_after_start(task: TaskSummary, action: _Action, began_ms: int) -> bool:
-    """Whether to skip a message because it arrived, or for a retry was delivered, after the bulk change began.
+    """Whether a message must be skipped, because it is newer than the bulk retry or delete that began at `began_ms`.
 
-    A retried message may fail again while the scan continues. Retrying it repeatedly would use up its attempts.
+    A message is skipped if it was sent after `began_ms`. A bulk retry also skips a message that was last delivered
+    after `began_ms`. Such a message may have been retried by this same scan, and have failed again. Retrying the
+    message repeatedly would use up its attempts.
     """
     return task.sent_ms > began_ms or (action == "retry" and task.last_ms > began_ms)
 

@@ -31,8 +31,9 @@ async def release_message(request: web.Request) -> web.Response:
     message_id = path_number(request, "message_id", "Use the message_id that the send returned.")
     last_ms = read_time((await read(request, ReleaseIn)).last_delivered, "$.last_delivered")
     found = (await submit(request, ListLeases(queue, 1, message_id))).outcome
-    # If the lease has ended, nack with the token 0, which is always stale. The nack is still needed: if this request is
-    # a retry with the same idempotency key, it then gets the outcome of its first attempt.
+    # If the lease has already ended, submit the nack anyway, with the lease token 0, which matches no lease. This
+    # request may be a retry of an attempt that released the message. In that case, the idempotency key makes the nack
+    # return the successful outcome of that attempt.
     token = next((each.token for each in found.messages if each.last_ms == last_ms), 0)
     nack = Nack(queue, [Claim(token, message_id, 1)], 0, "released by an operator", unseen=True)
     if (await submit(request, nack, is_counted=True)).outcome.stale:

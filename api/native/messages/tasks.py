@@ -1,4 +1,4 @@
-"""Adds details to the messages in API responses: the task that each one calls, and whether it waits for a retry."""
+"""Adds two details to each message in an API response: the task that it calls, and whether it waits for a retry."""
 
 from __future__ import annotations
 
@@ -28,22 +28,30 @@ from trimaran.storage.queries.task_arguments import format_arguments
 from trimaran.storage.queries.task_names import find_call
 
 SUMMARY_QUERIES_MAX = 20
-"""The maximum number of summary queries for one list of messages. Each query reads up to a megabyte. Messages beyond
-the last query are listed without a summary.
+"""The maximum number of queries that fetch the task summaries for one list of messages. Each query reads up to a
+megabyte. Any messages that these queries do not cover are listed without a summary.
 """
 COUNT_QUERIES_MAX = 4
-"""The maximum number of queries for one count of retries. It is low, because the console recounts at every refresh."""
+"""The maximum number of queries that are made to count the messages of a queue that wait for a retry. The limit is low,
+because the console counts again each time that it refreshes a page.
+"""
 
 Summary = tuple[MessageSummary, TaskSummary]
 
 
 def has_task_lists(request: web.Request, queue: str) -> bool:
-    """Whether the queue's shard is at level 12 or higher, and so can list any message with its task and retry state."""
+    """Whether listings of this queue can include each message's task, and whether the message waits for a retry.
+
+    That requires the queue's shard to have been upgraded to `TASK_LISTS_LEVEL`.
+    """
     return router_of(request).level_for(queue) >= TASK_LISTS_LEVEL
 
 
 def summaries_in(page: Browsed) -> Iterator[Summary]:
-    """Yield each message of a listing with its `TaskSummary`. Below level 12, the task summaries are empty."""
+    """Yield each message of a listing with its `TaskSummary`.
+
+    If the queue's shard has not been upgraded to `TASK_LISTS_LEVEL`, every `TaskSummary` is empty.
+    """
     tasks = page.tasks if isinstance(page, BrowsedWithTasks) else repeat(TaskSummary())
     return zip(page.messages, tasks, strict=False)
 
@@ -56,9 +64,11 @@ async def read_summaries(
     is_local: bool = True,
     queries_max: int = SUMMARY_QUERIES_MAX,
 ) -> dict[int, Summary]:
-    """Return the summaries of these messages, by id. Some may be missing because of an error or of `queries_max`.
+    """Return the summaries of the messages with these `message_ids`, by id.
 
-    The caller must have checked that the key may read the queue.
+    The result is incomplete if a query fails, or if more than `queries_max` queries would be needed.
+
+    The caller must have checked that the request's access key may read the queue.
     """
     found: dict[int, Summary] = {}
     if not (message_ids and has_task_lists(request, queue)):
@@ -103,7 +113,10 @@ async def add_tasks(
 
 
 async def count_retries(request: web.Request, queue: str) -> RetryCount:
-    """Count a queue's messages that wait for a retry. If the result's `resume` is set, the count is a lower bound."""
+    """Count a queue's messages that wait for a retry.
+
+    If the counting stopped early, the result's field `resume` is set, and the count is only a lower bound.
+    """
     total = RetryCount(0, (0, 0))
     with suppress(ClusterError):
         for _ in range(COUNT_QUERIES_MAX):

@@ -1,4 +1,4 @@
-"""Words the findings about unfinished work: their descriptions, remedies and suggested commands.
+"""Builds the reports (findings) about stuck messages and schedules, each with a description, a remedy and a command.
 
 `api.native.overview.stuck` decides which findings apply.
 """
@@ -35,8 +35,8 @@ class SlowedBacklog(Finding, frozen=True):
 def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
     """Report that a queue's ready messages have waited too long.
 
-    `related` is another finding that explains the backlog, if there is one: the queue's push target is slowed down, or
-    all of its leases are old.
+    `related` is another finding that explains the backlog, or None. Such a finding says either that pushes to the
+    queue's target are slowed down, or that all of the queue's leases have lasted too long.
     """
     name = queue.queue
     is_slowed = related is not None and related.code == "push-slowed"
@@ -59,7 +59,8 @@ def backlog(queue: QueueInfo, related: Finding | None) -> Finding:
 def _backlog_advice(queue: QueueInfo) -> tuple[str, str, str]:
     """Return the likely cause of a backlog, a remedy and a command.
 
-    The queue's own limits are checked first, because more consumers would not help against them.
+    First check whether a limit in the queue's settings holds back deliveries. In that case, the usual advice to add
+    consumers would not help.
     """
     settings = queue.settings
     change = f"trimaran queues set {queue.queue}"
@@ -128,8 +129,9 @@ def _describe_state(message: StuckMessage) -> str:
 def old_lease(queue: QueueInfo, message: StuckMessage) -> Finding:
     """Report a lease that has lasted too long.
 
-    The remedy never suggests releasing the message. A release does not free a consumer that hangs. Also, a consumer
-    that has only prefetched the message would still run it later, so it would run twice.
+    The remedy never suggests releasing the message, for two reasons. If the consumer hangs, releasing the message does
+    not unblock the consumer. If the consumer has only prefetched the message, that consumer will still process it
+    later, so a released message would be processed twice.
     """
     name = queue.queue
     what = f"Message {message.message_id} of {name} is still held by {message.consumer or 'an unnamed consumer'}"

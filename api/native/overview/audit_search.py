@@ -51,7 +51,7 @@ class AuditFilter(NamedTuple):
 
 
 def _names_of(action: str) -> tuple[str, str]:
-    """Return both names by which a user may search for an action: the audit log's, and the console's."""
+    """Return an action's name in the audit log, and its name in the console. A user may search for either name."""
     return action, action.replace("cancel message", "delete message")
 
 
@@ -68,7 +68,9 @@ class Cursor(NamedTuple):
     at_ms: int
     digest: str
     earlier_copies: int
-    """How many older records are identical to this one. The count distinguishes records with the same digest."""
+    """The number of older records that are identical to the record at this cursor. Identical records have the same
+    digest, so this number is needed to tell them apart.
+    """
     node: str
 
     def __str__(self) -> str:
@@ -91,7 +93,10 @@ class AuditPage(NamedTuple):
 
 
 def find_page(records: Sequence[ChangeRecord], wanted: AuditFilter, start: Cursor | None, limit: int) -> AuditPage:
-    """Return up to `limit` matching records from `start` on. Each node's `records` must be ordered newest first."""
+    """Return up to `limit` records that match `wanted`, beginning at the cursor `start`.
+
+    `records` has the records of all nodes. The records of any one node must be ordered newest first.
+    """
     ordered = sorted(records, key=_sort_key)
     found: list[ChangeRecord] = []
     for position in range(0 if start is None else _position_of(ordered, start), len(ordered)):
@@ -112,8 +117,9 @@ def _sort_key(record: ChangeRecord | Cursor) -> tuple[int, str]:
 def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
     """Return the position in `ordered` at which the cursor's page begins.
 
-    A node drops its oldest records first. If the cursor's record has been dropped, that node has no older ones, so the
-    page begins with the next record of another node.
+    The record that the cursor points to may have been deleted from its node's log. A node deletes its oldest records
+    first, so that node then has no older records either. In that case, the page begins with the next record of another
+    node.
     """
     same_second = [position for position, record in enumerate(ordered) if _sort_key(record) == _sort_key(cursor)]
     copies = [position for position in same_second if _digest(ordered[position]) == cursor.digest]
@@ -123,6 +129,9 @@ def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
 
 
 def _digest(record: ChangeRecord) -> str:
-    """Hash a record for a cursor. The key's note is left out, because it may be edited between two pages."""
+    """Hash an audit record, so that a cursor can identify the record.
+
+    The access key's note is left out of the hash, because the note may be edited between the requests for two pages.
+    """
     encoded = msgspec.json.encode(msgspec.structs.replace(record, key_note=""))
     return hashlib.blake2b(encoded, digest_size=8).hexdigest()

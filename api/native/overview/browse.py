@@ -33,7 +33,9 @@ QUERIES_MAX = 60
 _CURSOR = r"^([0-9]{1,16})-([0-9]{1,16})$"
 StateFilter = Literal["all", "ready", "leased", "delayed", "retrying", "scheduled", "dead"]
 _IS_RETRYING_BY_FILTER = {"retrying": True, "scheduled": False}
-"""The two `state` filters that select a part of the delayed messages, each with its `BrowseByState.is_retrying`."""
+"""The filters `retrying` and `scheduled` each select some of the delayed messages. This maps each of the two filters to
+the value that the query's field `BrowseByState.is_retrying` must have.
+"""
 
 
 class DeadSummaryOut(msgspec.Struct):
@@ -84,8 +86,9 @@ def selecting_query(
     if source:
         check_existing_name(source, "source")
     is_retrying = _IS_RETRYING_BY_FILTER.get(state)
-    # Check the level here, because replicas do not check it for a local `BrowseByState`. The read may go to a data
-    # shard's replica of an older release, which would silently ignore the filters that it does not know.
+    # Filtering by task needs a cluster that has been upgraded to `TASK_VIEWS_LEVEL`. Check that here, because a replica
+    # does not check it when it answers a `BrowseByState` without the leader. During an upgrade, that replica may run an
+    # older release, which would silently ignore the filter.
     if task is not None and router_of(request).status().level < TASK_VIEWS_LEVEL:
         raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_VIEWS_LEVEL))
     if has_task_lists(request, name):

@@ -36,12 +36,14 @@ from trimaran.storage.operations.search import LeasedMessage, ListHolders, ListL
 from trimaran.storage.rights import Need, Right
 
 LEASES_MAX = 2000
-"""The maximum number of leased messages in one response. Each inspected queue gets an equal share, and at most
-`LEASING_QUEUES_MAX` queues are inspected.
+"""The maximum number of leased messages in one response. This number is divided equally among the queues whose leases
+are listed. The leases of at most `LEASING_QUEUES_MAX` queues are listed.
 """
 LEASING_QUEUES_MAX = 200
 TASK_BYTES_MAX = 32 * 1024 * 1024
-"""Finding task names reads message bodies. After this many bytes, the remaining queues are listed without tasks."""
+"""The limit on the bytes of message bodies that one request reads to find task names. Once the limit is exceeded, the
+messages of the remaining queues are listed without task names.
+"""
 TIMEOUT_MS = 1000
 
 
@@ -71,7 +73,7 @@ class LiveConsumerOut(msgspec.Struct):
 
 
 class LiveConsumersOut(msgspec.Struct):
-    """The live consumers. Those that hold leases come first, ordered by their oldest lease. Idle ones follow."""
+    """The live consumers: first those that hold leases, ordered by their oldest lease, and then the idle ones."""
 
     consumers: list[LiveConsumerOut]
     more: Annotated[Count, describe("The number of leased messages that were not inspected.")]
@@ -110,7 +112,8 @@ async def list_live_consumers(request: web.Request) -> web.Response:
         (found, _), _ = await query(request, ListHolders(name))
         leased = {name: found.more + sum(each.leased for each in found.holders)}
     else:
-        # Validate the parameter, but ignore its value. The list of all queues always comes from the local replica.
+        # Validate the parameter `consistency`, but ignore its value. When no queue is named, the list of queues is
+        # always read from this node's own replica.
         choice(request, "consistency", "linearizable", "local")
         batches = in_batches((await visible_queues(request)).all)
         may = request[GRANT].may
@@ -126,7 +129,8 @@ async def list_live_consumers(request: web.Request) -> web.Response:
 async def _add_tasks(request: web.Request, consumers: list[LiveConsumerOut]) -> None:
     """Add the task name and the arguments to the consumers' leased messages.
 
-    Only a limited number of bodies is read, so each queue begins with the oldest lease of each of its consumers.
+    This requires reading message bodies, and only a limited number of bodies is read for each queue. So that every
+    consumer shows a task if possible, the oldest leased message of each consumer is read first.
     """
     held = defaultdict[str, list[tuple[int, HeldMessageOut]]](list)
     for consumer in consumers:
@@ -149,7 +153,8 @@ async def live_consumers(request: web.Request, leased: dict[str, int]) -> LiveCo
     The caller must have checked that the key may read these queues.
     """
     router = router_of(request)
-    # Below level 11, a data shard's read may go to a node of an older release, which does not know `ListLeases`.
+    # Until the cluster has been upgraded to `LIVE_CONSUMERS_LEVEL`, some nodes may not know the query `ListLeases`. If
+    # the cluster has data shards, the query could be sent to such a node, so no leases are listed.
     can_list = router.status().level >= LIVE_CONSUMERS_LEVEL or not router.data_shards
     inspected = [name for name, count in leased.items() if count and can_list]
     if len(inspected) > LEASING_QUEUES_MAX:

@@ -42,7 +42,9 @@ from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
 
 STRICT_ONLY = ("lease-old", "message-overdue", "messages-lost", "schedule-skipping")
-"""The codes of the warnings that fail only `trimaran doctor --strict`, because what they report may be intended."""
+"""The codes of the warnings that make `trimaran doctor` fail only if it is run with `--strict`. The situations that
+these warnings report may be intended.
+"""
 CHECK_INTERVAL_S = 1.0
 """The interval between background checks, and so the precision of a problem's start time."""
 PER_CODE_MAX = 10
@@ -116,12 +118,19 @@ def problems_of(
 
 
 def _with_failing_target(of_targets: list[Finding]) -> set[str]:
-    """Return the queues whose push target is failing. Their old messages are not reported as a separate problem."""
+    """Return the queues whose push target is failing.
+
+    The failing target explains why such a queue has old messages, so those messages are not reported separately.
+    """
     return {each.queue for each in of_targets if each.code == "push-failing"}
 
 
 def _related_findings(stuck: StuckWork, of_targets: list[Finding]) -> dict[str, Finding]:
-    """Return, for each queue, a finding that would explain a backlog: a slowed push target, or only old leases."""
+    """Return, by queue, the finding that would explain a backlog in that queue.
+
+    The finding says either that pushes to the queue's target are slowed down, or that all of the queue's leases have
+    lasted too long.
+    """
     return stuck.hung | {each.queue: each for each in of_targets if each.code == "push-slowed"}
 
 
@@ -258,7 +267,10 @@ class Problems:
 
 
 async def find_problems(request: web.Request, limit: int) -> Problems:
-    """Find the problems that the request's key may see, and keep at most `limit` of each code. Raises `Problem`."""
+    """Find the problems that the request's access key may see. Raises `Problem`.
+
+    At most `limit` problems with the same code are returned.
+    """
     now_ms = time.time_ns() // 1_000_000
     try:
         queues = await visible_queues(request)
@@ -306,7 +318,11 @@ async def track_start_times(client: ShardRouter) -> None:
 
 
 def _is_strict_only(found: Finding) -> bool:
-    """Whether a finding fails only `doctor --strict`. Plain `doctor` must exit with 0, as earlier releases did."""
+    """Whether a finding makes `trimaran doctor` fail only if it is run with `--strict`.
+
+    Without `--strict`, the command must exit with 0 for these findings, because earlier releases exited with 0 in the
+    same situations.
+    """
     return found.code in STRICT_ONLY or isinstance(found, SlowedBacklog)
 
 
@@ -334,8 +350,9 @@ async def get_problems(request: web.Request) -> web.Response:
     problems = await find_problems(request, PER_CODE_MAX)
     worst = problems.worst
     if re.match(r"trimaran-python/0\.[1-4]\.", request.headers.get("User-Agent", "")):
-        # The `doctor` command of releases 0.1 to 0.4 ignores `strict_only`, and fails for every warning. Send it these
-        # findings as notes, so that its exit code does not change.
+        # In releases 0.1 to 0.4, `trimaran doctor` fails for every warning, because it ignores the field `strict_only`.
+        # For these clients, lower the severity of the strict-only findings to "note", so that the command still
+        # succeeds.
         worst = sort_by_severity(replace(each, severity="note") if _is_strict_only(each) else each for each in worst)
     return respond(request, ProblemsOut([problem_out(found) for found in worst], problems.more))
 

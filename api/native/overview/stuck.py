@@ -1,19 +1,19 @@
-"""Decides which unfinished work is reported as a problem. `api.native.overview.advice` words the findings.
+"""Decides which stuck messages and schedules are reported as problems. `api.native.overview.advice` has the texts.
 
-A message is reported when it is older than its queue allows (`QueueSettings.allowed_age_ms`). The finding's code says
-where the message has spent that time:
+A message is reported when it is older than its queue allows (`QueueSettings.allowed_age_ms`). The code of the report
+says how the message has spent that time:
 
-    queue-waits      it has been ready
-    lease-old        one consumer has held it
-    group-blocked    it has held up its FIFO group
-    message-overdue  any mixture of waiting, running, retry delays and being handed back
+    queue-waits      the message has been waiting for a consumer
+    lease-old        one consumer has been holding the message
+    group-blocked    the message has been holding up its FIFO group
+    message-overdue  any mixture of waiting, being processed, retry delays and being released by consumers
 
-Three other findings do not depend on a message's age: a message that has failed many times, lost messages, and a
+Three other problems do not depend on a message's age: a message that has failed many times, lost messages, and a
 failing schedule.
 
-A queue is inspected only if its counters show that it could have a stuck message, and only a bounded sample of its
-messages is read (`storage.queries.stuck`). All reads go to this node's own replica. Below level 8 the replica refuses
-these queries, and only backlogs are reported.
+A queue is inspected only if its counters show that it could have a stuck message. Even then, only a bounded sample of
+its messages is read (`storage.queries.stuck`). All reads go to this node's own replica. In a cluster that has not been
+upgraded to level 8, the replica refuses these reads, so only `queue-waits` is reported.
 """
 
 from __future__ import annotations
@@ -56,8 +56,8 @@ FAILURES_MIN = 10
 FAILURES_WITH_LIMIT_MIN = 100
 """The same for a queue with `attempts_max`. Its owner expects retries, and is alerted when they run out."""
 _CELERY_REPLIES = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
-"""Matches the UUID at the end of the name of a reply queue of Celery's `rpc://` result backend. Such a queue deletes
-itself only after `result_expires`, which may be many days.
+"""Matches the UUID that ends the name of a Celery reply queue. Celery creates these queues for its `rpc://` result
+backend. Such a queue is deleted only after it has been unused for Celery's `result_expires`, which may be many days.
 """
 QUEUES_PER_QUERY = 50
 WAIT_S = 2.0
@@ -76,7 +76,9 @@ class StuckWork(msgspec.Struct):
     lease_ages_ms: dict[str, int] = {}
     """The age of each queue's oldest lease."""
     hung: dict[str, Finding] = {}
-    """For each queue whose leases are all old, the finding about the oldest. It explains the queue's backlog."""
+    """For each queue in which every lease has lasted too long, the finding about the oldest lease. If the queue also
+    has a backlog, this finding is given as the cause.
+    """
     of_queues: dict[str, list[Finding]] = {}
     schedules: list[FailingSchedule] = []
     is_outdated: bool = False
@@ -87,7 +89,7 @@ class StuckWork(msgspec.Struct):
         return StuckWork(
             {name: message for name, message in self.blocking.items() if sees(name, QUEUES)},
             {name: message for name, message in self.failing.items() if sees(name, QUEUES)},
-            # The next two need no filtering, because callers only look up visible queues in them.
+            # `lease_ages_ms` and `hung` need no filtering, because callers look up only visible queues in them.
             self.lease_ages_ms,
             self.hung,
             {name: found for name, found in self.of_queues.items() if sees(name, QUEUES)},
@@ -105,7 +107,8 @@ class StuckWork(msgspec.Struct):
     ) -> None:
         """Add the findings for one inspected queue.
 
-        A message that blocks its FIFO group is not also reported as failing, or for its old lease.
+        If a message is reported for blocking its FIFO group, the same message gets no further finding for its failures
+        or for the age of its lease.
         """
         name = queue.queue
         settings = queue.settings
@@ -170,10 +173,13 @@ def has_old_backlog(queue: QueueInfo, now_ms: int) -> bool:
 
 
 def _holds_replies(queue: QueueInfo) -> bool:
-    """Whether a queue seems to hold replies or events that its client may never read, so that old messages are normal.
+    """Whether a queue seems to hold replies or events, rather than work.
 
-    Such a queue is recognized by deleting itself within a day of its last use, or by the name that Celery gives it. A
-    queue that sets `age_warning_ms` or `lease_warning_ms` is always taken to hold work.
+    A client may never read its replies, so old messages are normal in such a queue.
+
+    Only a queue that is deleted automatically when unused (`delete_unused_after_ms`) can count as a reply queue. In
+    addition, either that delay must be at most a day, or the queue must be named like a Celery reply queue. A queue
+    that sets `age_warning_ms` or `lease_warning_ms` never counts as a reply queue.
     """
     settings = queue.settings
     if not settings.delete_unused_after_ms or settings.age_warning_ms or settings.lease_warning_ms:
@@ -188,7 +194,8 @@ def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int)
         return None
     for message in sorted(oldest, key=lambda each: each.since_ms):
         if message.is_running_normally and settings.lease_warning_ms:
-            # With `lease_warning_ms`, a running message is judged only by its lease, in the finding `lease-old`.
+            # If the queue sets `lease_warning_ms`, the total age of a message that is being processed is ignored. Only
+            # the age of its lease matters, and the finding `lease-old` reports that.
             continue
         allowed_ms = settings.old_lease_ms if message.is_running_normally else settings.allowed_age_ms
         if now_ms - message.since_ms > allowed_ms:
@@ -197,10 +204,17 @@ def _most_overdue(queue: QueueInfo, oldest: Sequence[StuckMessage], now_ms: int)
 
 
 def _keeps_losing(queue: QueueInfo, series: Losses, now_ms: int) -> bool:
-    """Whether to report a queue's series of lost messages.
+    """Whether to report a series of messages that a queue has lost through expiry or overflow.
 
-    A queue that has never had a consumer is reported at once. Otherwise the series must be older than `WARNING_AGE_MS`.
-    If the queue acks at least as many messages as it loses, the losses must also span that time, and still continue.
+    A series that has ended (`losses.is_over`) is never reported. For any other series, there are three cases.
+
+    If the queue has never had a consumer, the losses are reported at once.
+
+    If the queue has acked at least as many messages as it has lost since the series began, the losses are reported only
+    if they persist. The first and the last loss must be more than `WARNING_AGE_MS` apart, and the last loss must be
+    less than `WARNING_AGE_MS` ago.
+
+    In all other cases, the losses are reported once the first loss is more than `WARNING_AGE_MS` ago.
     """
     acked = queue.counts.acked
     if not _may_report_losses(queue) or losses.is_over(series, acked, now_ms):
@@ -213,9 +227,10 @@ def _keeps_losing(queue: QueueInfo, series: Losses, now_ms: int) -> bool:
 
 
 def _may_report_losses(queue: QueueInfo) -> bool:
-    """Whether a queue has ever lost messages, and wants losses reported.
+    """Whether a queue has ever lost messages, and its settings allow these losses to be reported.
 
-    A queue that deletes itself when unused usually holds replies, so it is exempt unless it sets `age_warning_ms`.
+    A queue that is deleted automatically when unused usually holds replies, which clients may never read. The losses of
+    such a queue are reported only if the queue sets `age_warning_ms`.
     """
     settings = queue.settings
     has_losses = queue.counts.expired + queue.counts.dropped > 0
@@ -274,7 +289,7 @@ async def find_stuck_messages(request: web.Request, queues: Sequence[QueueInfo],
 async def _inspect(
     request: web.Request, queues: list[QueueInfo], allowed_ms: int, now_ms: int, stuck: StuckWork
 ) -> None:
-    """Inspect `queues`, whose `allowed_age_ms` must all be `allowed_ms`, and add the findings to `stuck`."""
+    """Inspect `queues`, and add the findings to `stuck`. Each queue's `allowed_age_ms` must equal `allowed_ms`."""
     done = 0
     while batch := queues[done : done + QUEUES_PER_QUERY]:
         query = FindStuckMessages([each.queue for each in batch], now_ms - allowed_ms)
@@ -290,7 +305,10 @@ async def _inspect(
 
 
 def _may_be_stuck(queue: QueueInfo) -> bool:
-    """Whether a queue is worth inspecting: its counters show that it could have a finding other than a backlog."""
+    """Whether a queue's counters suggest a problem that can only be confirmed by inspecting the queue's messages.
+
+    A backlog is not such a problem, because the counters alone reveal it.
+    """
     if queue.leased or _may_report_losses(queue):
         return True
     if queue.settings.fifo and queue.ready and queue.delayed:

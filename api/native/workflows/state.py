@@ -76,7 +76,7 @@ _Containers = Annotated[
 
 
 class WorkflowStepsOut(msgspec.Struct):
-    """A page of steps, in the order of their definition. A page before the last may be short, or even empty."""
+    """A page of steps, in the order of their definition. A page may be short or empty even if more pages follow."""
 
     steps: list[WorkflowStepOut]
     next: Next | UnsetType = UNSET
