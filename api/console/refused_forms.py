@@ -198,7 +198,8 @@ def _label(form: _Form, control: _Control) -> str:
 def _banner(problem: Problem, label: str) -> str:
     cause, remedy = explain(problem, label)
     title = f"{problem.document['title']}." if problem.status == 503 else ""
-    text = visible(" ".join(filter(None, (title, cause, remedy))))
+    sentences = dict.fromkeys(filter(None, (title, cause, remedy)))  # the cause may only repeat the title
+    text = visible(" ".join(sentences))
     return f'<p class="banner critical" id="{_ERROR_ID}" role="alert">{escape(text)}</p>'
 
 

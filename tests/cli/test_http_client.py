@@ -120,3 +120,25 @@ def test_worker_uses_the_saved_access_key(tmp_path: Path, monkeypatch: pytest.Mo
     )
     assert run(["work", "shop:app", "--concurrency", "3"]) == 0
     assert seen == [(3, "ID:secret")]
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("send q x", "may have been stored. Before you repeat this, check: trimaran message list q\nA send with --de"),
+        ("topics publish t x", "The message may have been published."),
+        ("transaction steps.json", "The transaction may have been committed."),
+    ],
+)
+def test_write_with_an_unknown_outcome_says_what_to_check(line, advice, capsys, tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "steps.json").write_text("{}")
+    for outcome in ("unknown", "not_done"):
+        with server(503, LOST | {"outcome": outcome}) as (url, _):
+            assert run([*line.split(), "--url", url]) == 4
+        assert (advice in capsys.readouterr().err) == (outcome == "unknown")
+
+
+def test_refusal_has_its_title_once() -> None:
+    problem = {"title": "The queue is full", "detail": "The queue is full: its messages_max is 1."}
+    assert str(Refused(507, problem)) == "The queue is full: its messages_max is 1"

@@ -53,6 +53,7 @@ async def test_topics_are_created_subscribed_tested_published_to_and_shown(
         assert "/total:" in tried["large"]
         code, said, _ = await trimaran(*message)
         assert (code, said.splitlines()[0]) == (0, "message 1 went to:")
+        assert "queue subscription message id duplicate" in " ".join(said.split())
         assert rows(said.partition("\n")[2]) == {"audit": ["all", "1", "no"], "german": ["g", "1", "no"]}
         assert (await trimaran("where", "orders", "1"))[1] == said
         assert rows((await trimaran())[1]) == {"orders": ["no", "3", "1"]}

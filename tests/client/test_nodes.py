@@ -70,6 +70,24 @@ async def test_retry_timeout_reports_the_outcome(node: Gateway, error: ClusterEr
     assert raised.value.outcome == outcome
 
 
+async def test_unavailable_says_what_a_lost_write_may_have_done(node: Gateway) -> None:
+    async with AsyncClient(f"http://127.0.0.1:{node.port}", retry_timeout=0) as client:
+        node.client.fails_with = unknown()
+        with pytest.raises(Unavailable, match=r"The message may have been stored\. .* idempotency_key"):
+            await client.queue("q", int).send(1)
+        with pytest.raises(Unavailable, match=r"point to them\. The request may have taken effect\.$"):
+            await client.request("PUT", "/v1/queues/other", {})
+        node.client.fails_with = ClusterError("not_done", "no leader is known")
+        with pytest.raises(Unavailable, match=r"point to them\.$"):
+            await client.queue("q", int).send(1)
+
+
+async def test_unavailable_names_no_timeout_if_retries_are_off(closed_url: str) -> None:
+    async with AsyncClient(closed_url, retry_timeout=0) as client:
+        with pytest.raises(Unavailable, match=r"^no node completed the request\. http"):
+            await client.queue("q").info()
+
+
 async def test_unavailable_names_the_connection_error(closed_url: str) -> None:
     async with AsyncClient(closed_url, retry_timeout=0.05) as client:
         with pytest.raises(

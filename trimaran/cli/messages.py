@@ -12,7 +12,7 @@ from cyclopts import Parameter, validators
 from trimaran.api.input.text import nonblank_lines
 from trimaran.api.responses import DeliveredOut, ReceivedOut, ResultsOut, SentOut
 from trimaran.cli.terminal.body_file import BodyFile
-from trimaran.cli.terminal.client import Client, Connect, path_of
+from trimaran.cli.terminal.client import Client, Connect, explaining_unknown_outcome, path_of
 from trimaran.cli.terminal.file_sender import RETRY_TIMEOUT_S, FileSender
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath, read_text
 from trimaran.cli.terminal.messages import as_message, describe_sent, read_attribute, read_body, show_message
@@ -110,7 +110,12 @@ def send(
         FileSender(connect, queue, BodyFile(file, encoding, from_line or 1), options, json=json).run()
         return Exit.DONE
     request = {"messages": [as_message(read_body(body or "")) | options]}
-    (sent,) = connect().post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
+    advice = (
+        f"The message may have been stored. Before you repeat this, check: trimaran message list {printable(queue)}\n"
+        "A send with --dedup-id is safe to repeat, if the queue has a dedup_window."
+    )
+    with explaining_unknown_outcome(advice):
+        (sent,) = connect().post_single(path_of("queue", queue, "messages"), request, returns=SentOut)["messages"]
     return Result(sent, describe_sent(sent, queue))
 
 

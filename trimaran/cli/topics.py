@@ -18,7 +18,7 @@ from trimaran.api.responses import (
     TopicOut,
     TopicPutOut,
 )
-from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
+from trimaran.cli.terminal.client import Client, Connect, Refused, explaining_unknown_outcome, path_of
 from trimaran.cli.terminal.messages import as_message, read_attribute, read_body
 from trimaran.cli.terminal.output import (
     UsageError,
@@ -215,7 +215,9 @@ def publish(
     if dry_run:
         verdicts = connect().request("POST", f"{path}?dry_run=true", batch, returns=DryRunOut)
         return Result(verdicts, lambda: _print_verdicts(verdicts["messages"][0]))
-    published = connect().request("POST", path, batch, returns=PublishedOut)
+    advice = "The message may have been published. Before you repeat this, look for it in the subscribed queues."
+    with explaining_unknown_outcome(advice):
+        published = connect().request("POST", path, batch, returns=PublishedOut)
     return Result(published, lambda: _print_routes(published["messages"][0]))
 
 
@@ -244,9 +246,9 @@ def _print_routes(result: RoutedOut) -> None:
         print_line(f"message {number} went nowhere: no subscription matches")
         return
     print_line(f"message {number} went to:")
-    columns = ("queue", "subscription", "as", "duplicate")
+    columns = ("queue", "subscription", "message id", "duplicate")
     rows = ([each["queue"], each["subscription"], each["message_id"], "duplicate" in each] for each in queues)
-    print_table(columns, rows, numbers=("as",))
+    print_table(columns, rows, numbers=("message id",))
 
 
 def _print_verdicts(result: DryRunMessageOut) -> None:

@@ -9,7 +9,7 @@ from cyclopts import Parameter
 
 from trimaran.api.input.json_errors import syntax_error
 from trimaran.api.responses import CommittedOut
-from trimaran.cli.terminal.client import Connect
+from trimaran.cli.terminal.client import Connect, explaining_unknown_outcome
 from trimaran.cli.terminal.files import UserPath, file_name, read_text
 from trimaran.cli.terminal.output import UsageError, print_line, printable
 from trimaran.cli.terminal.runner import Result, runner
@@ -41,7 +41,8 @@ def transaction(
         raise UsageError(f"{file_name(file)} is not JSON: {cause}") from None
     except RecursionError:
         raise UsageError(f"{file_name(file)} is nested too deeply: use fewer levels of objects and arrays") from None
-    response = connect().request("POST", "/v1/transactions", steps, returns=CommittedOut)
+    with explaining_unknown_outcome("The transaction may have been committed. Before you repeat it, check its queues."):
+        response = connect().request("POST", "/v1/transactions", steps, returns=CommittedOut)
     return Result(response, lambda: _print_committed(response))
 
 

@@ -115,8 +115,8 @@ class APIError(TrimaranError, Aliased):
         self.error_type = str(problem.get("type", "")).rpartition(":")[2]
 
     def __str__(self) -> str:
-        parts = dict.fromkeys(part for part in (self.title, self.detail) if part)
-        return ". ".join([": ".join(parts) or f"HTTP {self.status}", *filter(None, [self.remedy])]) + "."
+        cause = describe_cause(self.title, self.detail) or f"HTTP {self.status}"
+        return f"{cause}. {self.remedy}." if self.remedy else f"{cause}."
 
 
 class NotFound(APIError):
@@ -163,6 +163,13 @@ def api_error(status: int, problem: dict[str, Any]) -> APIError:
 
 
 add_legacy_names(globals())
+
+
+def describe_cause(title: str, detail: str) -> str:
+    """Join an error's title and detail. Many details begin with the title, which is then not repeated."""
+    addition = detail.removeprefix(title)
+    separator = ": " if title and detail and addition == detail else ""
+    return f"{title}{separator}{addition}"
 
 
 def without_password(url: str) -> str:

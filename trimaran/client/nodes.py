@@ -339,12 +339,25 @@ class _Attempts:
             detail = "; ".join(f"{url}: {reason}" for url, reason in self._failures.items())
             if not failure.is_untrusted:
                 remedy = "Check that the nodes are running, and that the client's URLs or TRIMARAN_URL point to them"
-                detail = f"no node completed the request within {nodes.retry_timeout_s:g} s. {detail}. {remedy}"
+                within = f" within {nodes.retry_timeout_s:g} s" if nodes.retry_timeout_s else ""
+                detail = f"no node completed the request{within}. {detail}. {remedy}"
+            if self._outcome == "unknown" and self._request.method != "GET":
+                detail = f"{detail}. {_unknown_outcome_advice(self._request)}"
             raise Unavailable(f"{detail}.", self._outcome, self._failures) from None
         if LOG_OUTAGE_AFTER_S < elapsed_s < nodes.retry_timeout_s and not nodes._has_logged_outage:
             nodes._has_logged_outage = True
             cause = "the cluster limits the rate of requests" if failure.pause_s else "the cluster is unavailable"
             log.warning("%s; retrying for up to %g s. %s: %s", cause, nodes.retry_timeout_s, shown, failure)
+
+
+def _unknown_outcome_advice(request: Request) -> str:
+    """Say what may have happened to a write whose response was lost, and how to repeat it if it is a send."""
+    if request.method == "POST" and request.path.endswith("/messages"):
+        return (
+            "The message may have been stored. To repeat a send safely, give it an idempotency_key from the start, and "
+            "repeat it with that key within five minutes"
+        )
+    return "The request may have taken effect"
 
 
 def _can_duplicate(request: Request) -> bool:

@@ -20,11 +20,37 @@ export class APIError extends TrimaranError {
     readonly status: number,
     readonly problem: Partial<ProblemOut>,
     readonly outcome: Outcome = "not_done",
+    path = "",
   ) {
-    const parts = new Set([problem.title ?? `HTTP ${status}`, problem.detail, problem.remedy]);
-    super([...parts].flatMap((part) => (typeof part === "string" && part ? part.replace(/\.?$/, ".") : [])).join(" "));
-    this.type = typeof problem.type === "string" ? problem.type.replace(/.*:/, "") : "";
+    super(describe(status, problem, path));
+    this.type = typeOf(problem);
   }
+}
+
+function typeOf(problem: Partial<ProblemOut>): string {
+  return typeof problem.type === "string" ? problem.type.replace(/.*:/, "") : "";
+}
+
+/** Return the text of an `APIError`. `path` is that of the request, or empty. */
+function describe(status: number, problem: Partial<ProblemOut>, path: string): string {
+  const text = (part: unknown) => (typeof part === "string" ? part.replace(/\.$/, "") : "");
+  const title = text(problem.title ?? `HTTP ${status}`);
+  const name = missingName(problem, path);
+  const detail = name ? `${title}: ${name}` : text(problem.detail);
+  // Many details begin with the title, which is then not repeated.
+  const cause = detail.slice(0, title.length) === title ? [detail] : [title, detail];
+  // The node's remedy for a missing key explains HTTP authentication. Say instead how to give this client a key.
+  const needsKey = status === 401 && problem.subtype === "key-required";
+  const remedy = needsKey ? "Set TRIMARAN_KEY to ID:SECRET, or pass the option key" : text(problem.remedy);
+  return [...cause, remedy].flatMap((sentence) => (sentence ? `${sentence}.` : [])).join(" ");
+}
+
+/** Return the name of the queue, topic or schedule that was not found, if the response or the path has it. */
+function missingName(problem: Partial<ProblemOut>, path: string): string | undefined {
+  const type = typeOf(problem);
+  if (type === "queue-not-found" && problem.queue) return problem.queue;
+  const [, kind, name] = /^\/v1\/(queue|topic|schedule)s\/([^/?]+)/.exec(path) ?? [];
+  return kind && type === `${kind}-not-found` ? name : undefined;
 }
 
 /** No node completed the request in time. `failures` has the last failure of each node, by URL. */
@@ -37,7 +63,12 @@ export class Unavailable extends TrimaranError {
   ) {
     const causes = Object.entries(failures).map(([url, cause]) => `${url}: ${cause.replace(/\.$/, "")}`);
     const remedy = "Check that the nodes are running, and that urls or TRIMARAN_URL points to them";
-    super(`No node completed the request (outcome: ${outcome}). ${causes.join("; ")}. ${remedy}.`);
+    const advice =
+      outcome === "unknown"
+        ? " The request may have taken effect. To repeat a send safely, give it an idempotencyKey from the start, and" +
+          " repeat it with that key within five minutes."
+        : "";
+    super(`No node completed the request (outcome: ${outcome}). ${causes.join("; ")}. ${remedy}.${advice}`);
   }
 }
 

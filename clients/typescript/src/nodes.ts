@@ -164,7 +164,7 @@ export class Nodes implements Caller {
     if (status < 300) return { ...response, document: document as T, isRepeat: outcome === "unknown", startedAt };
     const problem: APIError["problem"] = document ?? {};
     if (status < 500 || status === 507 || problem.outcome === "not_done") progress.outcome = outcome;
-    const error = new APIError(status, problem, progress.outcome);
+    const error = new APIError(status, problem, progress.outcome, call.path);
     const retryAfter = response.headers["retry-after"];
     if (status === 429 && retryAfter) progress.throttled = { error, pauseMs: 1000 * (Number(retryAfter) || 1) };
     else if (status >= 502 && status <= 504) this.#fail(url, progress, error);

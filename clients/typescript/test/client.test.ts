@@ -195,6 +195,18 @@ test("a handler that ignores its signal does not delay stop, and keeps its messa
   assert.match(String(reported), /Stopped with 1 unsettled/);
 });
 
+test("an error has its title once, names what is missing, and advises in this client's terms", async (context) => {
+  const { client, queue } = await open(context, { messages_max: 1 });
+  await assert.rejects(client.queue("absent").send("x"), { message: /^There is no such queue: absent\. Create it/ });
+  await assert.rejects(client.request("GET", "/v1/topics/absent"), { message: /^There is no such topic: absent\. / });
+  await queue.send("first");
+  await assert.rejects(queue.send("second"), { message: /^The queue is full: its messages_max is 1\. Receive/ });
+  const problem = { title: "Authentication failed", subtype: "key-required", remedy: "Use HTTP Basic." };
+  const denied = new APIError(401, problem);
+  assert.equal(denied.message, "Authentication failed. Set TRIMARAN_KEY to ID:SECRET, or pass the option key.");
+  assert.equal(denied.problem.remedy, "Use HTTP Basic.");
+});
+
 test("errors name their cause and a remedy, and never a secret", async (context) => {
   const { client, queue } = await open(context);
   await assert.rejects(client.queue("absent").send("x"), { status: 404, type: "queue-not-found", outcome: "not_done" });

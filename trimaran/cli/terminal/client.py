@@ -33,6 +33,17 @@ class Unavailable(CommandError):
         """Whether the request may have taken effect."""
 
 
+@contextmanager
+def explaining_unknown_outcome(advice: str) -> Iterator[None]:
+    """Add the line `advice` to the error of a request that may have taken effect."""
+    try:
+        yield
+    except Unavailable as error:
+        if error.is_unknown:
+            error.args = (f"{error}\n{advice}",)
+        raise
+
+
 REMEDIES = {
     "queue-not-found": "Create it: trimaran queues create {name}",
     "topic-not-found": "Create it: trimaran topics create {name}",
@@ -97,8 +108,7 @@ def explain(status: int, problem: dict[str, Any]) -> str:
     title, detail, remedy = (
         printable(str(problem.get(name) or "")).rstrip(".") for name in ("title", "detail", "remedy")
     )
-    parts = [part for part in (title, detail) if part] or [f"HTTP {status}"]
-    line = ": ".join(dict.fromkeys(parts))
+    line = errors.describe_cause(title, detail) or f"HTTP {status}"
     return f"{line}\n{remedy}." if remedy else line
 
 

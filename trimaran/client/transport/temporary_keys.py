@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from trimaran.client.credentials import TemporaryKey, no_temporary_key
-from trimaran.client.errors import AccessDenied, APIError, without_password
+from trimaran.client.errors import AccessDenied, APIError, describe_cause, without_password
 from trimaran.client.threads import call_in_thread
 from trimaran.client.transport import program_keys
 from trimaran.client.transport.attempts import JSON, RESPONSE_TIMEOUT_S, Request, RetryableError, Transport
@@ -227,9 +227,8 @@ async def _request_key(http: Http, url: str, key_id: str, token: str) -> IssuedK
         if error.status in (404, 405):
             remedy = "Upgrade the cluster, or use a permanent key. A proxy must forward this route"
             raise no_temporary_key(f"{without_password(url)} does not serve {PATH}", remedy) from None
-        cause = ": ".join(
-            filter(None, (f"{without_password(url)} responded with {error.status}", error.title, error.detail))
-        )
+        response = f"{without_password(url)} responded with {error.status}"
+        cause = ": ".join(filter(None, (response, describe_cause(error.title, error.detail))))
         raise no_temporary_key(cause, error.remedy) from None
     except msgspec.ValidationError:
         raise no_temporary_key(
