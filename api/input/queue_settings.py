@@ -11,6 +11,15 @@ from trimaran.api.input.values import parse_bool, parse_by_name, parse_count, re
 from trimaran.storage.settings import LIMITS, Backoff, QueueSettings, Rate
 
 _TYPES = {field.name: field.type for field in msgspec.structs.fields(QueueSettings)}
+JSON_EXAMPLES = {
+    "backoff": '{"base": "30s", "max": "10m"}',
+    "rate": '{"messages": 10, "per": "1s"}',
+    "group_rate": '{"messages": 10, "per": "1s"}',
+    "tags": '{"team": "billing"}',
+    "sqs": '{"KmsMasterKeyId": "alias/orders"}',
+    "dead_letters_from": '["orders", "mails"]',
+}
+"""An example for each setting whose value is a JSON object or array."""
 
 
 class NotAnIntegerError(ValueError):

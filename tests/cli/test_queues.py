@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import AsyncIterator
 
+import msgspec
 import pytest
 
 from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask
 from tests.cli.test_message import Trimaran, trimaran
+from trimaran.api.input import queue_settings
+from trimaran.storage.settings import QueueSettings
 
 pytestmark = pytest.mark.slow
 
@@ -65,3 +69,23 @@ async def test_queue_list_reports_truncation(trimaran: Trimaran) -> None:
     for _ in range(3):
         await trimaran("send", "q", "x")
     assert "--after 2" in (await trimaran("message", "list", "q", "--max", "2"))[1]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    ["rate=10/s", "group_rate=5", "backoff=30s", "backoff.base=30s", "tags.team=a", "sqs=a", "dead_letters_from=a,b"],
+)
+async def test_setting_that_takes_json_shows_an_example_that_works(trimaran: Trimaran, wrong: str) -> None:
+    await trimaran("queues", "create", "q")
+    code, _, output = await trimaran("queues", "set", "q", wrong)
+    (example,) = re.findall(r"takes its whole value as JSON, for example: '(.*)'", output)
+    assert (code, "did you mean" in output) == (1, False)
+    assert example.partition("=")[0] == re.split(r"[.=]", wrong)[0]
+    code, output, hints = await trimaran("queues", "set", "q", example)
+    assert (code, output, "for example" in hints) == (0, "queue q is changed\n", False)
+
+
+def test_every_setting_that_takes_json_has_an_example() -> None:
+    defaults = msgspec.structs.asdict(QueueSettings())
+    not_scalar = {name for name, default in defaults.items() if not isinstance(default, int | str)}
+    assert queue_settings.JSON_EXAMPLES.keys() == not_scalar - {"dead_letter_queue"}

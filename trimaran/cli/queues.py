@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from difflib import get_close_matches
 from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
 
-from trimaran.api.input.queue_settings import NotAnIntegerError, field_name, parse_queue_setting
+from trimaran.api.input.queue_settings import JSON_EXAMPLES, NotAnIntegerError, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.options import Duration
@@ -241,7 +242,9 @@ def _setting(text: str) -> tuple[str, Any]:
         name = field_name(name, value)
         known = QueueSettings.__struct_fields__
         # An unknown setting gets only a hint, and is still sent: the node may be newer than this program.
-        if name not in known:
+        if hint := _json_hint(name, value):
+            print_stderr(f"trimaran: {hint}")
+        elif name not in known:
             for similar in get_close_matches(name, [each.removesuffix("_ms") for each in known], 1):
                 print_stderr(f"trimaran: {printable(name)}: did you mean {similar}?")
         return name, parse_queue_setting(name, value)
@@ -249,6 +252,17 @@ def _setting(text: str) -> tuple[str, Any]:
         raise CommandError(f"{printable(name)}: {error}") from None
     except ValueError as error:
         raise UsageError(f"{printable(name)}: {error}") from None
+
+
+def _json_hint(name: str, value: str) -> str:
+    """Return an example if a setting that takes JSON was written in another form, such as `backoff.base=30s`."""
+    setting, dot, _ = name.partition(".")
+    if (example := JSON_EXAMPLES.get(setting)) is None:
+        return ""
+    with suppress(ValueError, RecursionError):
+        if not dot and isinstance(json.loads(value), type(json.loads(example)) | None):
+            return ""
+    return f"{setting} takes its whole value as JSON, for example: '{setting}={example}'"
 
 
 def _confirm(yes: bool, what: str) -> None:
