@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from trimaran.api.input.grants import conditions_of, trust_text
 from trimaran.api.responses import GrantOut, TrustOut
-from trimaran.storage.roles import ALL_QUEUES, QUEUES, TOPICS, split_kind
+from trimaran.storage.roles import ALL_QUEUES, QUEUES, SCHEDULES, TOPICS, split_kind
 
 ROLES = {
     "monitor": "reads metrics, problems and counts, but no messages",
@@ -19,6 +19,16 @@ ROLES = {
     "manager": "sends and receives; creates, changes and deletes",
     "admin": "has full access; manages keys, quotas and nodes",
 }
+_RIGHTS_ON_KIND = {
+    ("monitor", SCHEDULES): "reads their problems",
+    ("viewer", QUEUES): "reads counts, messages and dead letters",
+    ("viewer", TOPICS): "reads subscriptions, and the messages that wait for HTTP endpoints",
+    ("viewer", SCHEDULES): "reads their settings and messages",
+    ("producer", QUEUES): "sends",
+    ("manager", TOPICS): "publishes and subscribes; creates, changes and deletes",
+    ("manager", SCHEDULES): "reads, creates, changes and deletes",
+}
+"""What a role allows if its pattern names one kind of resource, where the text in `ROLES` does not fit that kind."""
 _KINDS_BY_ROLE = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
 """The kinds of resource on which each of these roles has rights. Roles that are not listed have rights on all kinds."""
 REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."
@@ -29,7 +39,7 @@ WITHOUT_KEYS = (
 
 
 def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iterator[str]:
-    """Yield sentences that describe an access key: one for each of its trusts, and one for each role of each grant."""
+    """Yield sentences about an access key: one for each of its trusts, and at least one for each role of a grant."""
     if not trusts:
         yield "Anyone who has its secret can use this key."
     for at, trust in enumerate(trusts):
@@ -38,15 +48,17 @@ def describe_key(grants: Sequence[GrantOut], trusts: Sequence[TrustOut]) -> Iter
     for grant in grants:
         for role in grant["roles"]:
             kinds = _KINDS_BY_ROLE.get(role, ())
-            names = []
+            names_by_rights: dict[str, list[str]] = {}
             for kind, rest in map(split_kind, grant["queues"]):
                 if kind and kinds and kind not in kinds:
                     resources = _describe_resources(kind, rest)
                     yield f"On {resources}, it only monitors, because a {role} has no rights on {kind}."
                 else:
-                    names.append(_describe_resources(kind or " and ".join(kinds) or "resources", rest))
-            if names:
-                yield f"On {' and '.join(names)}, it {ROLES.get(role, f'is a {role}')}."
+                    rights = _RIGHTS_ON_KIND.get((role, kind)) or ROLES.get(role, f"is a {role}")
+                    resources = _describe_resources(kind or " and ".join(kinds) or "resources", rest)
+                    names_by_rights.setdefault(rights, []).append(resources)
+            for rights, names in names_by_rights.items():
+                yield f"On {' and '.join(names)}, it {rights}."
 
 
 def _describe_resources(kinds: str, pattern: str) -> str:

@@ -74,6 +74,12 @@ def test_trust_text_has_several_conditions_only_in_brackets_after_the_issuer(tex
     ("grant", "sentences"),
     [
         ("consumer:a,queues/*", ["On queues named a and all queues, it receives, acks, and reads messages."]),
+        ("viewer:schedules/a", ["On schedules named a, it reads their settings and messages."]),
+        ("manager:schedules/*", ["On all schedules, it reads, creates, changes and deletes."]),
+        (
+            "producer:queues/a,b",
+            ["On queues named a, it sends.", "On queues and topics named b, it sends and publishes."],
+        ),
         ("producer:a", ["On queues and topics named a, it sends and publishes."]),
         ("manager:*", ["On all resources, it sends and receives; creates, changes and deletes."]),
         ("consumer:topics/a", ["On topics named a, it only monitors, because a consumer has no rights on topics."]),
