@@ -32,7 +32,7 @@ BALANCE_WAIT_S = 10.0
 """How long a balance waits for a node's response. It needs every node, and one that was just added may be busy."""
 LINKS_NOTE = (
     "Names in different shards cannot be used together, and shards cannot be joined again. Names stay together if a "
-    "setting links them, or if a transaction has used them together since the cluster reached level 8."
+    "setting links them, or if the cluster has recorded a transaction that used them together."
 )
 
 

@@ -18,6 +18,7 @@ from trimaran.cli.terminal.client import Refused, Unavailable
 from trimaran.cli.terminal.output import CommandError
 from trimaran.cluster.raft.membership import VOTERS_MAX
 from trimaran.cluster.shards.families import Family
+from trimaran.cluster.shards.plans import LINKS_NOTE
 from trimaran.storage.subscription_queues import subscription_queue
 
 pytestmark = pytest.mark.slow
@@ -354,6 +355,17 @@ def saved(node, tmp_path):
     assert (code, f"trimaran shards apply {file}" in err) == (0, True)
     node.carries_out(plan(SPLIT | {"patterns": ["mail*"]}), change() | {"version": 5})
     return file
+
+
+def test_saving_a_plan_says_where_it_is_and_that_it_has_not_started(node, tmp_path):
+    file = tmp_path / "plan.json"
+    node.answers = {PLAN: [plan(SPLIT)], CLUSTER: [members(3)]}
+    _, out, _ = node.run(f"shards balance --save-plan {file}")
+    assert out.splitlines()[-1] == f"The plan is saved in {file}. It has not been started."
+
+
+def test_note_on_linked_names_mentions_no_level():
+    assert "level" not in LINKS_NOTE
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

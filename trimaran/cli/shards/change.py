@@ -22,6 +22,7 @@ from trimaran.cli.terminal.output import CommandError, print_json, print_line, p
 from trimaran.cli.terminal.prompt import Yes, confirm
 
 PLAN_PATH = "/v1/shards/plan"
+DRY_RUN = "This was a dry run: nothing was changed."
 DONE = "Done. See the result with: trimaran shards"
 
 DryRun = Annotated[bool, Parameter(help="Show the plan, and change nothing.")]
@@ -58,18 +59,22 @@ def change_shards(goal: dict[str, Any], options: ChangeOptions, *, nothing_to_do
     client = Client(options.url)
     plan = client.request("POST", PLAN_PATH, goal, returns=PlanOut)
     hint = "The next run plans again, and may differ. To run exactly a previewed plan, use --save-plan FILE."
+    not_run = DRY_RUN
     if (file := options.save_plan) is not None:
         save_plan(client, plan, file)
         options = replace(options, dry_run=True)
+        not_run = f"The plan is saved in {file}. It has not been started."
         hint = f"Run exactly this plan with: trimaran shards apply {shlex.quote(str(file))}"
-    run_plan(client, plan, options, nothing_to_do=nothing_to_do, done=done)
+    run_plan(client, plan, options, nothing_to_do=nothing_to_do, done=done, not_run=not_run)
     if options.dry_run and plan["steps"]:
         sys.stdout.flush()
         print_stderr(printable(hint))
 
 
-def run_plan(client: Client, plan: PlanOut, options: RunOptions, *, nothing_to_do: str, done: str = DONE) -> None:
-    """Show a plan, and carry it out unless this is a dry run. Raises `CommandError`."""
+def run_plan(
+    client: Client, plan: PlanOut, options: RunOptions, *, nothing_to_do: str, done: str = DONE, not_run: str = DRY_RUN
+) -> None:
+    """Show a plan, and carry it out. A dry run prints `not_run` instead. Raises `CommandError`."""
     # With --json, standard output holds one document, but the operator must still see what they confirm.
     say = print_stderr if options.json else print_line
     if not plan["steps"]:
@@ -79,7 +84,7 @@ def run_plan(client: Client, plan: PlanOut, options: RunOptions, *, nothing_to_d
     change = None
     if options.dry_run:
         if plan["steps"]:
-            say("This was a dry run: nothing was changed.")
+            say(printable(not_run))
     elif plan["steps"]:
         change = _carry_out(client, plan, options)
     elif plan["drained"]:  # an empty node must still be marked, or the next plan could fill it
