@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from math import ceil, inf
 from typing import NamedTuple
 
+from trimaran.storage.base.wording import counted
 from trimaran.storage.records import Quota
 from trimaran.storage.roles import matches
 from trimaran.storage.work.usage import is_for_key
@@ -30,7 +31,8 @@ class Excess(NamedTuple):
     @property
     def detail(self) -> str:
         """The explanation for the client."""
-        return f"The quota of {self.quota.pattern} is {self.quota.requests_per_s} requests a second across all nodes."
+        rate = counted(self.quota.requests_per_s, "request")
+        return f"The quota of {self.quota.pattern} is {rate} a second across all nodes."
 
 
 class Throttle:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
+from trimaran.storage.base.wording import counted
+
 NextOlder = Callable[[int, int], Awaitable[int]]
 """A function that takes a message id and an age in milliseconds, and looks at the first message after that id. It
 returns that message's id if the message is at least that old, and otherwise 0.
@@ -46,11 +48,6 @@ async def loss_by_settings(
         causes["if the queue stays unused"] = stored
     described = [f"up to {counted(count, 'message')} {cause}" for cause, count in causes.items() if count]
     return Loss(min(stored, sum(causes.values())), f"drops {', and '.join(described)}") if described else None
-
-
-def counted(count: int, noun: str) -> str:
-    """Return a number with a noun, in the singular or the plural."""
-    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
 def stored_count(queue: Mapping[str, Any]) -> int:

@@ -24,6 +24,7 @@ import structlog
 
 from trimaran.client.pem import accept_company_cas, as_ascii
 from trimaran.cluster.network.key_password import find_passwords
+from trimaran.storage.base.wording import counted
 
 EXPIRES_SOON_S = 30 * 86400.0
 """How long before a certificate expires the warnings start. It allows for a monthly maintenance cycle."""
@@ -118,7 +119,8 @@ class WatchedCertificates(ABC):
         if left_s <= 0:
             found.append(f"the certificate {self._paths[0]} has expired on {when}: {self.expired}")
         elif left_s <= EXPIRES_SOON_S:
-            found.append(f"the certificate {self._paths[0]} expires in {int(left_s / 86400)} days, on {when}")
+            days = counted(int(left_s / 86400), "day")
+            found.append(f"the certificate {self._paths[0]} expires in {days}, on {when}")
         return found
 
     @property

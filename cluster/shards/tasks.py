@@ -14,6 +14,7 @@ from trimaran.cluster.raft.names import node_of, replica_name
 from trimaran.cluster.replica.shards.layout import Layout
 from trimaran.cluster.shards.errors import ChangeError
 from trimaran.cluster.shards.requests import TIMEOUT_MS, Names
+from trimaran.storage.base.wording import counted
 from trimaran.storage.records.shards import Change, DataShard, Founding, ShardMap, Step, Task
 from trimaran.storage.roles import ALL_QUEUES, matcher
 
@@ -28,7 +29,7 @@ def describe_task(task: Task) -> str:
     """Describe a task in a few words, for logs."""
     if task.kind == "move":
         return f"move shard {task.shard} from {task.leaving or 'no node'} to {', '.join(task.nodes)}"
-    return f"{task.kind} {len(task.patterns)} patterns from shard {task.shard} to shard {task.target}"
+    return f"{task.kind} {counted(len(task.patterns), 'pattern')} from shard {task.shard} to shard {task.target}"
 
 
 # --- checks -----------------------------------------------------------------------------------------------------------

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
+from trimaran.storage.base.wording import counted
 from trimaran.storage.block import StoredMessage, join
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, KEY_BYTES_MAX, RECEIVE_BYTES_MAX
 from trimaran.storage.lookup import find_message, find_queue, read_messages, segments_after, state_of
@@ -175,7 +176,8 @@ def _group_reasons(
         live = [segment for segment in head.segments if segment.due_ms != DEAD]
         if live and head_id + live[0].first < chunk_id + position:
             if group.in_flight:
-                yield Reason("group_in_flight", 0, f"{group.in_flight} messages of group {name} are leased")
+                leased = counted(group.in_flight, f"message of group {name} is", f"messages of group {name} are")
+                yield Reason("group_in_flight", 0, f"{leased} leased")
             detail = f"message {head_id + live[0].first} of group {name} comes first"
             yield Reason("behind_in_group", max(live[0].due_ms, 0), detail)
     if settings.group_concurrency_max and group.in_flight >= settings.group_concurrency_max:

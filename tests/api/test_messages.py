@@ -273,6 +273,7 @@ async def test_why_names_every_reason(node: Gateway) -> None:
     second = await ask(node, "GET", "/v1/queues/q.fifo/messages/2/why")
     codes = [reason["code"] for reason in second["reasons"]]
     assert codes == ["delayed", "group_in_flight", "behind_in_group", "queue_concurrency"]
+    assert second["reasons"][1]["detail"].startswith("1 message of group ")
     await send(node, "jobs", "a")
     assert (await ask(node, "GET", f"{ONE}/why"))["reasons"] == []
 

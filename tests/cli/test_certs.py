@@ -182,3 +182,9 @@ def test_certs_renewal_suggests_only_new_settings(trimaran: Trimaran) -> None:
     assert ("[tls]" in output, "[https]" in output) == (False, True)
     output = trimaran("certs", "issue", "n1", "--replace")[1]
     assert ("[tls]" in output, "[https]" in output, "no restart is needed" in output) == (False, False, True)
+
+
+def test_certs_count_one_day_in_the_singular(trimaran: Trimaran) -> None:
+    trimaran("certs", "init")
+    trimaran("certs", "issue", "n1", "--days", "2")
+    assert trimaran("certs", "show")[2].endswith("expires in 1 day\n")

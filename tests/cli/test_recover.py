@@ -154,6 +154,9 @@ def test_recover_warns_of_data_loss_before_the_prompt(
     _, _, output = recover(data, capsys, monkeypatch, "--force", "--address", "h:1", typed="no\n")
     before, requested, _ = output.partition("Type the cluster's name")
     assert requested
+    cluster = memberships(data)[0].cluster
+    assert f"(its id, {cluster}) to confirm" in output
+    assert f"'no' is not the cluster's id, {cluster}" in output
     for words in (
         "log ends with entry 3 of term 7 at 2023-11-14T22:13:20.003Z",
         "Later writes are LOST",
@@ -180,7 +183,7 @@ def test_recover_moves_the_node_to_a_new_cluster(
     assert f"n1 is now the only node of cluster {first.cluster}" in output
     assert read_members(data / "shard-0") == first, "whom it asks if it is damaged"
 
-    # After an interruption, or when in doubt, repeat the command with the cluster's new name.
+    # After an interruption, or when in doubt, repeat the command with the cluster's new id.
     assert recover(data, capsys, monkeypatch, "--force", "--confirm", old)[0] == 2
     write_members(data / "shard-0", Membership(old, {"n1": "older:1"}))
     assert recover(data, capsys, monkeypatch, "--force", "--confirm", first.cluster)[0] == 0

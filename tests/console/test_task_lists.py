@@ -100,7 +100,7 @@ async def test_task_heads_the_message_in_each_command(node, shell):
     for line in ("message list jobs --task sync", "message list jobs", "message show jobs 2"):
         code, output, _ = await shell(node, line)
         assert (code, "sync(n=2)\n  message 2, delayed until" in output) == (0, True), line
-        assert ", retrying, 1 attempts" in output
+        assert ", retrying, 1 attempt," in output
         assert "  last error: ConnectionError: refused\n" in output
         assert ('"arguments"' in output) == ("show" in line)
     for line in ("find 4", "find sync --queue jobs", "consumers live"):

@@ -37,6 +37,7 @@ from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_j
 from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
+from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
 Queue = Annotated[str, Parameter(help="The queue.")]
@@ -358,7 +359,7 @@ def history(client: Client, queue: Queue, message_id: Id, /) -> Result:
 def _print_history(response: HistoryOut) -> None:
     print_line(f"{response['timestamp']}  sent")
     if response["forgotten"]:
-        print_line(f"{response['forgotten']} older events were discarded")
+        print_line(f"{counted(response['forgotten'], 'older event was', 'older events were')} discarded")
     for event in response["events"]:
         more = (f"{name} {printable(event[name])}" for name in ("consumer", "queue", "reason") if name in event)
         print_line(f"{event['timestamp']}  {', '.join([event['event'].replace('_', ' '), *more])}")
@@ -409,7 +410,8 @@ def _show(result: ListedOut, *, with_body: bool = True) -> None:
     due = f" until {result['due']}" if result["due"] else ""
     consumer = f" by {printable(result['consumer'])}" if result["state"] == "leased" and "consumer" in result else ""
     state = f"{result['state']}{consumer}{due}{', retrying' if 'retrying' in result else ''}"
-    line = f"message {result['message_id']}, {state}, {result['attempts']} attempts, sent {result['timestamp']}"
+    attempts = counted(result["attempts"], "attempt")
+    line = f"message {result['message_id']}, {state}, {attempts}, sent {result['timestamp']}"
     print_line(f"{describe_call(result)}\n  {line}" if "task" in result else line)
     if "last_error" in result:
         print_line(f"  last error: {printable(result['last_error'])}")

@@ -13,6 +13,7 @@ from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.options import Json
 from trimaran.cli.terminal.output import CommandError, UsageError, print_json, print_stderr, print_table
 from trimaran.cluster.raft.names import node_of
+from trimaran.storage.base.wording import counted
 
 if TYPE_CHECKING:
     from trimaran.cluster.replica.recovery import StoreSummary, Survivor, SurvivorShard
@@ -30,7 +31,7 @@ def recover(
         str | None,
         Parameter(help="With shards: the nodes that are gone for good, as n2,n3, if shard 0 has lost its majority."),
     ] = None,
-    confirm: Annotated[str | None, Parameter(help="The cluster's name, to confirm without a prompt.")] = None,
+    confirm: Annotated[str | None, Parameter(help="The cluster's id, to confirm without a prompt.")] = None,
     address: Annotated[
         str | None, Parameter(help="HOST:PORT of the node's Raft port. Default: the recorded address.")
     ] = None,
@@ -49,12 +50,12 @@ def recover(
     trimaran recover --data /var/lib/trimaran --force
     ```
 
-    Without --force, the command only describes the directory. With it, and after you type the cluster's name, the node
-    becomes a single-node cluster with a new name. Writes that the others acknowledged without this node are lost. A
+    Without --force, the command only describes the directory. With it, and after you type the cluster's id, the node
+    becomes a single-node cluster with a new id. Writes that the others acknowledged without this node are lost. A
     lost node that comes back is rejected. Keep its data, which may have those writes, and add it under a new name with
     another, empty data directory.
 
-    A cluster with shards keeps its name, and only the shards that have lost their majority are recovered. --shard
+    A cluster with shards keeps its id, and only the shards that have lost their majority are recovered. --shard
     recovers a data shard. --lost recovers shard 0, and the data shards that have no replica left on another node.
 
     ```
@@ -198,9 +199,10 @@ def _losses(shard: SurvivorShard, each: StoreSummary) -> list[str]:
         "are LOST. That includes acks, so messages that were already processed may be delivered again."
     ]
     if each.last_index > each.applied_index:
+        entries = counted(each.last_index - each.applied_index, "entry here is", "entries here are")
         warnings.append(
-            f"{each.last_index - each.applied_index} entries here are not known to be acknowledged. They are "
-            "kept: requests whose outcome was unknown may take effect."
+            f"{entries} not known to be acknowledged. The whole log is kept: requests whose outcome was unknown may "
+            "take effect."
         )
     if not each.is_complete:
         warnings.append(
@@ -239,7 +241,7 @@ def _confirm(cluster: str, given: str | None) -> None:
     if given is None:
         if not sys.stdin.isatty():
             raise UsageError(f"there is no terminal to confirm on: add --confirm {cluster}")
-        print_stderr(f"\nType the cluster's name, {cluster}, to confirm:")
+        print_stderr(f"\nType the cluster's name (its id, {cluster}) to confirm:")
         given = sys.stdin.readline().strip()
     if given != cluster:
-        raise UsageError(f"{given!r} is not the cluster's name, {cluster}: nothing was done")
+        raise UsageError(f"{given!r} is not the cluster's id, {cluster}: nothing was done")

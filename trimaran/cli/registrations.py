@@ -14,6 +14,7 @@ from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.messages import describe_call
 from trimaran.cli.terminal.output import TSV, print_line, print_stderr, print_table, printable
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.base.wording import counted
 
 Id = Annotated[str, Parameter(help="The name that sends give as producer, or receives as consumer.")]
 Name = Annotated[str, Parameter(help="A display name. Default: the id.")]
@@ -101,7 +102,7 @@ def _print_live(found: LiveConsumersOut) -> None:
     if found["incomplete"]:
         print_stderr(f"consumers on {', '.join(found['incomplete'])} may be missing: down, busy, or not yet upgraded")
     if found["more"]:
-        print_stderr(f"{found['more']} leased messages were not inspected")
+        print_stderr(f"{counted(found['more'], 'leased message was', 'leased messages were')} not inspected")
 
 
 def _print_rows(found: list[LiveConsumerOut]) -> None:

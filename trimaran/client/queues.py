@@ -248,7 +248,8 @@ class AsyncQueue(BaseQueue[T], Aliased):
             await asyncio.sleep(REDRIVE_POLL_S)
             task = (await self.client.nodes.request("GET", f"{self.path}/redrive/{task['task']}")).document
         if task["state"] != "done":
-            detail = f"redrive {task['task']} of {self.name} was {task['state']} after {task['moved']} messages"
+            moved = "1 message" if task["moved"] == 1 else f"{task['moved']} messages"
+            detail = f"redrive {task['task']} of {self.name} was {task['state']} after {moved}"
             raise Conflict(409, {"type": f"redrive-{task['state']}", "detail": detail, **task.get("cause", {})})
         return int(task["moved"])
 

@@ -167,8 +167,9 @@ class Worker(Aliased):
         for name in self._queues:
             await self._prefetcher.add_queue(client.queue(name, str))
         log.info(
-            "worker started: %d tasks registered, queues %s, concurrency %d",
+            "worker started: %d %s registered, queues %s, concurrency %d",
             len(self.app.tasks),
+            "task" if len(self.app.tasks) == 1 else "tasks",
             ", ".join(self._queues),
             self.concurrency,
         )

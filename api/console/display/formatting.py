@@ -14,6 +14,7 @@ from pathlib import Path
 from markupsafe import Markup
 
 from trimaran.api.input.values import approximate_size
+from trimaran.storage.base.wording import counted
 from trimaran.storage.settings import QueueSettings
 
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
@@ -151,6 +152,6 @@ def version(directory: Path) -> str:
     return digest.hexdigest()[:12]
 
 
-_FILTERS = (span, age, ago, clock, number, size, one_line, error_line, error_block, json_text, amount, around)
+_FILTERS = (span, age, ago, clock, number, counted, size, one_line, error_line, error_block, json_text, amount, around)
 FILTERS: dict[str, Callable[..., object]] = {each.__name__: each for each in _FILTERS}
 """The template filters, by name."""

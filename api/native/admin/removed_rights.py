@@ -15,6 +15,7 @@ from trimaran.api.gateway.submit import submit
 from trimaran.api.http.problem import Problem
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage import records
+from trimaran.storage.base.wording import counted
 from trimaran.storage.operations.push.queries import ListPushTargets
 from trimaran.storage.operations.queues import ListQueues
 from trimaran.storage.operations.schedules import ListSchedules
@@ -39,7 +40,8 @@ async def warnings_after_edit(request: web.Request, old: records.AccessKey, new:
         remedy = "Check the key's subscriptions, schedules and push targets yourself"
         return [*warnings[:WARNINGS_MAX], f"The search for resources that use a removed right failed. {remedy}."]
     if len(warnings) > WARNINGS_MAX:
-        warnings[WARNINGS_MAX:] = [f"{len(warnings) - WARNINGS_MAX:,} more resources still use a removed right."]
+        others = counted(len(warnings) - WARNINGS_MAX, "more resource still uses", "more resources still use")
+        warnings[WARNINGS_MAX:] = [f"{others} a removed right."]
     return warnings
 
 

@@ -36,6 +36,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.encryption import Encryption
 from trimaran.cluster.diagnosis.problems import Finding, Severity, sort_by_severity
+from trimaran.storage.base.wording import counted
 from trimaran.storage.operations.backup import BackupStatus
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.records.push import PushTarget
@@ -201,7 +202,7 @@ def _dead_letters(count: int) -> str:
 
 
 def _names(names: list[str]) -> str:
-    return ", ".join(names[:3]) + (f" and {len(names) - 3} others" if len(names) > 3 else "")
+    return ", ".join(names[:3]) + (f" and {counted(len(names) - 3, 'other')}" if len(names) > 3 else "")
 
 
 def _missing_encryption(client: ShardRouter, queues: list[str]) -> Iterator[Finding]:

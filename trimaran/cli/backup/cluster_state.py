@@ -12,6 +12,7 @@ from trimaran.cli.terminal.client import Client
 from trimaran.cli.terminal.output import print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.base.wording import counted
 
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
@@ -59,7 +60,7 @@ def _consequences(client: Client, restored_to: datetime, now: datetime) -> Itera
         for queue in expiring[:LISTED_MAX]:
             yield f"  {printable(queue['queue'])}: up to {_retained(queue):,}"
         if rest := expiring[LISTED_MAX:]:
-            yield f"  {len(rest):,} more queues: up to {sum(map(_retained, rest)):,}"
+            yield f"  {counted(len(rest), 'more queue')}: up to {sum(map(_retained, rest)):,}"
         yield "To keep them, first run: trimaran queues set QUEUE retention_ms=365d"
     if unused := [each["queue"] for each in queues if 0 < each["settings"]["delete_unused_after_ms"] < passed_ms]:
         names = ", ".join(map(printable, unused[:LISTED_MAX])) + (", ..." if unused[LISTED_MAX:] else "")

@@ -25,6 +25,7 @@ from trimaran.cli.terminal.output import (
     print_table,
 )
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.base.wording import counted
 
 NODES = 3
 CASES: dict[Fault | None, tuple[str, str]] = {
@@ -117,7 +118,8 @@ def _run(data: Path, http_port: int, rounds: int, benchmark: Callable[[list[Loca
 def show(found: Findings) -> None:
     """Print the results as tables."""
     fault, target_ms = CASES[None if found.planned else found.fault or "killed"]
-    print_line(f"{len(found.rounds)} rounds: {fault} to the leader of three nodes on this machine, under load")
+    rounds = counted(len(found.rounds), "round")
+    print_line(f"{rounds}: {fault} to the leader of three nodes on this machine, under load")
     what = {
         "first_ms": "until a write sent after the signal is acknowledged",
         "every_ms": "until each surviving gateway has acknowledged one",
@@ -136,6 +138,6 @@ def show(found: Findings) -> None:
     print_line(f"failed: {sum(found.failures.values()):,}")
     print_line(f"messages: {found.sent:,} accepted, {found.lost:,} lost, {found.doubled:,} duplicated")
     for failure, count in found.failures.items():
-        print_stderr(f"trimaran: failed {count} times: {failure}")
+        print_stderr(f"trimaran: failed {counted(count, 'time')}: {failure}")
     if found.lost or found.doubled:
         print_stderr("trimaran: a delivery guarantee was violated")

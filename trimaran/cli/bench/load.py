@@ -15,6 +15,7 @@ from trimaran.cli.loadgen.load import NUMBER_BYTES, Bench, BenchError, Format, L
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import CommandError, Exit, print_line, print_stderr, print_table
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.base.wording import counted
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 
 _batch = validators.Number(gte=1, lte=BATCH_MESSAGES_MAX)
@@ -116,8 +117,9 @@ def run(
 def show(plan: LoadPlan, results: list[LoadResult], verdict: Verdict) -> None:
     """Print the results as tables."""
     print_line(
-        f"{plan.messages:,} messages of {plan.body_bytes:,} bytes, {plan.batch} in a send, {plan.receive_batch} in a "
-        f"receive, {plan.connections} connections to {len(plan.urls)} node(s), {plan.format}"
+        f"{counted(plan.messages, 'message')} of {counted(plan.body_bytes, 'byte')}, {plan.batch} in a send, "
+        f"{plan.receive_batch} in a receive, {counted(plan.connections, 'connection')} to "
+        f"{counted(len(plan.urls), 'node')}, {plan.format}"
     )
     rates = ("workload", "messages/s", "MiB/s", "seconds", "requests", "retries")
     print_table(

@@ -26,6 +26,7 @@ from trimaran.cli.terminal.output import (
     print_table,
 )
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.base.wording import counted
 
 MOTO_DIVISOR = 20
 """Moto gets this many times fewer messages than the others, because it is that much slower."""
@@ -145,7 +146,7 @@ def _wait_for(port: int, server: subprocess.Popen[bytes]) -> None:
 
 
 def _show(figures: list[Figure], connections: int, body_bytes: int) -> None:
-    print_line(f"bodies of {body_bytes:,} bytes, {connections} connections")
+    print_line(f"bodies of {counted(body_bytes, 'byte')}, {counted(connections, 'connection')}")
     columns = ("workload", "API", "requests/s", "messages/s", "p50 ms", "p95 ms", "p99 ms")
     rows = [
         (

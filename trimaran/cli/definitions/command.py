@@ -9,7 +9,6 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.api.input.losses import counted
 from trimaran.cli.definitions.connection import RetryingClient
 from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.execution import execute
@@ -27,6 +26,7 @@ from trimaran.cli.terminal.options import DEFAULT_URL, Json, Url
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes, confirm, is_interactive, wait_for_cancel
 from trimaran.cli.terminal.runner import Result, runner
+from trimaran.storage.base.wording import counted
 from trimaran.storage.roles import is_pattern
 
 File = Annotated[UserPath, Parameter(allow_leading_hyphen=True, help="The TOML file; - for standard input.")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 
-from trimaran.api.input.losses import Loss, counted
+from trimaran.api.input.losses import Loss
 from trimaran.cli.definitions.changes import Change, Request
 from trimaran.cli.definitions.connection import Progress
 from trimaran.cli.definitions.consumers import unfinished_workflows, waiting_receives, workflows_with_steps
@@ -14,6 +14,7 @@ from trimaran.cli.definitions.resources import Fields, Resource
 from trimaran.cli.definitions.state import ClusterState
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client
+from trimaran.storage.base.wording import counted
 
 
 class Deletions:

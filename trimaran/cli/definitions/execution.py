@@ -16,6 +16,7 @@ from trimaran.cli.definitions.resources import Resource, definition, references
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import CommandError, print_stderr
+from trimaran.storage.base.wording import counted
 
 DEAD_LETTER_DEPTH_MAX = 16
 """The longest chain of dead-letter queues that is followed to order their creation. A chain may be a cycle."""
@@ -35,9 +36,8 @@ def execute(client: Client, plan: Plan, secrets: dict[str, str]) -> None:
         for _, changes in groupby(sorted(plan.changes, key=stage), stage):
             progress.run(partial(_make, client, plan, secrets), list(changes))
     except (CommandError, KeyboardInterrupt):
-        print_stderr(
-            f"Stopped after {progress.done:,} of {len(plan.changes):,} changes. The next apply continues there."
-        )
+        total = counted(len(plan.changes), "change")
+        print_stderr(f"Stopped after {progress.done:,} of {total}. The next apply continues there.")
         raise
     _record_owners(client, plan)
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 
-from trimaran.api.input.losses import Loss, counted, loss_by_settings, stored_count
+from trimaran.api.input.losses import Loss, loss_by_settings, stored_count
 from trimaran.api.input.values import parse_time
 from trimaran.api.responses import LossOut, PageOut, QueueOut
 from trimaran.cli.definitions.connection import as_body
 from trimaran.cli.definitions.consumers import Workflows
 from trimaran.cli.definitions.resources import Fields
 from trimaran.cli.terminal.client import Client, Refused, path_of
+from trimaran.storage.base.wording import counted
 
 
 def loss_by_deletion(queue: QueueOut, workflows: Workflows) -> Loss | None:

@@ -10,7 +10,6 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from trimaran.api.input.losses import counted
 from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
 from trimaran.cli.definitions.connection import OldNodeError, Progress, as_body
 from trimaran.cli.definitions.consistency import conflicts
@@ -36,6 +35,7 @@ from trimaran.cli.definitions.topics import is_tag, topic_request
 from trimaran.cli.definitions.writer import dotted
 from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import UsageError
+from trimaran.storage.base.wording import counted
 from trimaran.storage.roles import matcher
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits, has_attempts_tag
 

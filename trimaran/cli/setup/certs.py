@@ -12,6 +12,7 @@ from trimaran.cli.terminal.files import UserPath
 from trimaran.cli.terminal.output import Exit, UsageError, print_line, print_stderr, print_table
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cluster.network.tls import EXPIRES_SOON_S
+from trimaran.storage.base.wording import counted
 
 DIRECTORY = Path("trimaran-certs")
 _days = validators.Number(gte=1, lte=36_500)
@@ -60,7 +61,7 @@ def init(
     write_storage_keys(directory, storage_keys)
     if previous is not None:
         copy_retired_keys(previous, directory)
-    print_line(f"created a CA, valid for {days} days: {made}")
+    print_line(f"created a CA, valid for {counted(days, 'day')}: {made}")
     print_line(f"Anyone with {directory / CA_KEY} can pose as a node: keep it off the nodes, and back it up.")
     if previous is not None:
         print_line(f"First make all clients, proxies and nodes trust both CAs: {directory / BOTH_CERTS}")
@@ -159,7 +160,7 @@ def show(
     warnings = []
     for each in found:
         if each.days_left * 86400 < EXPIRES_SOON_S:
-            how = "has expired" if each.days_left < 0 else f"expires in {each.days_left} days"
+            how = "has expired" if each.days_left < 0 else f"expires in {counted(each.days_left, 'day')}"
             warnings.append(f"trimaran: {each.file} {how}")
     code = Exit.FAILED if any(each.days_left < 0 for each in found) else Exit.DONE
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from trimaran.api.input.losses import counted
 from trimaran.api.input.values import approximate_size
 from trimaran.api.native.admin.shards.wording import (
     OVERLAP_NOTE,
@@ -17,6 +16,7 @@ from trimaran.api.native.admin.shards.wording import (
 )
 from trimaran.api.responses import FamilyOut, PlannedTask, PlanOut, ShardChangeOut, ShardOut, ShardsOut
 from trimaran.cli.terminal.output import print_line, print_table, printable
+from trimaran.storage.base.wording import counted
 
 NAMES_WIDTH = 30
 """Characters of a list of names in a table."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from trimaran.api.responses import DeliveredOut, FoundMessageOut, HeldMessageOut, ListedOut, SentMessageOut
 from trimaran.cli.terminal.output import UsageError, print_line, printable
+from trimaran.storage.base.wording import counted
 
 
 def read_body(text: str) -> bytes:
@@ -50,7 +51,7 @@ def show_message(message: ListedOut | DeliveredOut, *, with_body: bool = True) -
             print_line(f"  {name} {printable(str(message[name]))}")
     if dead := message.get("dead"):
         origin = f"message {dead['message_id']} of {printable(dead['queue'])}"
-        why = f"{printable(dead['reason'])}, after {dead['attempts']} attempts"
+        why = f"{printable(dead['reason'])}, after {counted(dead['attempts'], 'attempt')}"
         print_line(f"  dead-lettered {dead['given_up']}, as {origin}: {why}")
     for name, value in (message.get("attributes") or {}).items():
         print_line(f"  {printable(name)}: {printable(str(value))}")

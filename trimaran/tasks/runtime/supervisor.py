@@ -232,9 +232,8 @@ class Supervisor:
         if process.error is not None or not (process.is_ready or was_asked_to_stop):
             self._failed_to_start(process, code)
         elif not process.has_stopped and process.is_loaded:
-            log.error(
-                "worker process %d %s with %d tasks running", process.child.pid, describe_exit(code), len(running)
-            )
+            tasks = "1 task" if len(running) == 1 else f"{len(running)} tasks"
+            log.error("worker process %d %s with %s running", process.child.pid, describe_exit(code), tasks)
             self._was_interrupted |= self._stopping.is_set() and bool(running)
             self._restarts["blocked" if process.was_blocked else "crash"] += 1
         kept = running if process.is_ready and not was_asked_to_stop else []
