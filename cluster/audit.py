@@ -1,7 +1,8 @@
-"""A node's audit log: each change that was made or denied, with its access key, its client's address and its result.
+"""A node's audit log, which records each change that a client has made or was denied.
 
-The log is a file of JSON lines, so that any tool can read or ship it. It is not part of the replicated state. It can
-therefore include refused requests, and can be written and read without a majority.
+A record names the access key, the client's address and the result. The log is a file of JSON lines, so that any tool
+can read or ship it. The log is not part of the replicated state. It can therefore include refused requests, and it can
+be written and read while the cluster has no majority.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Collects the consumers of all gateways for the one gateway that lists them.
+"""Collects the list of connected consumers from all gateways, when a client asks one gateway for that list.
 
-Gateways have no connections to each other, but each is connected to every replica. A gateway therefore sends its
-`ConsumersRequest` to its node's replica, which relays the request to the other gateways and returns their reports.
+Gateways have no connections to each other, but each gateway is connected to every replica. The gateway that was asked
+therefore sends a `ConsumersRequest` to the replica on its own node. That replica relays the request to the other
+gateways, and returns their reports.
 """
 
 from __future__ import annotations
@@ -54,7 +55,10 @@ class ConsumersRelay:
     def __init__(self) -> None:
         self._last_number = 0
         self._pending: dict[int, _RelayedRequest] = {}
-        """The requests in flight, by the relay's own numbers. The numbers of different senders could collide."""
+        """The requests in flight, keyed by a number that this relay assigns.
+
+        The numbers that the senders assign cannot be the keys, because two senders may use the same number.
+        """
 
     def ask(self, sender: Connection, request: ConsumersRequest, gateways: set[Connection]) -> None:
         """Pass the request of `sender` on to the other `gateways`, and respond within `WAIT_S`."""
@@ -71,7 +75,8 @@ class ConsumersRelay:
     def add(self, gateway: Connection, report: ConsumersReport) -> None:
         """Record a gateway's report, and respond if all reports have now arrived.
 
-        A report that would exceed `RELAYED_MAX` is dropped, and counts as missing.
+        If the report would bring the total number of consumers above `RELAYED_MAX`, it is dropped and counts as
+        missing.
         """
         relayed = self._pending.get(report.number)
         if relayed is None:
@@ -82,7 +87,7 @@ class ConsumersRelay:
             self._respond(report.number)
 
     def _respond(self, number: int) -> None:
-        """Send the reports that have arrived to the request's sender, unless that has already been done."""
+        """Send the reports that have arrived to the request's sender. Do nothing if the response was already sent."""
         relayed = self._pending.pop(number, None)
         if relayed is None:
             return

@@ -48,13 +48,13 @@ class Digests:
         self._waiting.append(_Request(gateway, number))
 
     def reset(self) -> None:
-        """Requeue all requests, because the store was replaced."""
+        """Abandon the running digest because the store was replaced. Its requests wait for the next digest."""
         self._waiting = self._served + self._waiting
         self._served = []
         self._current = None
 
     def answer(self) -> None:
-        """Start a digest if requests are waiting, and respond to them when it has finished."""
+        """Start a digest if requests are waiting. If the running digest has finished, respond to its requests."""
         if not (self._waiting or self._served):
             return
         store = None if isinstance(self._lifecycle.replica, RepairStub) else self._lifecycle.store

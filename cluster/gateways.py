@@ -83,9 +83,10 @@ SHARDED_REPORT_S = 0.9
 replica. With the delay of a status check, it stays below the silence at which gateways show a replica as unreachable.
 """
 MISSED_HEARTBEATS = 5
-"""Number of heartbeats in a row that a gateway of this node may miss. After one more, it is reported as silent.
+"""Number of heartbeats in a row that a gateway of this node may miss before it is reported as silent.
 
-The replica counts intervals instead of seconds, so a long stall of the replica itself counts as one missed heartbeat.
+The replica counts at most one missed heartbeat each time that it checks, however much time has passed. So if the
+replica itself stalls for a long time, a healthy gateway is not reported as silent.
 """
 MISSED_AT_START = 30
 """Like `MISSED_HEARTBEATS`, but before a gateway's first heartbeat. It allows time for the gateway to start."""
@@ -134,11 +135,15 @@ class Gateways:
     ) -> None:
         """Start with no gateways connected.
 
-        `measure()` returns the metrics of this process. `cause()` returns the reason why a peer is being rejected, or
-        None. `add_member_error` explains why this node cannot add members, or is None if it can. `tick_soon()`
-        schedules a tick now, and `tick_by(time)` schedules one no later than `time`. `audit` receives the gateways'
-        audit records, and `key_usage` their uses of access keys. `capacity()` returns the free space and the ports for
-        further replicas on this node. `own_gateways` is the number of this node's gateways, which send heartbeats.
+        measure: returns the metrics of this process.
+        cause: returns the reason why a peer is being rejected, or None.
+        add_member_error: explains why this node cannot add members, or is None if it can.
+        tick_soon: schedules a tick of the replica now.
+        tick_by: schedules a tick of the replica for no later than the given time.
+        audit: receives the audit records that the gateways send.
+        key_usage: receives the gateways' reports of which access keys were used.
+        capacity: returns the free disk space and the ports that this node has for further replicas.
+        own_gateways: the number of gateways on this node. The replica expects heartbeats from each of them.
         """
         self._node = node
         self._lifecycle = lifecycle
@@ -153,7 +158,10 @@ class Gateways:
         self._key_usage = key_usage
         self._capacity = capacity
         self._heartbeats_left = dict.fromkeys(range(own_gateways), MISSED_AT_START)
-        """How many more heartbeats each gateway of this node may miss, by its number. Negative if it is silent."""
+        """Maps the number of each gateway on this node to how many more heartbeats that gateway may miss.
+
+        A negative count means that the gateway is reported as silent.
+        """
         self._heartbeat_due_s = 0.0
         self._connected: set[Connection] = set()
         self._metrics: dict[Connection, tuple[str, GatewayMetrics]] = {}
@@ -253,7 +261,7 @@ class Gateways:
             self._heartbeats_left = {number: left - 1 for number, left in self._heartbeats_left.items()}
 
     def _check_silence(self, now_s: float) -> None:
-        """On a leader, suspend the receives of the gateways that do not respond to pings (`cluster.presence`)."""
+        """On a leader, suspend the waiting receive requests of gateways that ignore pings (`cluster.presence`)."""
         if (leadership := self._lifecycle.replica.leadership) is None:
             return
         receives = leadership.receives
@@ -360,10 +368,11 @@ class Gateways:
         return report
 
     def _interval_s(self, report: Report) -> float:
-        """Return the interval between routine reports.
+        """Return the interval between the routine status reports that this replica sends to the gateways.
 
-        A follower in a sharded cluster reports less often, unless it is not ready or is still copying a data shard.
-        The shard controller is waiting for the progress of such a copy.
+        In a sharded cluster, a follower reports less often than a leader. There are two exceptions: a follower that is
+        not ready, and a follower that is still copying the data of its shard. The shard controller waits for such a
+        copy to finish, and reads the progress from the reports.
         """
         if report.serving or not (report.map_version or shard_of(self._node)):
             return REPORT_S
@@ -398,8 +407,11 @@ class Gateways:
         has_no_leader = report.leader is None and not report.is_removed
         reason = (self._cause() if has_no_leader else None) or report.not_ready_reason
         if self._checks is not None and not report.is_removed:
-            reason = self._checks.trouble or reason  # a wrong seal key may be the reason why there is no leader
-        # A leader that has just lost its majority has not stepped down yet, but gateways should not wait for it.
+            # A failed self-check takes precedence, because it may explain why there is no leader. An example is a wrong
+            # seal key (the key that encrypts the secrets of access keys).
+            reason = self._checks.trouble or reason
+        # A leader that has just lost its majority has not stepped down yet. It already reports that it is not serving,
+        # so that gateways do not wait for its responses.
         serving = report.serving and has_quorum
         if has_no_leader:
             hellos = self._peers.latest_hellos()

@@ -1,21 +1,25 @@
 """Cluster time: the clock for leases, delays and lifetimes. It counts elapsed time, whatever the wall clocks do.
 
-Its one invariant is that it never runs ahead of real time, apart from `SLEW`. It may lose time, which only makes leases
-and lifetimes end late. Dates come from the calendar, which is cluster time plus a replicated offset
-(`cluster.leader.wall_clocks`).
+The invariant is that cluster time never runs ahead of real time, apart from a small correction for drift (`SLEW`).
+Cluster time may fall behind, which only makes leases and lifetimes end late. To get a date, the cluster adds a
+replicated offset to cluster time (`cluster.leader.wall_clocks`).
 
-Each machine has two clocks. The *wall clock* shows the date. It runs while the machine is off, but may be wrong, and is
-sometimes stepped. The *boot clock* shows the time since the boot. It is reliable, but starts again at every boot.
+Each machine has two clocks. The *wall clock* shows the date. It runs while the machine is off, but it may be wrong, and
+it jumps when it is corrected. The *boot clock* shows the time since the machine booted. It is reliable, but it starts
+again from zero at every boot.
 
-  * A follower adopts every timestamp of its leader, and continues from it with its boot clock. A timestamp is old when
-    it arrives, so no follower is ahead of the leader, and a new leader simply continues with its own clock.
-  * A replica stores how its machine's clocks relate to cluster time (`ClockReference`). After a restart, it uses that
-    to estimate the cluster time. The estimate includes the downtime, but no earlier step of the wall clock.
-  * After a restart of all replicas, none knows the cluster time. The first leader then starts a new `ClockEpoch` at the
-    highest estimate that a majority has reached, so one wrong clock cannot advance it. It ignores the estimates of
-    replicas that missed the start of the previous epoch.
+  * A follower sets its cluster time to every timestamp that the leader sends. Between timestamps, the follower advances
+    the time with its boot clock. A timestamp is already old when it arrives, so no follower is ahead of the leader. A
+    follower that becomes the leader can therefore simply continue with its own cluster time.
+  * A replica stores the offsets of its machine's two clocks from cluster time (`ClockReference`). After a restart, it
+    uses these offsets to estimate the cluster time. The estimate includes the downtime. A jump of the wall clock before
+    the restart does not distort the estimate, because the stored offsets were updated after the jump.
+  * After a restart of all replicas, no replica knows the cluster time. The first leader then collects the voters'
+    estimates, and starts a new `ClockEpoch` at the highest time that a majority of them has reached. One wrong clock
+    therefore cannot advance cluster time. The leader ignores the estimate of a replica that missed the start of the
+    previous epoch, because that replica's offsets are outdated.
 
-`tests/clocks` enumerates the sequences of events against these rules.
+The tests in `tests/clocks` check these rules against enumerated sequences of events.
 """
 
 from __future__ import annotations
@@ -29,22 +33,29 @@ SLEW = 0.001
 STABLE_S = 180.0
 """How long NTP may take to correct a wall clock after a boot or a wrong step."""
 DOWNTIME_MS_MAX = 72 * 3_600_000
-"""Longest downtime that is believed if its only evidence is a wall clock that is not synchronized yet. It is longer
-than a weekend, and shorter than the shortest common retention period, the four days of SQS.
+"""Longest downtime that a replica accepts from a wall clock that NTP may not have corrected yet.
+
+A clock that shows a longer downtime may simply be wrong. The limit is longer than a weekend. It is shorter than four
+days, which is the default time for which SQS retains messages.
 """
 SET_BACK_MS = 60_000
-"""A wall clock that falls back by more than this counts as set back. A smaller loss is normal during a reboot."""
+"""A wall clock that loses more time than this is treated as having been set back. A reboot may cause a smaller loss."""
 TOLERANCE_MS = 100
-"""How far the offsets in a stored `ClockReference` may be off before it is written again, which costs a checkpoint."""
+"""Largest error that is tolerated in the clock offsets of a stored `ClockReference`.
+
+A larger error makes the replica store the offsets again, which costs a checkpoint of the store.
+"""
 UNKNOWN_MS = 1 << 60
 """The value of `ClockReference.behind_ms` if the wall clock may be behind by any amount."""
 
 
 class ClockEpoch(msgspec.Struct, array_like=True, frozen=True, order=True):
-    """A period in which cluster time ran without a break, because at least one replica always knew it.
+    """A span of time in which the cluster's clock ran without a break, because some replica always knew the time.
 
-    An epoch starts from estimates, so cluster time may fall behind real time by any amount at that moment. Offsets that
-    a replica stored in an earlier epoch do not include that loss. Later epochs compare as greater.
+    After all replicas have restarted, a new epoch starts from their estimates of the cluster time. The estimates may
+    miss any part of the downtime, so cluster time may fall behind real time at that moment. Clock offsets that a
+    replica stored in an earlier epoch do not reflect this lost time. A later epoch compares as greater than an earlier
+    epoch.
     """
 
     term: int = 0
@@ -65,14 +76,17 @@ class ClockOffsets(msgspec.Struct, array_like=True, frozen=True):
 class ClockReference(ClockOffsets, frozen=True):
     """A machine's clock offsets, and what is known about the reliability of its wall clock.
 
-    Each replica stores its own, outside the replicated state. Release 0.4.0 reads only the offsets.
+    Each replica stores its own `ClockReference`, outside the replicated state. Release 0.4.0 reads only the fields that
+    are inherited from `ClockOffsets`.
     """
 
     epoch: ClockEpoch = ClockEpoch()
     """The epoch in which the offsets were measured."""
     behind_ms: int = 0
-    """How far the wall clock may be behind the true date. If it is corrected while the machine is off, the correction
-    looks like downtime. This amount is therefore subtracted from a downtime that the wall clock shows.
+    """How far the wall clock may be behind the true date.
+
+    If the clock is corrected while the machine is off, its jump forward looks like additional downtime. After a reboot,
+    this amount is therefore subtracted from the downtime that the wall clock shows.
     """
     has_time_service: bool = False
     """Whether the wall clock has ever been synchronized, for example by NTP."""
@@ -86,12 +100,14 @@ class ClockReference(ClockOffsets, frozen=True):
         if is_synchronized:
             behind_ms = 0
         elif not is_rebooted:
-            # A step back may have made the clock wrong, and a step forward undoes that.
+            # If the wall clock was set back, it may now be behind by that amount. If the clock was set forward, it is
+            # behind by that much less.
             step_ms = self.step_ms(earlier)
             behind_ms = max(0, earlier.behind_ms - step_ms) if abs(step_ms) > TOLERANCE_MS else earlier.behind_ms
         elif earlier.has_time_service or self.wall_offset_ms < earlier.wall_offset_ms - SET_BACK_MS:
-            # The clock relies on a time service that has not set it yet, or it was set back during the reboot. It may
-            # thus have stood still while the machine was off, for an unknown time.
+            # Either the wall clock relies on a time service such as NTP, which has not set it since the reboot, or the
+            # clock was set back during the reboot. In both cases, the clock may have stood still for an unknown time
+            # while the machine was off.
             behind_ms = UNKNOWN_MS
         else:
             behind_ms = earlier.behind_ms
@@ -112,7 +128,10 @@ class ClusterClock:
         self.boot_offset_ms = 0.0
         """How far the boot clock is ahead of cluster time."""
         self.is_known = False
-        """Whether this replica knows the cluster time. After a start it does not, until it leads or hears a leader."""
+        """Whether this replica knows the cluster time.
+
+        After a start, this is False until the replica gets the time from a leader, or sets the time as the leader.
+        """
         self.epoch = ClockEpoch()
 
     def now_ms(self) -> int:
@@ -141,11 +160,15 @@ class ClusterClock:
     def estimate_ms(
         self, reference: ClockReference, wall_ms: int, last_entry_ms: int, *, is_restored: bool
     ) -> int | None:
-        """Estimate cluster time after a restart. Return None if the wall clock is too doubtful for that.
+        """Estimate cluster time after a restart. Return None if the wall clock is too unreliable for an estimate.
 
-        After a power cut, a wall clock may be years ahead until NTP corrects it. Following it would expire every
-        message. A very long downtime is therefore believed only with further evidence, or if the cluster
-        `is_restored` from a backup: it is then paused, so nothing expires before the operator has checked the clocks.
+        After a power cut, a wall clock may be years ahead until NTP corrects it. An estimate from such a clock would
+        expire every message. A downtime above `DOWNTIME_MS_MAX` is therefore accepted only in these cases:
+
+        * The machine has not rebooted, so its boot clock confirms the downtime.
+        * The wall clock is synchronized, or NTP has had `STABLE_S` since the boot to correct it.
+        * The cluster was restored from a backup (`is_restored`). A restored cluster is paused, so nothing expires
+          before the operator has checked the clocks.
 
         `last_entry_ms` is the cluster time of the last log entry, which is a lower bound for the estimate.
         """

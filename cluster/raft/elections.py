@@ -1,13 +1,14 @@
 """Elections: when a replica campaigns, and which vote requests and votes reach PySyncObj.
 
 A campaign starts with a pre-vote, a non-binding poll of the voters (Ongaro's thesis, section 9.6). A replica starts a
-new term only after a majority has granted its pre-vote, so one that was partitioned away cannot disrupt a healthy
-leader. A follower starts a pre-vote without waiting for the election timeout if its connection to the leader breaks, or
-if the leader's machine is unreachable (`cluster.network.leader_probe`).
+new term only after a majority has granted its pre-vote. A replica that was cut off from the network therefore cannot
+disrupt a healthy leader when it returns. A follower starts a pre-vote without waiting for the election timeout if its
+connection to the leader breaks, or if the leader's machine is unreachable (`cluster.network.leader_probe`).
 
-Votes count only if a majority arrives within one short *round* (`cluster.raft.voting_eligibility` says why). A voter
-with a slow disk misses that, because it must first store its vote. Its late vote therefore starts another round in the
-same term, in which it repeats the stored vote without a sync.
+A candidate wins only if a majority of the votes arrives within a short time after it requested them. This time is
+called a *round* (`cluster.raft.voting_eligibility` explains why it is limited). A voter with a slow disk may miss the
+round, because it must sync its vote to disk before it responds. When a late vote arrives, the candidate therefore
+starts another round in the same term. This time the slow voter responds quickly, because its vote is already on disk.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class Elections:
         self._requested_round = 0
         """The round of the vote request that is being handled."""
         self._is_storing_vote = False
-        """Whether a vote is waiting for the sync of the current tick. No pre-vote is granted meanwhile."""
+        """Whether this replica has cast a vote that is not synced to disk yet. It grants no pre-vote meanwhile."""
         self._leader_contact_s = -inf
         self._syncs = context.syncs
 
@@ -79,8 +80,9 @@ class Elections:
         # A restarted replica may have been following a leader a moment ago, and must not help to depose it.
         self._no_votes_until_s = now_s + (self._tuning.election_min_s if may_have_leader else 0.0)
         core.election_deadline_s = now_s + (timeouts.election_s() if may_have_leader else timeouts.jitter_s())
-        # A write that looks incomplete may instead have been acknowledged and then damaged. This replica therefore
-        # campaigns later, so that one which still has the entry wins.
+        # The store has dropped its last write because the write looked incomplete. But the write may have been a
+        # complete, acknowledged entry that was damaged later. This replica therefore delays its campaign, so that a
+        # replica that still has the entry wins the election.
         self._torn_until_s = -inf
         if may_have_leader and was_torn:
             core.election_deadline_s += self._tuning.torn_write_delay_s
@@ -100,9 +102,10 @@ class Elections:
         return self._core.leader is not None and now_s - self._leader_contact_s < timeout_s
 
     def on_commit(self, stalled_s: float) -> None:
-        """Handle the end of a store commit. `stalled_s` is its duration if it was slow, and otherwise 0.
+        """Handle the end of a store commit. `stalled_s` is the commit's duration if it was slow, and otherwise 0.
 
-        A replica reads no messages while it syncs. All election timers are therefore postponed by the stall.
+        A replica reads no messages while it syncs its store, so it cannot have heard from the leader during that time.
+        All election timers are therefore postponed by `stalled_s`.
         """
         self._is_storing_vote = False
         self._core.election_deadline_s += stalled_s

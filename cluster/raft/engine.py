@@ -1,7 +1,7 @@
 """The Raft engine: the consensus logic of one replica, without I/O.
 
-`Engine` has no sockets or threads, and gets its clock and random numbers from the caller. The caller, its `Host`,
-drives it one tick at a time:
+`Engine` has no sockets or threads, and gets its clock and random numbers from the caller. The caller implements the
+`Host` protocol, and drives the engine in steps that are called ticks. One tick looks like this:
 
     store.begin()
     engine.receive(node, message)                 for each message; connected() and disconnected() as they happen
@@ -10,12 +10,13 @@ drives it one tick at a time:
     engine.leader_role.replicate()
     store.commit()
     engine.synced(commit_s)                       the writes are durable, so this replica now counts as holding them
-    ...send the messages that are not urgent
+    ...send the messages that had to wait for the commit, such as votes and acknowledgements
 
-Between `synced` and the next `begin`, the host may first offer a message to `receive_now`, because most messages
-between idle replicas need no transaction. It must then call `next_wakeup` again.
+Most messages between idle replicas need no transaction. Between two ticks, the caller may therefore pass a message to
+`receive_now`, which handles such a message at once. Afterwards the caller must call `next_wakeup` again, because the
+next tick may now be due at another time.
 
-`Engine` builds its parts, and routes events to them. For everything else, callers use the part itself:
+`Engine` builds the following parts, and routes events to them. Callers access the parts directly, as attributes:
 
     voting                 whether this replica's votes and acknowledgements count
     enrollment             which cluster this replica belongs to, and whether it was removed
@@ -28,7 +29,7 @@ between idle replicas need no transaction. It must then call `next_wakeup` again
     leader_role            proposals, replication, membership changes and leadership transfer
     follower_role          appends and acknowledges the leader's entries
 
-Each part uses only those listed before it. The exception is `core`, which calls back into `elections` and
+Each part uses only the parts that are listed above it. The exception is `core`, which calls back into `elections` and
 `leader_role` through two small protocols.
 """
 
@@ -80,13 +81,13 @@ class Engine:
         cluster: str = "",
         is_last_entry: Callable[[bytes], bool] | None = None,
     ) -> None:
-        """Resume from `store` as a follower. This runs its own transaction, so none may be open.
+        """Resume from `store` as a follower. This opens a store transaction, so the caller must not have one open.
 
-        members: the configured replicas, as addresses by name or as names. They are the voters until the log or the
-            state holds a membership (`cluster.raft.membership`).
-        cluster: the cluster ID to use unless the store holds one.
-        is_last_entry: given only to a replica that copies a shard for a split. It returns True for the payload of the
-            *fence*, the entry after which this replica stops following.
+        members: the configured replicas, either as a mapping from name to address or as a collection of names. These
+            replicas are the voters until the log or the state holds a membership (`cluster.raft.membership`).
+        cluster: the cluster ID to use if the store has no cluster ID yet.
+        is_last_entry: given only to a replica that copies a shard in order to split it. The function returns True for
+            the payload of the *fence*, which is the last log entry that this replica copies.
         """
         adopted = store.meta(ADOPTED_META)
         founders = configured(members, adopted.decode() if adopted is not None else cluster)
@@ -158,7 +159,9 @@ class Engine:
         if node in self._conflicting or (node not in self._connected and node not in self.memberships.latest.members):
             return
         if self.log.is_fenced and self.log.commit_index == self.journal.last_index:
-            return  # a copy whose fence is committed has its final log, which not even a snapshot may replace
+            # This replica copies a shard for a split, and the last entry to copy (the fence) is committed. The log is
+            # now final, so every message is ignored, even one that offers a snapshot.
+            return
         try:
             self._dispatch(node, message)
         except ConflictError as error:
@@ -206,11 +209,11 @@ class Engine:
 
         * A heartbeat from the leader, if everything that the response reports is already durable: the term, the end of
           the log, and whether this replica is eligible to vote.
-        * An acknowledgement from a follower, which changes only the leader's memory. The only work that it may cause is
-          a commit, which `next_wakeup` then reports.
+        * An acknowledgement from a follower, which changes only the leader's memory. The acknowledgement may allow the
+          leader to commit entries. In that case, `next_wakeup` reports that a tick is due.
 
-        In both cases the sender must have been in contact already, so that `has_quorum` does not change. Do not call
-        this while an earlier message is waiting for a tick.
+        In both cases, this replica must have heard from the sender recently, so that the message cannot change
+        `has_quorum`. Do not call this method while an earlier message is waiting for a tick.
         """
         match message:
             case AppendEntries():
@@ -230,9 +233,9 @@ class Engine:
     # --- ticks --------------------------------------------------------------------------------------------------------
 
     def tick(self, status: HostStatus) -> None:
-        """Campaign, commit, apply, compact and transfer snapshots, as due. Errors from `Host.apply` propagate.
+        """Do the work that is due: campaign, commit, apply and compact entries, and transfer snapshots.
 
-        `status` stays in effect until the next call.
+        The engine uses `status` until the next call. Errors from `Host.apply` propagate to the caller.
         """
         core = self.core
         leader_role = self.leader_role

@@ -55,9 +55,9 @@ class FollowerRole:
 
     @property
     def snapshot_cause(self) -> str:
-        """The leader's reason for releasing the log entries that this replica needed to catch up.
+        """Why the leader discarded the log entries that this replica needed to catch up.
 
-        It is empty unless that happened and this replica is now fetching a snapshot instead.
+        The string is empty unless this replica is fetching a snapshot because those entries were discarded.
         """
         return self._snapshot_cause if self._snapshots.is_active else ""
 
@@ -66,8 +66,8 @@ class FollowerRole:
     def is_plain_heartbeat(self, node: str, message: AppendEntries) -> bool:
         """Return whether `message` can be handled without writing anything.
 
-        It must come from the live leader, contain no complete entry, and refer to the end of this replica's log. That
-        log must be fully durable.
+        The message must come from the current leader, contain no complete entry, and refer to the last entry of this
+        replica's log. In addition, this replica's whole log must be durable.
         """
         journal = self._journal
         return (
@@ -203,7 +203,7 @@ class FollowerRole:
             self._voting.lost()
 
     def on_admit(self, node: str, message: Admit) -> None:
-        """Become eligible, if the admission is from the current leader."""
+        """Make this replica eligible to vote, if the `Admit` message comes from the current leader."""
         if message.term == self._core.current_term and self._core.leader == node and not self._voting.is_eligible:
             self._voting.admitted()
             self._elections.on_admitted(node)

@@ -31,10 +31,10 @@ class Host(Protocol):
         """Return the cluster time, or 0 if it is unknown. Every `AppendEntries` and `AppendResponse` carries it."""
 
     def estimate_time_ms(self) -> int:
-        """Return an estimate of the cluster time. A follower reports it as long as it does not know the real one."""
+        """Return an estimate of the cluster time. A follower sends it to the leader until it knows the actual time."""
 
     def clock_epoch(self) -> ClockEpoch | None:
-        """Return the latest epoch of cluster time that this replica knows (`cluster.raft.clock`)."""
+        """Return the latest `ClockEpoch` that this replica knows. An epoch begins when all replicas have restarted."""
 
     def on_leader_time(self, clock_ms: int, epoch: ClockEpoch | None) -> None:
         """Handle the cluster time that the leader sent with an `AppendEntries`."""
@@ -62,12 +62,12 @@ class Host(Protocol):
 
 
 class HostStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The host's knowledge of disks and backups, which it passes to every `Engine.tick`."""
+    """Facts about disks and backups that the engine cannot see itself. They are passed to every `Engine.tick`."""
 
     damaged_replicas: frozenset[str] = frozenset()
-    """Replicas whose store is damaged, possibly this one. They must not become the leader, or send snapshots."""
+    """The replicas whose store is damaged, which may include this replica. They must not lead or send snapshots."""
     full_replicas: frozenset[str] = frozenset()
-    """Replicas whose disk is nearly full. One of them becomes the leader only if no other replica can."""
+    """The replicas whose disk is nearly full. Such a replica becomes the leader only if no other replica can."""
     election_delay_s: float = 0.0
     """Extra wait before this replica campaigns, so that a replica in a better condition wins the election first."""
     is_low_on_space: bool = False

@@ -105,15 +105,16 @@ class Journal:
         if self.first_index <= index <= self.last_index:
             with suppress(DamageError):
                 fingerprint = self._store.fingerprint(index)
-                if any(fingerprint):  # all zeros means that the store does not know it
+                if any(fingerprint):  # the store returns all zeros if it does not know the fingerprint
                     return fingerprint
         return b""
 
     def check_same(self, index: int, fingerprint: bytes) -> None:
-        """Raise `ConflictError` if the leader's entry differs from one here that has the same term.
+        """Raise `ConflictError` if the local entry at `index` differs from the leader's, although their terms match.
 
-        Raft rules that out, because a term has only one leader. It can still happen if a disk was rolled back, for
-        example to a snapshot of its virtual machine, and its replica has voted a second time in the same term.
+        In Raft, entries with the same index and term are identical, because a term has only one leader. But a disk may
+        be rolled back, for example to a snapshot of a virtual machine. The replica on that disk can then vote a second
+        time in the same term, and so elect a second leader.
         """
         if fingerprint and self.fingerprint(index) not in (b"", fingerprint):
             raise ConflictError(f"entry {index} has the same term here and at the leader, but other contents")
@@ -152,9 +153,9 @@ class Journal:
             self._store.keep_from(index)
 
     def clock_ms(self) -> int:
-        """Return the cluster time of the last unapplied operation in the log, or 0 if all are applied.
+        """Return the cluster time of the last unapplied operation in the log, or 0 if all operations are applied.
 
-        In the second case, the caller finds the time of the last operation in the state.
+        If the result is 0, the caller can read the time of the last operation from the applied state.
         """
         for index in range(self.last_index, self.applied_index, -1):
             payload = self.entry(index).payload
@@ -176,7 +177,7 @@ class Journal:
         self._store.set_meta("hard", _TERM.pack(term) + (voted_for or "").encode())
 
     def index_keys(self) -> bool:
-        """Continue building the store's index of idempotency keys and dedup ids. Return whether it is complete."""
+        """Continue to build the store's index of idempotency keys and deduplication IDs. Return True once complete."""
         return self._store.index_keys()
 
     def set_applied(self, index: int, term: int) -> None:

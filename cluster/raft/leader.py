@@ -58,7 +58,7 @@ class LeaderRole:
         self.full_replicas: frozenset[str] = frozenset()
         """From the latest `HostStatus`: replicas that become the leader only if no other replica can."""
         self.allowance = Allowance(self._tuning.election_min_s / 2)
-        """Time added to the timeouts for followers, after slow commits of this replica or of a follower."""
+        """Extra time that the leader waits for responses, after a slow disk sync on the leader or on a follower."""
         self._syncs = context.syncs
         self._next_slow_handover_s = -inf
         self._quorum_echo_s = -inf
@@ -100,7 +100,10 @@ class LeaderRole:
             self._replication.replicate(self._snapshot_sources, self._log.commit_index, self._monotonic())
 
     def replicate_to_majority(self) -> None:
-        """Replicate only to the followers that a commit needs. `replicate` must follow within `Tuning.defer_s`."""
+        """Send the new entries only to as many followers as are needed for a majority.
+
+        The caller must call `replicate` within `Tuning.defer_s`, so that the other followers get the entries too.
+        """
         if self._core.is_leader:
             voters = self._core.voters
             now_s = self._monotonic()
@@ -148,7 +151,10 @@ class LeaderRole:
             self._core.last_response_s[name] += by_s
 
     def observe_commit(self, commit_s: float) -> None:
-        """Lengthen the timeouts for followers, including the running ones, after a slow commit of any replica."""
+        """Give the followers more time to respond, because some replica needed `commit_s` to sync its store.
+
+        The extra time also applies to the timeouts that have already started.
+        """
         before_s = self.allowance.seconds
         self.allowance.observe(commit_s, self._monotonic())
         self.extend_timeouts(max(0.0, self.allowance.seconds - before_s))
@@ -195,10 +201,10 @@ class LeaderRole:
         self._host.on_follower_status(node, message)
 
     def is_plain_ack(self, node: str, message: AppendResponse) -> bool:
-        """Return whether `message` only advances a follower's match index, and so needs no tick.
+        """Return whether `message` only advances a follower's match index, and so can be handled without a tick.
 
-        It must be a successful acknowledgement from an eligible voter that was already in contact, and no entry may be
-        waiting to be sent to that voter.
+        The message must be a successful acknowledgement from an eligible voter that has also responded recently. In
+        addition, the leader must have no entry that is due to be sent to that voter.
         """
         core = self._core
         follower = self._replication.followers.get(node)
@@ -233,7 +239,11 @@ class LeaderRole:
         return follower.snapshot_percent if follower is not None else None
 
     def _admit_when_safe(self, node: str, follower: Progress) -> None:
-        """Admit an ineligible follower once conditions (1) and (2) of `cluster.raft.voting_eligibility` hold."""
+        """Let a follower that started empty or lost data vote again, once that is safe.
+
+        The follower must hold every entry that it may have lost, and a majority must have confirmed this leader in the
+        meantime. `cluster.raft.voting_eligibility` states the exact conditions, as (1) and (2).
+        """
         if follower.admit_index is None:
             follower.admit_index = self._journal.last_index
             follower.admit_after_s = self._monotonic() + self._tuning.candidacy_s
@@ -282,7 +292,10 @@ class LeaderRole:
         return {self._name} | {name for name in self._connected & followers.keys() if followers[name].echo_s > since_s}
 
     def promote_learner(self) -> None:
-        """Promote one learner that has caught up to voter. A learner that only copies this shard for a split stays."""
+        """Make one learner a voter, if a learner has caught up.
+
+        A learner that belongs to another shard is never promoted, because it only copies this shard for a split.
+        """
         membership = self._memberships.latest
         if not (membership.learners and len(membership.voters) < VOTERS_MAX and self.may_change):
             return
@@ -301,7 +314,8 @@ class LeaderRole:
         for name in core.match_index.keys() - core.voters:
             del core.match_index[name]
         for name in replication.followers.keys() & core.voters:
-            # A learner is promoted only while it is eligible, so its earlier acknowledgements may count.
+            # A learner that has just become a voter keeps the match index that it reached as a learner. That is safe,
+            # because a learner is promoted only if it remembers all of its acknowledgements.
             core.match_index.setdefault(name, replication.followers[name].match_index)
             core.last_response_s.setdefault(name, self._monotonic())
         self._update_quorum_echo()
@@ -309,10 +323,11 @@ class LeaderRole:
     # --- leadership transfer ------------------------------------------------------------------------------------------
 
     def transfer(self, to: str | None = None, *, cause: Cause = "stop") -> None:
-        """Start handing the leadership over to `to`, or to the first follower that holds the whole log.
+        """Start handing the leadership over to `to`, or by default to the first follower that holds the whole log.
 
-        Proposals are refused meanwhile. After `Tuning.handover_timeout_s` without success, this replica keeps leading.
-        The call does nothing if this replica is not the leader, is already handing over, or is the only voter.
+        Proposals are refused during the handover. If the handover has not succeeded after `Tuning.handover_timeout_s`,
+        this replica keeps leading. The call does nothing if this replica is not the leader, is already handing over, or
+        is the only voter.
         """
         if cause == "balance" and not self._is_good_balance_target(to):
             return
@@ -321,12 +336,12 @@ class LeaderRole:
             self.handovers[cause] += 1
 
     def _is_good_balance_target(self, name: str | None) -> bool:
-        """Return whether handing over to `name`, only to even out the leaders among the nodes, would do no harm."""
+        """Return whether `name` is fit to take over in an optional handover, which spreads leaders across nodes."""
         target = self._replication.followers.get(name or "")
         # The shard controller, which asks for this handover, may not know yet that the target has failed.
         if target is None or target.echo_s < self._monotonic() - self._tuning.election_min_s / 2:
             return False
-        # Requests would wait until the target has applied its backlog.
+        # A target with many unapplied entries would keep clients waiting until it has applied those entries.
         if target.has_backlog:
             return False
         # A target with a slow disk would hand the leadership straight back, unless this replica's disk is slow too.
@@ -350,7 +365,7 @@ class LeaderRole:
 
     @property
     def handover_candidates(self) -> dict[str, int]:
-        """The match index of each follower that may become leader and is caught up, and so could take over at once."""
+        """The followers that could take over as leader at once, with their match indexes."""
         now_s = self._monotonic()
         lag_s = self._tuning.election_min_s
         followers = self._replication.followers

@@ -15,7 +15,7 @@ from trimaran.cluster.raft.membership import MEMBERSHIP_KIND, Memberships
 from trimaran.storage.operations.entry import ENTRY_KIND
 
 BACKLOG_ENTRIES = 1000
-"""A replica with more committed entries to apply than this is not ready, and should not become the leader."""
+"""A replica with more than this number of committed but unapplied entries is not ready, and should not lead."""
 
 
 class Log:
@@ -30,8 +30,9 @@ class Log:
     ) -> None:
         """Start from the indexes in the journal.
 
-        A replica that copies a shard for a split gets `is_last_entry`. It returns True for the payload of the *fence*,
-        the entry that ends the copy's log (`cluster.replica.shards.founding`).
+        `is_last_entry` is given only to a replica that copies a shard in order to split it. The function returns True
+        for the payload of the *fence*, which is the last log entry that the replica copies
+        (`cluster.replica.shards.founding`).
         """
         self._host = context.host
         self._monotonic = context.monotonic
@@ -43,14 +44,19 @@ class Log:
         self.applied_index = journal.applied_index
         """Index of the last applied entry."""
         self.is_indexing = not journal.index_keys()
-        """Whether the store is still building its in-memory index of idempotency keys and dedup ids, as it does after
-        opening. Until it has finished, entries are appended and committed, but not applied.
+        """Whether the store is still building its in-memory index of idempotency keys and deduplication IDs.
+
+        The store builds this index after it is opened. Until the index is complete, entries are appended and committed,
+        but not applied.
         """
         self._end_samples = deque([(self._monotonic(), journal.first_index)])
         """Samples of (time, next index to append) that cover the last `Tuning.log_retention_s`."""
         self._is_last_entry = is_last_entry
         self.is_fenced = False
-        """Whether the log ends with the fence of a split. No further entry is appended unless that one is truncated."""
+        """Whether the log ends with a fence: the last entry that a replica copies from a shard that is being split.
+
+        No further entry is appended, unless the leader first truncates the fence from the log.
+        """
         if is_last_entry is not None and (last := journal.last_entry()) is not None:
             self.is_fenced = is_last_entry(last.payload)
 
@@ -61,7 +67,7 @@ class Log:
 
     @property
     def has_applied_fence(self) -> bool:
-        """Whether this replica is a copy in a shard split, and has applied the entry after which it stops following."""
+        """Whether this replica copies a shard for a split, and has applied the last entry to copy (the fence)."""
         return self.is_fenced and self.applied_index == self.journal.last_index
 
     def append(self, index: int, term: int, payload: bytes) -> bool:

@@ -37,11 +37,12 @@ class EntryPart(msgspec.Struct, array_like=True, frozen=True):
 class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """The leader's entries after `prev_index`, or a heartbeat if there are none. Response: `AppendResponse`.
 
-    An entry that is too large for one message is sent as the `part` of several messages without entries. Each of them
-    also serves as a heartbeat.
+    An entry that is too large for one message is split across several messages. Each of these messages carries one
+    slice in `part`, has an empty `entries` list, and also serves as a heartbeat.
 
-    This message is urgent because the leader counts its own copy of an entry only once that is durable, and its term
-    was durable before it was elected.
+    The message is `urgent`, which means that the leader may send it before syncing its own store. That is safe for two
+    reasons. The leader counts itself towards the majority for an entry only after it has synced the entry. And the
+    leader's term was already durable before the election.
     """
 
     urgent: ClassVar[bool] = True
@@ -53,19 +54,21 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """The term and the payload of each entry."""
     commit_index: int
     clock_ms: int
-    """The leader's cluster time, or 0 if it does not know that yet."""
+    """The leader's cluster time, or 0 if the leader does not know the cluster time yet."""
     echo: float
-    """The leader's monotonic time in seconds. The response returns it, which shows how recent the response is."""
+    """The leader's monotonic time at sending. The response repeats it, so the leader can tell the response's age."""
     part: EntryPart | None = None
     prev_fingerprint: bytes = b""
-    """The fingerprint of the leader's entry `prev_index`. It is sent only while the leader searches for the index at
-    which the two logs match.
+    """A fingerprint of the contents of the leader's entry at `prev_index`.
+
+    The leader sends it only while searching for the last index at which the follower's log matches the leader's log.
     """
     epoch: ClockEpoch | None = None
-    """The epoch in which `clock_ms` is counted. Releases up to 0.4.0 do not send it."""
+    """The `ClockEpoch` to which `clock_ms` belongs. Releases up to 0.4.0 do not send this field."""
     catching_up: dict[str, int] = {}
-    """For each member that is catching up, the first log index that it needs (`cluster.raft.retention`). Releases up to
-    0.5.0 do not send it.
+    """For each member that is catching up, the first log index that the member needs (`cluster.raft.retention`).
+
+    Releases up to 0.5.0 do not send this field.
     """
 
 
@@ -75,8 +78,10 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     urgent: ClassVar[bool] = False
     term: int
     ok: bool
-    """True if the entries up to `match_index` are durable at the follower, and match the leader's. False if the
-    consistency check failed. The leader may then retry from `next_index`.
+    """Whether the follower accepted the request.
+
+    If True, the entries up to `match_index` are durable at the follower, and match the leader's entries. If False,
+    Raft's consistency check failed, and the leader may retry from `next_index`.
     """
     prev_index: int
     match_index: int
@@ -89,7 +94,7 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     is_eligible: bool
     """Whether this response may count towards a majority (`cluster.raft.voting_eligibility`)."""
     clock_ms: int = 0
-    """The follower's cluster time, or 0 if it does not know that."""
+    """The follower's cluster time, or 0 if the follower does not know the cluster time yet."""
     part_end: int = 0
     """If the request carried a part of a large entry: how many bytes of that entry the follower now has."""
     estimate_ms: int = 0
@@ -99,12 +104,15 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     is_slow: bool = False
     """Whether the follower's disk has been slow for several commits in a row."""
     epoch: ClockEpoch | None = None
-    """The latest clock epoch that the follower knows. It is sent only to a leader that does not know the cluster time
-    yet, and never by releases up to 0.4.0.
+    """The latest `ClockEpoch` that the follower knows.
+
+    The follower sends this field only if the leader does not know the cluster time yet. Releases up to 0.4.0 never send
+    the field.
     """
     has_backlog: bool = False
-    """Whether the follower has so much left to apply that it would keep clients waiting if it became the leader.
-    Releases up to 0.5.0 do not send it.
+    """Whether the follower has so many unapplied entries that it would keep clients waiting if it became the leader.
+
+    Releases up to 0.5.0 do not send this field.
     """
 
 
@@ -144,7 +152,8 @@ class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=5):
 class Vote(msgspec.Struct, array_like=True, frozen=True, tag=6):
     """Grants the sender's vote in `term`, for the `RequestVote` with the same `round`.
 
-    `commit_us` is the duration of the voter's last store commit. The winner allows for it in its timeouts.
+    `commit_us` is the duration of the voter's last store commit. If that commit was slow, the winner of the election
+    waits longer for the responses of its followers.
     """
 
     urgent: ClassVar[bool] = False
@@ -161,7 +170,7 @@ class TimeoutNow(msgspec.Struct, array_like=True, frozen=True, tag=7):
 
 
 class Admit(msgspec.Struct, array_like=True, frozen=True, tag=8):
-    """Makes the receiver eligible to vote, because it again holds every entry that it may have lost.
+    """The leader's permission for a replica to vote, sent once the replica holds every entry that it may have lost.
 
     See `cluster.raft.voting_eligibility`.
     """
@@ -171,10 +180,10 @@ class Admit(msgspec.Struct, array_like=True, frozen=True, tag=8):
 
 
 class AckReminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
-    """The leader's first message on a new connection: the last entry that the follower acknowledged in this term.
+    """Tells a follower which entry it last acknowledged in this term. The leader sends this first on a new connection.
 
-    A follower that lacks this entry has lost data (`cluster.raft.voting_eligibility`). `index_term` is None if the
-    leader has compacted the entry.
+    A follower that no longer has this entry has lost data (`cluster.raft.voting_eligibility`). `index_term` is the term
+    of the entry, or None if the leader has compacted the entry.
     """
 
     urgent: ClassVar[bool] = True
@@ -186,9 +195,9 @@ class AckReminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
 class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Tells a follower that the entries it needs have been compacted. Response: `SnapshotProgress`.
 
-    `sources` lists the replicas that can send a snapshot, in order of preference. The indexes are the leader's.
-    If the follower was already catching up when the leader compacted those entries, `cause` says why the leader could
-    not retain them. Otherwise it is empty.
+    `sources` lists the replicas that can send a snapshot, in order of preference. The index fields describe the
+    leader's log. The leader normally retains the entries that a follower needs while the follower is catching up. If
+    the leader had to discard such entries, `cause` says why. Otherwise `cause` is empty.
     """
 
     urgent: ClassVar[bool] = True
@@ -307,7 +316,8 @@ class ResetRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
 class ResetApproved(msgspec.Struct, array_like=True, frozen=True, tag=22):
     """Approves a `ResetRequest`. The sender is healthy and eligible, and durably holds the requested entries.
 
-    `membership` is the sender's applied membership. A replica that cannot read its store may know only an outdated one.
+    `membership` is the latest membership that the sender has applied. It is included because the receiver may be unable
+    to read its own store, and may therefore know only an outdated membership.
     """
 
     urgent: ClassVar[bool] = True

@@ -44,9 +44,15 @@ class Progress:
     is_deferred: bool = False
     """Whether entries are being held back for a batch, although the window allows them."""
     echo_s: float = -inf
-    """Send time, on the leader's clock, of the latest message that it responded to. -inf while it is ineligible."""
+    """When the leader sent the latest message that this follower has responded to, on the leader's clock.
+
+    The value is -inf while the follower is not eligible to vote.
+    """
     admit_index: int | None = None
-    """For an ineligible follower: the index that it must hold, and the others must commit, before it is admitted."""
+    """For a follower that is not eligible to vote: the log index that decides when the follower may vote again.
+
+    The follower must hold the entry at this index, and the other voters must have committed that entry.
+    """
     admit_after_s: float = inf
     is_caught_up: bool = False
     """Whether the follower is eligible and caught up. A learner is promoted to voter once this holds."""
@@ -60,7 +66,7 @@ class Progress:
     resume_after: int = 0
     """Index after which the follower will need the log once its snapshot is installed. 0 if not known yet."""
     snapshot_cause: str = ""
-    """Why the leader stopped retaining the entries that this follower needed to catch up. Empty if it did not."""
+    """Why the leader discarded entries that this follower needed to catch up. Empty if no such entry was discarded."""
     has_backlog: bool = False
     """Whether the follower last reported that it has much left to apply (`Log.has_backlog`)."""
     last_ack_s: float = -inf
@@ -136,11 +142,12 @@ class Progress:
                 self.part_end = 0
 
     def update_caught_up(self, last_index: int, now_s: float, timeout_s: float) -> None:
-        """Update `is_caught_up` after an eligible response. `last_index` is the leader's.
+        """Update `is_caught_up` after a response from a follower that is eligible to vote.
 
-        Catching up is measured in rounds (Ongaro's thesis, section 4.2.1). A round ends when the follower holds all
-        that the leader had at its start. The follower is caught up if the round took less than `timeout_s`, or if it
-        holds the whole log. A follower that has much left to apply is not caught up, because it could not take over.
+        `last_index` is the last index of the leader's log. Catching up is measured in rounds (Ongaro's thesis, section
+        4.2.1). A round ends when the follower holds every entry that the leader had when the round began. The follower
+        is caught up if the round took less than `timeout_s`, or if the follower holds the whole log. A follower with
+        many unapplied entries never counts as caught up, because it could not take over as leader at once.
         """
         goal_index, since_s = self._catch_up_round
         if self.has_backlog:

@@ -70,11 +70,12 @@ class Replication:
             )
 
     def next_probe(self, node: str, rejection: AppendResponse) -> int:
-        """Return the index from which to probe a follower after a rejection.
+        """Return the index of the next entry to offer to a follower that has rejected an `AppendEntries`.
 
-        A rejection suggests the entry after the follower's commit index. A restarted follower may hold many more
-        entries than it knows to be committed, and the suggested one may be compacted here. So if the log was retained
-        for this follower from a later index, that index is tried first, which can save a snapshot.
+        The rejection suggests the entry after the follower's commit index. But a restarted follower may hold many
+        entries beyond its commit index, so the suggestion may be far too low. If the leader has already compacted the
+        suggested entry, the follower would have to fetch a snapshot. The leader may have recorded a later index as the
+        first one that this follower needs. That index is tried first, because it may make the snapshot unnecessary.
         """
         retained_index = self._retention.catching_up.get(node, 0)
         if rejection.next_index < retained_index <= rejection.prev_index:

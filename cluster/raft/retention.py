@@ -1,9 +1,11 @@
 """Log retention: which applied entries a replica keeps for members that are catching up.
 
-Fetching, verifying and installing a snapshot can take minutes. The member then needs all entries since that snapshot,
-or it has to start again with the next one. So the leader records the first entry that each such member needs, and keeps
-the record while the member is busy, disconnected or restarting. It sends the record to all followers. They retain the
-same entries, because any of them may be the next leader.
+A member can take minutes to fetch, verify and install a snapshot. Afterwards the member needs all entries that were
+appended since the snapshot was taken. If those entries are gone, the member has to start again with a newer snapshot.
+
+The leader therefore records the first index that each such member needs. The leader keeps this index even while the
+member is busy, disconnected or restarting. It also sends the recorded indexes to all followers. The followers retain
+the same entries, because any follower may become the next leader.
 
 A member that never returns must not fill the disks. The retained log is therefore limited to
 `Tuning.catch_up_log_bytes`, and a replica that is low on disk space retains nothing for disconnected members.
@@ -25,16 +27,19 @@ from trimaran.storage.log.format import PAGE_BYTES
 LOW_ON_SPACE = "the leader's disk was nearly full while this replica was disconnected. Free up space on the leader"
 
 _SAMPLES = 16
-"""Number of samples of the log's size per size limit. The limit is thus enforced in steps of a sixteenth."""
+"""The log's size is sampled each time that the log has grown by 1/16 of the size limit.
+
+The limit is therefore enforced in steps of that size.
+"""
 
 _log = structlog.get_logger()
 
 
 class SizeLimit:
-    """Finds the oldest entry that may be retained, if the entries from it to the end of the log must fit a size."""
+    """Limits the size of the retained log, by finding the oldest entry that still fits within the limit."""
 
     def __init__(self, limit_bytes: int, entry_overhead_bytes: int) -> None:
-        """`entry_overhead_bytes` is added to the payload of each entry."""
+        """Each entry counts as the size of its payload plus `entry_overhead_bytes`."""
         self._limit_bytes = limit_bytes
         self._entry_overhead_bytes = entry_overhead_bytes
         self._samples = deque[tuple[int, int]]()
@@ -43,7 +48,8 @@ class SizeLimit:
     def oldest_index(self, last_index: int, appended_bytes: int) -> int:
         """Return the oldest index within the limit. Call this regularly, because each call samples the log's size.
 
-        `appended_bytes` is the total payload appended so far. Entries from before the first call count as empty.
+        `appended_bytes` is the total size of all payloads that were appended so far. Entries that were appended before
+        the first call do not count towards the limit.
         """
         samples = self._samples
         size = appended_bytes + self._entry_overhead_bytes * last_index
@@ -56,7 +62,7 @@ class SizeLimit:
         return samples[0][0]
 
     def reset(self) -> None:
-        """Start counting again at the next call."""
+        """Forget the samples, so that only entries appended after the next `oldest_index` call count as log size."""
         self._samples.clear()
 
 
@@ -67,7 +73,7 @@ class Retention:
         self._connected = context.connected
         self._journal = journal
         limit_bytes = context.tuning.catch_up_log_bytes
-        # An entry that is synced alone occupies at least a whole page.
+        # Each entry is charged one extra disk page, because an entry that is synced on its own fills at least a page.
         self._limit = SizeLimit(limit_bytes, entry_overhead_bytes=PAGE_BYTES)
         self._too_far_behind = (
             f"it fell behind by more than {limit_bytes // MIB} MiB of the log. If that repeats, reduce the traffic "
@@ -76,14 +82,14 @@ class Retention:
         self.catching_up: dict[str, int] = {}
         """For each member that is catching up, the first index that it needs. A follower copies this from its leader.
 
-        Queued messages refer to this dictionary, so it is replaced instead of changed.
+        Messages that are waiting to be sent share this dictionary. It must therefore be replaced, never modified.
         """
 
     def floor(self, followers: Mapping[str, Progress], snapshot_floors: Iterable[int], *, is_low_on_space: bool) -> int:
-        """Return the first index to retain.
+        """Return the first log index that this replica must retain.
 
-        `followers` is empty unless this replica leads. `snapshot_floors` has, for each snapshot that this replica is
-        sending, the first index that its receiver will need afterwards.
+        `followers` is empty unless this replica is the leader. `snapshot_floors` has one index for each snapshot that
+        this replica is sending: the first log index that the receiver will need after installing the snapshot.
         """
         journal = self._journal
         oldest_index = self._limit.oldest_index(journal.last_index, journal.appended_bytes)
@@ -93,7 +99,7 @@ class Retention:
         for name in self._connected & followers.keys():
             follower = followers[name]
             if follower.next_index >= journal.first_index:
-                # `match_index` is 0 until the follower's first response, so nothing is released before then.
+                # `match_index` is 0 until the follower's first response, so the log is retained until that response.
                 floors.append(follower.match_index + 1)
         if followers or not is_low_on_space:
             floors += self.catching_up.values()
@@ -118,10 +124,11 @@ class Retention:
         self.catching_up = catching_up
 
     def _needed_index(self, name: str, follower: Progress) -> int | None:
-        """Return the first index that a follower needs, or None if that is unknown and nothing is retained for it."""
+        """Return the first log index that a follower needs, or None if that index is unknown."""
         if name in self._connected:
             if follower.is_fetching_snapshot:
-                # A transfer begins with the message bodies. The index of the snapshot is known only after those.
+                # A snapshot transfer sends the message bodies first, and the state afterwards. `resume_after`, the log
+                # index of that state, is 0 until the transfer of the state begins.
                 return follower.resume_after + 1 if follower.resume_after else None
             if follower.match_index:
                 return follower.match_index + 1

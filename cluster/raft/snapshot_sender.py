@@ -176,7 +176,9 @@ class SnapshotSender:
     ) -> tuple[BodiesHeader, Callable[[int, int], bytes]] | None:
         """Return the header and a reader for the requested bodies, or None if they are not ready. Reads ahead."""
         if transfer.copy is not None and transfer.copy.ready and request.after >= transfer.copy.applied[0]:
-            transfer.release_snapshot()  # the follower is already past this copy
+            # The follower already has the message bodies up to the index of the prepared copy of the state, or beyond
+            # that index. The copy is therefore released.
+            transfer.release_snapshot()
         if request.after not in transfer.reads:
             transfer.drop_reads()
             self._read(transfer, request.after, request.size)

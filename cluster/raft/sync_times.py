@@ -13,9 +13,9 @@ SLOW_S = 0.05
 SLOW_COMMITS = 8
 """A disk is slow once this many consecutive commits of entries were all slow."""
 SLOW_FOR_S = 3.0
-"""The shortest time that `SLOW_COMMITS` commits must span, so that one brief stall does not count as a slow disk."""
+"""A disk counts as slow only after its commits have been slow for this long, so that one brief stall is ignored."""
 SLOW_MEMORY_S = 60.0
-"""How long an idle disk still counts as slow after its last commit."""
+"""A slow disk stops counting as slow once it has made no commit for this long."""
 SLOWER_FACTOR = 4
 """A leader with a slow disk hands over only to a follower whose commits are this many times faster."""
 HANDOVER_BACKOFF_S = 30.0
@@ -26,11 +26,14 @@ SYNCS_PER_COMMIT = 3
 MEMORY_S = 10.0
 """For how long a slow commit lengthens the timeouts."""
 ALLOWANCE_S_MAX = 6.0
-"""The most that slow commits can add to a timeout, so that a failed node is still noticed."""
+"""Maximum time that is added to a timeout because of slow commits. The limit ensures that a failed node is noticed."""
 
 
 class Allowance:
-    """Extra time for a timeout, so that it outlasts the slowest of the recent commits. It is 0 on a normal disk."""
+    """Extra time that is added to a timeout, so that a slow store commit does not make the timeout expire.
+
+    The extra time depends on the slowest of the recent commits. On a normal disk it is 0.
+    """
 
     def __init__(self, included_s: float) -> None:
         """`included_s` is the length of a stall that the timeout already tolerates without any extra time."""
@@ -42,7 +45,8 @@ class Allowance:
         """Record a slow commit."""
         self.expire(now_s)
         needed_s = min(SYNCS_PER_COMMIT * commit_s - self._included_s, ALLOWANCE_S_MAX)
-        # A commit that is much faster than the one which set the allowance does not prolong it.
+        # The extra time expires after `MEMORY_S`, unless another slow commit renews it. A commit that needs only a
+        # small fraction of the current extra time does not renew it.
         if needed_s > self.seconds / (2 * SYNCS_PER_COMMIT):
             self.seconds = max(self.seconds, needed_s)
             self._until_s = now_s + MEMORY_S

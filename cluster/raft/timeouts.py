@@ -17,7 +17,10 @@ class Timeouts:
         self.election_delay_s = 0.0
         """Extra wait before campaigning, so that this replica becomes leader only if no other one can."""
         self.allowance = Allowance(tuning.election_min_s / 2)
-        """Time added to the election timeout after this replica's slow commits, since the leader's may be slow too."""
+        """Time that is added to the election timeout after this replica's own store commits were slow.
+
+        The leader's disk may be just as slow, which would delay the leader's heartbeats.
+        """
 
     def election_s(self) -> float:
         """Return how long a follower waits for a message from a leader."""
@@ -31,8 +34,8 @@ class Timeouts:
     def slow_retry_s(self, commit_s: float) -> float:
         """Return the wait before another campaign, for a candidate that needed `commit_s` to store its own vote.
 
-        The voters may need as long to store theirs. If candidates started a new term sooner, each would interrupt the
-        other's election, and neither would ever win.
+        The voters may need just as long to store their votes. If two candidates each started a new term before those
+        votes arrived, they would keep interrupting each other's elections, and neither would ever win.
         """
         return self.retry_s() + commit_s * self._rng.uniform(1.5, 3.0)
 

@@ -38,7 +38,7 @@ class Tuning:
 
     @property
     def candidacy_s(self) -> float:
-        """Maximum duration of one round of vote requests. A vote that arrives later must be requested again."""
+        """How long a candidate waits for the votes that it has requested. A later vote must be requested again."""
         return 2 * self.election_retry_s
 
     handover_timeout_s: float = 1.0
@@ -63,8 +63,11 @@ class Tuning:
     """How long a follower may defer applying. A new leader first applies these entries, which delays a failover."""
 
     follower_defer_entries: int = 4
-    """Number of deferred entries at which a follower applies them. Applying this many fits into the pause in which the
-    leader responds and the client sends again. A larger batch would delay the acknowledgement of the next entry.
+    """A follower stops deferring, and applies its committed entries, once this number of them is waiting.
+
+    After an acknowledgement, the follower is idle while the leader responds to the client and the client sends its next
+    request. This number of entries can be applied within that idle time. Applying more entries at once would delay the
+    acknowledgement of the next entry.
     """
 
     batch_bytes: int = 128 * 1024
@@ -94,13 +97,16 @@ class Tuning:
     """Size of the cache of recent entries, which serves slightly lagging followers without disk reads."""
 
     log_retention_s: float = 10.0
-    """How long entries are retained for a member that was up to date when it disconnected. If it is away for longer,
-    it needs a snapshot, which is usually quicker than replaying the log.
+    """How long log entries are retained for a member that was up to date when it disconnected.
+
+    A member that is away for longer must fetch a snapshot, which is usually quicker than replaying that much log.
     """
 
     catch_up_log_bytes: int = 4096 * MIB
-    """Maximum size of the log that is retained for a member that is catching up (`cluster.raft.retention`). At 10 MB a
-    second it lasts seven minutes, which covers the snapshot of a store with millions of idempotency keys.
+    """Maximum size of the log that is retained for a member that is catching up (`cluster.raft.retention`).
+
+    If the log grows by 10 MB a second, the default holds seven minutes of entries. That is enough time to transfer the
+    snapshot of a store with millions of idempotency keys.
     """
 
     snapshot_chunk_bytes: int = 128 * 1024

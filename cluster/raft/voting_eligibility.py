@@ -1,67 +1,86 @@
 """Safety after the loss of a disk: when a replica's votes and acknowledgements may count.
 
-A replica whose disk was replaced returns under its old name, but has forgotten its votes and acknowledgements. If it
-counted immediately, a second leader could be elected in a term in which it had already voted, or a majority could form
-without an entry that it had acknowledged. Yet in a new cluster all replicas are equally empty, and they must be able to
-elect a first leader. The rules are:
+A replica whose disk was replaced (a *wiped* replica) returns under its old name, but has forgotten its votes and
+acknowledgements. Letting it take part immediately would be unsafe in two ways. It could vote a second time in one term,
+and so elect a second leader. It could also help to elect a leader that lacks an entry which the replica had
+acknowledged. Yet in a new cluster all replicas are empty too, and they must be able to elect a first leader. The rules
+are:
 
-  * An *uninitialized* replica, whose store is empty, is not *eligible* to vote: it neither votes nor campaigns, and its
-    acknowledgements do not count. There is one exception. It may vote while every other member is connected to it
-    and none of them is initialized. That vote makes it a *founder* in the same transaction. A founder is eligible,
-    because from then on it remembers its votes and acknowledgements. It becomes *initialized* when it holds the
-    first entry from a leader. The very first election therefore needs all members, and no later one does.
+  * A replica with an empty store is *uninitialized*. Such a replica is not *eligible*: it neither votes nor campaigns,
+    and its acknowledgements do not count.
+  * There is one exception, for a new cluster. An uninitialized replica may vote while all other members are connected
+    to it and none of them is initialized. The transaction that stores this vote makes the replica a *founder*. A
+    founder is eligible, because from then on it remembers its votes and acknowledgements. A founder becomes
+    *initialized* when it stores its first entry from a leader. The first election therefore needs all members, whereas
+    later elections need only a majority.
   * Any other uninitialized replica, whether wiped or newly added, becomes initialized and eligible when a leader
-    *admits* it. Let t be the time of the first response in which the replica told that leader it is ineligible. The
-    leader admits it when
+    *admits* it. Let t be the time at which the replica first told that leader that it is not eligible. The leader
+    admits the replica when both of these conditions hold:
 
-    (1) a majority of the voters, not counting the replica, has responded to a message sent at least one round of a
-        candidacy (`Tuning.candidacy_s`) after t, and
-    (2) the replica holds, and the others have committed, every entry that was in the leader's log at t.
+    (1) A majority of the voters, not counting the replica, has responded to a message that the leader sent at least
+        `Tuning.candidacy_s` after t. That duration is one *round*: the time for which a candidate accepts votes.
+    (2) The replica holds every entry that was in the leader's log at t, and the other voters have committed all of
+        those entries.
 
     An admission counts as a vote for that leader in its term.
 
-Why admission is safe. Let W be wiped and then admitted by the leader L in term T, and let Q be the majority in (1).
+Why admission is safe. Suppose that replica W was wiped, and that leader L then admitted W in term T. Let Q be the
+majority in condition (1).
 
-First, the votes that W has forgotten. No leader was elected in a term above T before the rounds of those votes
-expired. Suppose one was, and take the lowest such term. All memberships in that leader's log come from leaders of terms
-up to T. A membership changes by one voter at a time, and only after the previous change and an entry of its leader's
-own term are committed (`cluster.raft.membership`). So that leader's membership equals L's or differs from it by one
-voter. Hence the majority that elected it shares a member with Q, and that member is not W. The member then voted in a
-term above T before it responded to L in term T, which is impossible. So W's forgotten votes have elected no leader
-above T. They never will, because a vote counts only within the round that requested it (`Elections.on_vote`).
-In T itself the admission is W's vote, whatever it voted before: L has already been elected in T, and W supports no
-other candidate in it. In terms below T, W no longer votes.
+First, consider the votes that W has forgotten. Their rounds had all ended by the time that Q responded to L. The claim
+is that no leader was elected in a term above T before those rounds ended. Suppose the opposite, and let M be the leader
+of the lowest such term.
 
-Second, the entries that W had acknowledged, by the leader that received the acknowledgement:
+  * All memberships in M's log come from leaders of terms up to T.
+  * A membership changes by one voter at a time. A leader makes a change only after the previous change and an entry of
+    the leader's own term are committed (`cluster.raft.membership`).
+  * So M's membership equals L's membership, or differs from it by one voter. The majority that elected M therefore
+    shares a member with Q, and that member is not W.
+  * That member voted in a term above T, and afterwards responded to L in term T. This is impossible, because a
+    replica's term never decreases.
 
-  * Leaders of terms above T: there were none.
-  * Leaders of terms below T that committed an entry with it: one of the voters that elected L held the entry (that
-    voter can be W only if it still had it), so the entry is in L's log.
-  * L itself: any entry that L commits with W's forgotten acknowledgement is covered by (2), because W's next
-    response says that it is ineligible.
+So W's forgotten votes have elected no leader in a term above T. They cannot elect a leader later either, because a vote
+counts only within the round that requested it (`Elections.on_vote`). In term T itself, L has already been elected. The
+admission counts as W's vote for L, so W supports no other candidate in T. In terms below T, W no longer votes.
 
-Why a new cluster is never founded while data exists. Data is acknowledged once a majority holds it, and an eligible
-replica that holds an entry is initialized. Wiped replicas are assumed to be a minority. So among the nodes in an empty
-replica's configuration there is one that was not wiped, and that was initialized before the wiped ones returned. The
-empty replica may vote only when all of those nodes are connected, and then it learns that the cluster exists. Requiring
-only a majority of them would not suffice: it could consist of a wiped replica and one that never took part, while the
-third is down. Nor is founding ever needed once there has been a leader, because a majority voted for that leader and
-remains eligible.
+Second, consider the entries that W had acknowledged. There are three cases, depending on which leader received the
+acknowledgement:
 
-With membership changes, this requires one thing of the operator, which `trimaran cluster remove` points out: an empty
-replica must not be started with a configuration that lists only nodes that were removed and wiped. A configuration that
-lists the current members, as it should, always includes one that has the data. A joining node is safe for the same
-reason: it lists the members and itself, and founds no cluster as long as one of them has its data.
+  * A leader of a term above T. As shown above, there was no such leader.
+  * A leader of a term below T, which used the acknowledgement to commit the entry. At least one of the voters that
+    elected L held that entry when it voted, so the entry is in L's log. (That voter can be W only if W voted before it
+    lost the entry.)
+  * L itself. W's first response after the wipe tells L that W is not eligible. Every entry that W had acknowledged to L
+    was therefore in L's log at t, and condition (2) ensures that W holds the entry again.
+
+Why a new cluster is never founded while data exists. A write is confirmed to the client once a majority holds it, and
+an eligible replica that holds an entry is initialized. Only a minority of the replicas is assumed to be wiped. So the
+configuration of an empty replica lists at least one node that is initialized and was not wiped. The empty replica may
+vote only when all nodes in its configuration are connected. It then learns from the initialized node that the cluster
+already exists.
+
+It would not be enough to require connections to a majority. In a cluster of three, that majority could consist of a
+wiped replica and a replica that has never taken part, while the only replica with data is down. Requiring all nodes
+does not block later elections: the majority that elected the first leader remains eligible, so a cluster never has to
+be founded twice.
+
+When members have changed, this argument relies on one rule for the operator, which `trimaran cluster remove` points
+out. An empty replica must not be started with a configuration that lists only nodes that were removed and wiped. A
+configuration that lists the current members always includes a node that has the data. A joining node is safe for the
+same reason. Its configuration lists the current members and itself, so it founds no cluster as long as one of the
+members has the data.
 
 A single-node cluster founds itself immediately.
 
-A replica whose damaged store was reset (`cluster.replica.reset`) is *lost*. It is ineligible like an uninitialized
-replica, but has a record that its cluster was founded. So it never founds a cluster, and no other replica does while it
-is present. If all replicas lose their stores, they wait for an operator (`cluster.replica.recovery`) instead of
-starting an empty cluster.
+A replica whose damaged store was replaced with an empty store (`cluster.replica.reset`) is *lost*. Like an
+uninitialized replica, a lost replica is not eligible. But a lost replica has a record that its cluster was founded. So
+it never founds a cluster, and neither does any replica that is connected to it. If all replicas lose their stores, they
+wait for an operator (`cluster.replica.recovery`) instead of starting an empty cluster.
 
-A replica also becomes lost when its leader reminds it of an entry that it acknowledged and no longer has. Its disk has
-then dropped a write or been rolled back, and votes may have been lost along with the entry.
+A replica also becomes lost if it lacks an entry that it has acknowledged. It notices this when the leader sends an
+`AckReminder`. In that case the replica's disk has dropped a write or was rolled back, so votes may be missing too.
+
+The store records the replica's status in a metadata value:
 
     meta "born" = absent: uninitialized | "0": founder | "1": initialized | "2": lost
 """
@@ -83,19 +102,22 @@ def mark_lost(store: Store) -> None:
 
 
 def is_eligible(store: Store) -> bool:
-    """Return whether the store records its replica as eligible."""
+    """Return whether the store records that its replica is eligible to vote."""
     return store.meta("born") in (_FOUNDER, _INITIALIZED)
 
 
 def mark_initialized(store: Store) -> None:
-    """Mark the store as initialized and eligible, on an operator's authority. Requires an open transaction."""
+    """Make the store's replica eligible to vote without a leader's admission. Requires an open transaction.
+
+    This is for a store that starts a new Raft group: after a restore, a forced recovery or a shard split.
+    """
     store.set_meta("born", _INITIALIZED)
 
 
 class VotingEligibility:
-    """Tracks whether this replica is eligible to vote, and which connected peers are initialized.
+    """Tracks whether this replica is eligible to vote, and which connected peers already belong to a founded cluster.
 
-    Changes of this replica's status require an open transaction.
+    The methods that change this replica's status write to the store, so they require an open transaction.
     """
 
     def __init__(self, store: Store, others: Set[str]) -> None:

@@ -48,9 +48,10 @@ def verify_after_crash(directory: Path, known_cause: str, keys: Sequence[Storage
 
 
 def report_damage_after_crash(directory: Path, known_cause: str, keys: Sequence[StorageKey]) -> None:
-    """Verify the state of a replica without peers if its last run crashed, and log any damage.
+    """Verify the stored state if the last run crashed, and log any damage. This is for a replica without peers.
 
-    No peer can repair the damage. The replica tries to start anyway, because it may never need the damaged page.
+    Without peers, the damage cannot be repaired. The replica tries to start anyway, because it may never need to read
+    the damaged database page.
     """
     try:
         finding = verify_after_crash(directory, known_cause, keys)

@@ -1,7 +1,10 @@
-"""Keeps a replica's damage record (`cluster.replica.side_files`), and reports new damage to the operator.
+"""Records in a file that a replica's store is damaged (`cluster.replica.side_files`), and logs new damage.
 
-The record is written before any repair starts. It is removed when the repair is durable, or when the replacement store
-has been marked as lost. On a full disk, repairs are attempted without the file, but nothing is quarantined.
+The file is written before any repair starts. The file is removed when the repair is durable. If the damaged store is
+replaced with an empty store instead, the file is removed once the new store is marked as having lost data.
+
+If the disk is too full for the file, repairs are still attempted. But the damaged store is not moved aside
+(quarantined) until the file has been written.
 """
 
 from __future__ import annotations

@@ -101,9 +101,9 @@ class Handshake:
         )
 
     def enforced_policy(self) -> KeyPolicy:
-        """Return the storage keys with which this replica accepts no peer.
+        """Return the policy that lists the refused encryption keys. A peer whose store uses such a key is rejected.
 
-        A replica whose own key the cluster refuses enforces nothing, so the result is then empty.
+        If this replica's own store uses a refused key, the replica rejects no peer for its key, so the list is empty.
         """
         policy = self._key_policy()
         return KeyPolicy(policy.version) if self._storage_key() in policy.refused else policy

@@ -16,8 +16,10 @@ from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.reset import ELECTION_DELAY_S, ResetPoll
 
 TURN_ROUNDS = 20
-"""Damaged replicas resync one at a time, in the order of their names. Each waits this many rounds of its reset poll for
-every damaged replica that is ahead of it.
+"""Staggers the damaged replicas, so that they replace their states with a snapshot one at a time, in name order.
+
+A damaged replica polls its peers in rounds, to ask whether it may discard its data. Without their approval, the replica
+waits this number of rounds for each damaged replica whose name sorts before its own name.
 """
 
 NO_SPACE = "no free space for a snapshot next to the outdated store; waiting for approval to delete that store"
@@ -162,7 +164,7 @@ class Health:
         """Record that `node` is damaged, or that it is healthy if `cause` is None."""
         if self.damaged_nodes.get(node) == cause:
             return
-        # Reports that were built earlier refer to the dictionary, so it is replaced instead of changed.
+        # Status reports that were built earlier share the old dictionary, so a modified copy replaces it.
         damaged_nodes = {name: known for name, known in self.damaged_nodes.items() if name != node}
         if cause is not None:
             damaged_nodes[node] = cause

@@ -1,4 +1,4 @@
-"""What a `Replica` is given: the functions of the program that runs it, and the operator's settings."""
+"""The inputs of a `Replica`: callbacks into the process that runs the replica, and the operator's settings."""
 
 from __future__ import annotations
 
@@ -28,19 +28,23 @@ class ReplicaHost:
     rng: random.Random
     answer_change: Callable[[object, MemberChangeResponse], None] = lambda gateway, response: None
     choose_cluster: Callable[[str | None], str | None] = lambda node: None
-    """Returns the cluster ID that this blank replica adopts when it follows a node, or None."""
+    """Returns the cluster ID that a replica without a cluster adopts, or None to adopt no ID.
+
+    The argument names the node whose cluster the replica joins. It is None if the replica founds a new cluster.
+    """
     on_conflict: Callable[[str, str], None] | None = None
-    """Called with the name of a peer whose log conflicts with this replica's, and with the cause. If it is None, the
-    `ConflictError` is raised instead.
+    """Called when a peer's log conflicts with this replica's log. The arguments are the peer's name and the cause.
+
+    If this field is None, the replica raises `ConflictError` instead.
     """
     is_last_entry: Callable[[bytes], bool] | None = None
-    """For a replica that copies a shard for a split: returns whether an entry is the fence, at which the copy stops."""
+    """For a replica that copies a shard in order to split it: returns whether a log entry is the last one to copy."""
     is_subscribed: Callable[[Consumer], bool] = lambda consumer: False
-    """Returns whether a consumer counts as connected (`Presence.has`)."""
+    """Returns whether a consumer is subscribed through a gateway that is responding (`Presence.has`)."""
     is_announced: Callable[[Consumer], bool] = lambda consumer: False
-    """Returns whether a gateway has reported a consumer as connected (`Presence.is_announced`)."""
+    """Returns whether a consumer is subscribed through any gateway, even one that has stopped responding."""
     metrics: ReplicaMetrics = field(default_factory=ReplicaMetrics)
-    """The process's metrics. They continue when the replica is replaced, and so do `scrub_counters`."""
+    """The metrics of the process. Like `scrub_counters`, they keep their values when the `Replica` is rebuilt."""
     scrub_counters: ScrubCounters = field(default_factory=ScrubCounters)
 
 

@@ -1,23 +1,28 @@
 """Node and cluster identity: which node owns a data directory, and how clusters are told apart.
 
-Two clusters can have the same node names and addresses: the current one, and an earlier incarnation whose disks still
-exist. The cluster id is therefore random. It is generated when the cluster is founded:
+Two clusters can have the same node names and addresses, for example the current cluster and an earlier cluster whose
+disks still exist. The cluster id is therefore random. It is generated when the cluster is founded:
 
-* Each node generates a random data id with its store, persists it before it sends anything, and includes it in every
-  hello.
+* When a node creates its store, it generates a random *data id*. The node persists the data id before it sends
+  anything, and includes the id in every *hello*, the first message on a connection.
 * The first election needs all nodes (`cluster.raft.voting_eligibility`), so a candidate in that election has every
-  node's hello. The cluster id is a digest of all their data ids, so two concurrent candidates compute the same id. A
-  candidate persists the id in the transaction that starts its candidacy, and announces it on all connections before it
-  requests votes.
-* Any other empty node is *blank* until it first votes for a candidate or follows a leader. It then adopts that node's
-  cluster id in the same transaction, and disconnects from the nodes of any other cluster. A connection alone does not
-  bind it to a cluster. Otherwise the first node with an old disk to connect would capture it.
+  node's hello. The cluster id is a digest of all the data ids, so two concurrent candidates compute the same cluster
+  id. A candidate persists the cluster id in the transaction that starts its candidacy. It announces the id on all
+  connections before it requests votes.
+* Any other empty node is *blank*, which means that it belongs to no cluster yet. When a blank node first votes for a
+  candidate or follows a leader, it adopts the cluster id of that candidate or leader in the same transaction. It then
+  disconnects from the nodes of any other cluster. A connection alone does not make a blank node adopt an id. Otherwise
+  a node with a disk from an earlier cluster could pull the blank node into that cluster by connecting first.
 
-Crashes: until the first candidacy is durable, no node has adopted a cluster id, and all restart with the same data ids.
-Afterwards the candidate keeps the id permanently and announces it in its next hello. Any other candidate in the first
-election adopts that id instead of generating one. A node whose disk is replaced in the meantime has a new data id, but
-it is blank and adopts the existing cluster id. Two ids can only arise if a disk is replaced in the milliseconds between
-two concurrent candidacies. The two nodes then reject each other. No data has been stored yet, so either can be wiped.
+A crash during the first election is safe. Until the first candidacy is durable, no node has adopted a cluster id, and
+all nodes restart with the same data ids. Once the candidacy is durable, the candidate keeps its cluster id permanently
+and announces the id in its next hello. Any later candidate in the first election adopts that id instead of generating a
+new id. A node whose disk is replaced in the meantime has a new data id, but that node is blank and adopts the existing
+cluster id.
+
+Two different cluster ids can arise only if a disk is replaced in the milliseconds between two concurrent candidacies.
+The two candidates then reject each other's connections. No data has been stored yet, so the operator can wipe either
+candidate.
 
 Until the cluster is founded, its nodes recognise each other by a digest of their configured names and addresses.
 Clusters that were founded by earlier releases keep that digest as their id.

@@ -1,7 +1,8 @@
 """The steps of a tick that only the leader runs: it proposes entries, and answers reads.
 
-`cluster.leader.leadership` decides what goes into the entry with the clients' requests. This file decides whether the
-leader may propose now, and adds the entries that a leader logs on its own: for upgrades, the calendar and the scrub.
+`cluster.leader.leadership` decides which client requests go into the next log entry. This file decides whether the
+leader may propose an entry now. It also proposes the entries that no client has requested: for upgrades, for
+corrections of the cluster's date, and for the scrub (the background check of the stored data).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ class LeaderSteps:
         self._parts = parts
 
     def follow_role(self) -> None:
-        """Create the `Leadership` if this replica has won an election, and drop it if its term has ended."""
+        """Create a `Leadership` if this replica has won an election. Drop it when the replica stops leading."""
         parts = self._parts
         core = parts.engine.core
         led_term = parts.leadership.term if parts.leadership is not None else None
@@ -83,13 +84,14 @@ class LeaderSteps:
             parts.scrub.proposed(index, marker)
 
     def may_run_short(self, leadership: Leadership) -> bool:
-        """Return whether the leader is in normal operation, so that `run_short` skips nothing that is urgent."""
+        """Return whether the leader is in normal operation, so that `run_short` may be used instead of `run_full`."""
         parts = self._parts
         return (
             self._may_propose
             and leadership.has_only_data_entries
             and not parts.upgrades.holds_requests
-            # A leader with a full disk must try a handover before it refuses a send, and only `run_full` does that.
+            # A leader with a full disk must try to hand over its leadership before it refuses new messages. Only
+            # `run_full` tries that handover.
             and parts.disk_space.has_local_space
         )
 

@@ -81,12 +81,15 @@ class Lifecycle:
     ) -> None:
         """Open the store and build the replica on it.
 
-        `create_replica(membership, store, counters, damage)` builds a replica. `membership` comes from the node's
-        configuration, and applies until a later one is known to have been in effect. It determines which peers are
-        asked for help if the store does not open, and which members a replica starts with after a reset.
+        `create_replica(membership, store, counters, damage)` builds a replica.
+
+        `membership` comes from the node's configuration. It is used until the replica has recorded a newer membership.
+        The membership determines which peers are asked for a repair if the store does not open. It also determines
+        which members the replica starts with after a damaged store was replaced with an empty store.
 
         `check_files()` is called before damage is recorded. It raises `StorageFailure` if files of the store have been
-        deleted, because those need no repair: `reopen` writes them back.
+        deleted. Deleted files need no repair from peers: the process still has them open, and `reopen` writes them
+        back.
 
         Raises the errors of `open_store`. `DamageError` is raised only if there are no peers to repair from.
         """
@@ -112,7 +115,9 @@ class Lifecycle:
         if self.store is not None and self._members.restore_founders(self.replica):
             self.replica = create_replica(self._members.current, self.store, self.counters, self._damage.cause)
         if self._known.tolerance.finding and isinstance(self.replica, Replica):
-            self.replica.parts.scrub.verify_log()  # an upgrade may have corrected the check
+            # The replica has been tolerating damage that an earlier check reported. The report may have come from a bug
+            # in the check that an upgrade has since fixed, so the log is checked again.
+            self.replica.parts.scrub.verify_log()
 
     # --- opening ------------------------------------------------------------------------------------------------------
 
@@ -217,7 +222,10 @@ class Lifecycle:
         return self._run_if_intact(lambda replica: replica.response_tick(), False)
 
     def _run_if_intact(self, tick: Callable[[Replica], _T], otherwise: _T) -> _T:
-        """Return the result of `tick`, or `otherwise` if a repair needs a full tick or `tick` runs into damage."""
+        """Call `tick` and return its result, provided that the store is healthy.
+
+        Return `otherwise` if damage or a repair message is waiting to be handled, or if `tick` runs into damage.
+        """
         if (
             isinstance(self.replica, Replica)
             and not self._repairs.inbox
@@ -256,8 +264,9 @@ class Lifecycle:
             self._check_files()
             self._on_damage(error)
         except AssertionError as error:
-            # A state that is known to be damaged may lack records, which breaks the rules' assertions. That is handled
-            # as damage, because an exit would also stop the node's other replicas.
+            # A state that is already known to be damaged may lack records, which makes assertions in the state machine
+            # fail. Such a failure is handled as damage instead of ending the process, because an exit would also stop
+            # the node's other replicas.
             record = self._damage.record
             if record is None or record.entries or self._members.is_alone or isinstance(self.replica, RepairStub):
                 raise
@@ -395,7 +404,8 @@ class Lifecycle:
             _log.warning("the replica is repaired", repaired_entries=len(record.entries), new_state=not record.entries)
 
     def _set_aside(self) -> None:
-        # If the store does not open, only its state is quarantined at first. If that does not help, the log follows.
+        # A store consists of a state database and a log. If the store does not open, only the state is moved aside at
+        # first. If the store still does not open, the next call moves the log aside too.
         keeps_log = self.store is None and not self._is_state_quarantined
         self._is_state_quarantined = keeps_log
         _log.critical(
@@ -461,7 +471,8 @@ class Lifecycle:
     def close(self) -> None:
         """Close the store."""
         store = self.store
-        # Closing may take long, because it writes deleted files back. The watchdog allows that while `store` is None.
+        # Closing may take a long time, because the store writes back any files that were deleted while it was open.
+        # `self.store` is cleared first, because the watchdog does not kill a stalled process that has no store.
         self.store = None
         self._pending_error = None
         if store is not None:

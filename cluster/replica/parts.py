@@ -1,7 +1,8 @@
 """Builds the parts of a replica, and connects them to each other.
 
-The parts react to two sources of events, and this file passes each event to the parts that it concerns: the other
-replicas, and the Raft engine, whose `Host` this is. `cluster.replica.replica` decides when the parts run.
+Events come from two sources: the other replicas, and the Raft engine. `ReplicaParts` passes each event to the parts
+that need it. To receive the engine's events, the class implements the engine's `Host` protocol.
+`cluster.replica.replica` decides when the parts run.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ from trimaran.storage.operations.entry import ENTRY_HEADER
 from trimaran.storage.placement import read_shard_map
 
 BACKLOG_ELECTION_DELAY_S = 0.3
-"""Extra election delay of a replica that has much to apply. It lets a replica that can serve at once win first."""
+"""How much longer a replica with many unapplied entries waits before it campaigns.
+
+The delay lets a replica that can serve requests at once win the election.
+"""
 
 
 class ReplicaParts:
@@ -64,7 +68,7 @@ class ReplicaParts:
         self.shard_map = read_shard_map(store)
         """The applied shard map. It is empty except in shard 0."""
         self.key_record = read_key_record(store)
-        """The applied record of storage keys and seal keys. It is empty except in shard 0."""
+        """The applied record of the encryption keys for stores and for secrets. It is empty except in shard 0."""
         self.access_index = 0
         """Index of the last applied entry that changed an access key or `key_record`, as of the last full tick."""
 
@@ -112,7 +116,7 @@ class ReplicaParts:
     # --- events from other replicas -----------------------------------------------------------------------------------
 
     def on_connected(self, node: str, initialized: bool, level_max: int, migrated_index: int | None) -> None:
-        """Handle a new connection to a replica. The arguments come from its hello."""
+        """Handle a new connection to another replica. The arguments come from that replica's handshake message."""
         self.connected_peers.add(node)
         self.upgrades.announced(node, level_max, migrated_index)
         self.engine.connected(node, initialized)
@@ -142,13 +146,19 @@ class ReplicaParts:
     # --- the staleness estimate (`cluster.replica.staleness`) ---------------------------------------------------------
 
     def track_leader_commit(self, node: str, message: Message) -> None:
-        """Record the commit index in a message that the engine has handled, if it is from the current leader."""
+        """Note the leader's commit index, which shows how stale this replica's state is.
+
+        Call this after the engine has handled `message`. Only an `AppendEntries` from the current leader is used.
+        """
         core = self.engine.core
         if type(message) is AppendEntries and message.term == core.current_term and node == core.leader:
             self.staleness.committed(message.commit_index, self.host.monotonic())
 
     def update_staleness(self) -> None:
-        """Update the estimate. A leader knows that its commit index was current when a majority last confirmed it."""
+        """Update the estimate of how stale this replica's state is.
+
+        On a leader, the commit index counts as current at the time when a majority last confirmed the leadership.
+        """
         engine = self.engine
         if engine.core.is_leader:
             self.staleness.committed(engine.log.commit_index, engine.leader_role.confirmed_since())
@@ -158,7 +168,7 @@ class ReplicaParts:
     # --- the engine's host (`cluster.raft.host`) ----------------------------------------------------------------------
 
     def host_status(self) -> HostStatus:
-        """Return the argument for the engine's next tick."""
+        """Return the facts about disks and backups that `Engine.tick` needs."""
         disk_space = self.disk_space
         backlog_delay_s = BACKLOG_ELECTION_DELAY_S if self.engine.log.has_backlog else 0.0
         return HostStatus(
@@ -170,11 +180,11 @@ class ReplicaParts:
         )
 
     def send(self, node: str, message: Message) -> None:
-        """Send a message to another replica, subject to the durability rule."""
+        """Send a message to another replica. A vote or an acknowledgement is held until the store is synced."""
         self.transaction.send(node, message)
 
     def apply(self, index: int, term: int, payload: bytes) -> None:
-        """Apply a committed entry to the state machine, and reload the cached records that it has changed."""
+        """Apply a committed entry to the state machine, and reload the cached records that the entry has changed."""
         if len(payload) < ENTRY_HEADER.size:
             raise ValueError(f"entry {index} is shorter than an entry header")
         result = machine.apply(self.store, index, payload)
@@ -185,13 +195,14 @@ class ReplicaParts:
             self.outcomes.calendar = read_calendar(self.store)
         if result.is_placement_changed:
             self.shard_map = read_shard_map(self.store)
-            # After a split, every log file holds messages that this shard no longer owns. Only compaction frees them.
+            # After a shard split, every log file holds messages that now belong to the other shard. Only a compaction
+            # frees the disk space of those messages.
             self.store.request_compaction()
         if self.leadership is not None:
             self.leadership.applied(index, term, result)
 
     def on_mark(self, index: int, payload: bytes) -> None:
-        """Pass an applied marker entry to the scrub."""
+        """Tell the scrub (the background check of the stored data) that one of its marker entries was applied."""
         self.scrub.on_marker(index, payload)
 
     def cluster_time_ms(self) -> int:
@@ -203,7 +214,7 @@ class ReplicaParts:
         return self.timekeeper.estimate_ms()
 
     def clock_epoch(self) -> ClockEpoch:
-        """Return the latest epoch of cluster time that this replica knows."""
+        """Return the latest `ClockEpoch` that this replica knows. An epoch begins when all replicas have restarted."""
         return self.clock.epoch
 
     def on_leader_time(self, clock_ms: int, epoch: ClockEpoch | None) -> None:
@@ -219,7 +230,7 @@ class ReplicaParts:
         return self.disk_space.has_local_space
 
     def choose_cluster(self, node: str | None) -> str | None:
-        """Return the cluster ID that this blank replica adopts, if any."""
+        """Return the cluster ID that this replica adopts if it belongs to no cluster yet, or None to adopt no ID."""
         return self.host.choose_cluster(node)
 
     def on_conflict(self, node: str, error: ConflictError) -> None:
@@ -234,6 +245,6 @@ class ReplicaParts:
         self.disk_space.update_peer(node, response.has_space, self.host.monotonic())
 
     def on_snapshot_rejected(self) -> None:
-        """Verify the whole store now. A follower has rejected a snapshot of it, so it may be damaged."""
+        """Verify the whole store now. The store may be damaged, because a follower has rejected its snapshot."""
         self.scrub.verify_log()
         self.scrub.request_pass()

@@ -40,7 +40,9 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         )
     if engine.core.leader is None:
         return NO_LEADER
-    if not engine.voting.is_eligible:  # stopping another node now would leave the cluster without a majority
+    # A replica that cannot vote must not report that it is ready. Otherwise an operator might stop another node, and
+    # leave the cluster without a majority.
+    if not engine.voting.is_eligible:
         return "this replica started empty and cannot vote until it has caught up"
     if engine.snapshot_receiver.is_active:
         return "this replica is catching up from a snapshot"

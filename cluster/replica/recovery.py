@@ -191,8 +191,8 @@ def survivor(
 ) -> Iterator[Survivor]:
     """Verify and open the stores in `data`, the data directory of a stopped node.
 
-    If a state is damaged, `on_damage` is called before LMDB opens it. The caller can thus warn the operator first,
-    because LMDB may crash the process on a damaged file.
+    If the state database of a store is damaged, `on_damage` is called before LMDB opens that database. LMDB may crash
+    the process on a damaged file, so this is the caller's chance to warn the operator.
 
     Raises `IdentityError`, `NotRecoverableError`, `UnusableError` (also if the node is running) or `StorageFailure`.
     """
@@ -265,10 +265,11 @@ def _open(
 
 
 def _verify_state(directory: Path, keys: Sequence[StorageKey]) -> DamageError | None:
-    """Read every page of a state, and return the first damage. Raises `UnusableError` or `OSError`."""
+    """Read every page of the state database. Return the first damage found. Raises `UnusableError` or `OSError`."""
     codec = store_codec(directory, keys)
     path = store_folder(directory) / STATE / FILE
-    lock = lock_directory(directory)  # the pages of a running node would look damaged
+    # The lock ensures that the node is stopped. Pages that change while they are read would look damaged.
+    lock = lock_directory(directory)
     try:
         return verify_file(path, codec) if path.exists() else None
     except DamageError as error:

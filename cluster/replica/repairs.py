@@ -1,13 +1,18 @@
 """Chooses the repair for a replica's recorded damage, runs it, and answers the repair requests of peers.
 
-Each kind of damage has its own repair. If that fails, the replica falls back to a reset (`cluster.replica.reset`).
+Each kind of damage has its own repair, which is listed below. If the repair fails, the replica falls back to a *reset*
+(`cluster.replica.reset`): once a majority has approved, it moves its store aside and starts with an empty store.
 
-    damaged log entries     fetched from peers (`cluster.replica.entry_repair`), while the replica runs if it can
-    damaged state           replaced with a snapshot (`cluster.replica.resync`), while a stub replaces the replica
-    state does not open     quarantined once a reset is approved; the log is kept and the replica is marked as lost
-    anything else           the whole store is quarantined once a reset is approved
+* Damaged log entries are fetched from peers (`cluster.replica.entry_repair`). The replica keeps running meanwhile, if
+  it can.
+* A damaged state database is replaced with a snapshot from a peer (`cluster.replica.resync`). A `RepairStub` stands in
+  for the replica meanwhile.
+* A state database that does not open is moved aside, once a majority has approved a reset. The log is kept. The replica
+  may not vote until a leader has admitted it again.
+* Any other damage leads to a reset of the whole store.
 
-Damage that every replica has is not repaired again: the replica serves in spite of it (`cluster.replica.known_damage`).
+If every replica has the same damage, no peer can supply a good copy. The repair is then not repeated, and the replica
+serves requests in spite of the damage (`cluster.replica.known_damage`).
 """
 
 from __future__ import annotations

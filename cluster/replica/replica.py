@@ -1,32 +1,36 @@
 """One replica of a shard: runs the Raft engine, the state machine and the leader's work in ticks, without I/O.
 
-The caller passes in events (`deliver`, `connected`, `requests.submit`, …), which only queue work. It then calls one of
-four entry points. `tick` alone is enough for a correct replica. The other three are shortcuts for the path of a
-message, and each of them does nothing if anything unusual is pending. `cluster.replica_process.ticks` chooses among
-them.
+The caller passes in events (`deliver`, `connected`, `requests.submit`, …), which only queue work. The caller then runs
+that work through one of the four methods below. `tick` alone is enough for a correct replica. The other three methods
+are shortcuts that speed up the sending and receiving of messages. A shortcut does nothing if any unusual work is
+pending. `cluster.replica_process.ticks` chooses which method to call.
 
 `tick`
     Runs when a timer is due, and whenever no shortcut applies. It does all work, in this order: handle the queued
-    events, commit and apply entries, propose one entry, send it to the followers, respond to clients, sync. Then it
-    does the housekeeping: the scrub, repairs and backups.
+    events, commit and apply entries, propose one entry, send that entry to the followers, respond to clients, and sync
+    the store. Then it does the housekeeping: background checks of the stored data, repairs and backups.
 
 `short_tick`
-    Runs on a leader when requests or acknowledgements have arrived, and on a follower when entries have. It does only
-    what clients are waiting for, and leaves the rest to a `tick` within `Tuning.defer_s` or `follower_defer_s`. Under
-    load most ticks are short, which saves about a sixth of the cluster's CPU time.
+    Runs on a leader when requests or acknowledgements have arrived, and on a follower when log entries have arrived. It
+    does only the work that clients are waiting for. A full `tick` does the rest within `Tuning.defer_s` on a leader, or
+    within `Tuning.follower_defer_s` on a follower. Under load most ticks are short, which saves about a sixth of the
+    cluster's CPU time.
 
 `response_tick`
-    Runs on a leader before either of those, if an entry can be committed while further requests wait behind it. It only
-    applies the entry and responds. The caller then reads its sockets again, so that the requests which arrived
-    meanwhile join the next entry. That saves them one sync, which matters on slow disks.
+    Runs on a leader before `tick` or `short_tick`, if an entry can be committed while further requests are waiting for
+    the next entry. It only applies the committed entry and responds to the clients. The caller then reads its sockets
+    again, so that newly arrived requests are included in the next entry. Those requests would otherwise wait for one
+    more sync, which matters on slow disks.
 
 `receive_now`
-    Runs for each message from another replica, on arrival. It handles a heartbeat or an acknowledgement at once, if
-    that writes nothing. An idle replica thus needs no tick for its heartbeats, and an acknowledgement leads to a short
-    tick instead of a full one. Without it, a lone send takes a fifth longer.
+    Runs as soon as a message arrives from another replica. It handles a heartbeat or an acknowledgement at once, if
+    handling the message requires no write. An idle replica thus needs no tick for heartbeats. On a leader, an
+    acknowledgement leads to a short tick instead of a full tick. Without this shortcut, sending a single message to an
+    idle cluster takes 20% longer.
 
-No entry point has to know when a message may leave. Each one writes only inside `with self._transaction`, which syncs
-the store before it sends any vote or acknowledgement (`cluster.replica.transaction`).
+None of the four methods has to decide when an outgoing message is safe to send. They write to the store only inside
+`with self._transaction`, which syncs the store before any vote or acknowledgement is sent
+(`cluster.replica.transaction`).
 """
 
 from __future__ import annotations
@@ -72,9 +76,10 @@ class Replica:
     ) -> None:
         """Build a replica on an open store.
 
-        members, cluster: the configured membership and cluster ID, which apply unless the store has its own.
-        damage: a description of known damage to the store (`cluster.replica.reset`).
-        clock: the cluster clock. The default runs on `host.monotonic`, and treats every restart as a reboot.
+        members, cluster: the configured membership and cluster ID. Values that the store holds take precedence.
+        damage: a description of known damage to the store, or None (`cluster.replica.reset`).
+        clock: the cluster clock. The default clock is based on `host.monotonic`, and treats every restart of the
+            replica as a reboot of the machine.
         """
         clock = clock or ClusterClock(host.monotonic)
         self.name = name
@@ -122,7 +127,8 @@ class Replica:
         """Do all work that is due, and make it durable. After an exception, this replica must be replaced."""
         parts = self.parts
         now_s = self._host.monotonic()
-        parts.outcomes.flush()  # the previous tick may have held outcomes back: see `_respond`
+        # If the previous tick changed an access key, it left its responses to clients unsent (see `_respond`).
+        parts.outcomes.flush()
         with self._transaction:
             if now_s - self._polled_s >= POLL_S:
                 self._poll_clock_and_disk(now_s)
@@ -150,10 +156,11 @@ class Replica:
         parts.timekeeper.poll()
 
     def _respond(self) -> None:
-        """Send the queued outcomes to the gateways, unless this tick has changed an access key.
+        """Send the queued results of operations to the gateways, unless this tick has changed an access key.
 
-        Gateways learn of such a change from the report that follows this tick. The outcomes then wait for the next
-        tick, so that a client cannot get the response to a revocation while the gateways still accept the key.
+        Gateways learn that an access key has changed from the status report that is sent after this tick. After such a
+        change, the results are therefore held until the next tick. Otherwise a client could be told that a key is
+        revoked while the gateways still accept the key.
         """
         parts = self.parts
         if not parts.health.must_step_down:  # a damaged store may be unreadable
@@ -177,13 +184,14 @@ class Replica:
         return self._leader_short_tick(leadership, now_s)
 
     def _follower_short_tick(self, now_s: float) -> float:
-        """Append and acknowledge the new entries. A full tick applies them later, which is cheaper for several."""
+        """Append and acknowledge the new entries. A later full tick applies them in a batch, which is cheaper."""
         if not self._inbox:
             return now_s
         with self._transaction:
             self._read_inbox()
-        # The best moment to apply is right after an acknowledgement: the leader is then busy responding to its clients,
-        # so no new entry has to wait for this replica.
+        # If enough entries are waiting to be applied, request the full tick now. This moment, right after an
+        # acknowledgement, is the best time to apply: the leader is busy responding to its clients, so it is not yet
+        # waiting for this replica to acknowledge another entry.
         unapplied = self.engine.log.commit_index - self.engine.log.applied_index
         if unapplied >= self._tuning.follower_defer_entries:
             return now_s
@@ -202,9 +210,10 @@ class Replica:
         return min(now_s + self._tuning.defer_s, leadership.next_wakeup())
 
     def response_tick(self) -> bool:
-        """Apply a leader's committed entries and respond, if requests wait behind them. Return whether it did.
+        """On a leader, apply the committed entries and respond to their clients, without proposing a new entry.
 
-        After True, the caller must read its input and then run another tick, which proposes the waiting requests.
+        This is done only if further requests are waiting for the next entry. Return whether it was done. If the result
+        is True, the caller must read its sockets and then run another tick, which proposes the waiting requests.
         """
         leadership = self.parts.leadership
         if leadership is None or not leadership.has_lingering_requests:
@@ -227,13 +236,16 @@ class Replica:
     def receive_now(self, node: str, message: Message) -> bool:
         """Handle a replica's message at once if it needs no transaction (`Engine.receive_now`).
 
-        After False, the caller must pass the message to `deliver`. After True, `has_work` says whether a tick is due.
+        If the result is False, the caller must pass the message to `deliver`. If the result is True, the message was
+        handled, and `has_work` says whether a tick is due.
         """
         parts = self.parts
         if self._inbox:
             return False  # the message must not overtake the queued events
         if parts.scrub.is_reading or not parts.clock.is_known:
-            return False  # only a tick can collect the scrub's result, or start the cluster time
+            # A tick is needed, either to collect the result of a background check of the store (the scrub), or to
+            # establish the cluster time.
+            return False
         if not self.engine.receive_now(node, message):
             return False
         parts.track_leader_commit(node, message)
@@ -244,7 +256,10 @@ class Replica:
 
     @property
     def has_work(self) -> bool:
-        """Whether entries can be committed or applied, or reads answered. `receive_now` causes no other work."""
+        """Whether a tick could now commit entries, apply entries or answer reads.
+
+        These are the only kinds of work that `receive_now` can leave for a tick.
+        """
         engine = self.engine
         leadership = self.parts.leadership
         if leadership is None:
@@ -260,7 +275,8 @@ class Replica:
         leadership = parts.leadership
         if leadership is None or parts.health.must_step_down or parts.upgrades.holds_requests:
             return wakeup_s
-        # While a backup holds this leader's proposals, the leader's own work has to wait for the end of the hold.
+        # A backup can make the leader pause its proposals until `holds.until_s`. The leader's scheduled work cannot run
+        # before that time.
         return min(wakeup_s, max(leadership.next_wakeup(), parts.backups.holds.until_s))
 
     # --- the status, which a `RepairStub` provides too ----------------------------------------------------------------
@@ -272,7 +288,7 @@ class Replica:
 
     @property
     def key_record(self) -> KeyRecord:
-        """The applied record of storage keys and seal keys."""
+        """The applied record of the cluster's encryption keys, both for stores and for access-key secrets."""
         return self.parts.key_record
 
     @property
@@ -286,7 +302,7 @@ class Replica:
         return self.parts.health.is_reset_approved
 
     def report(self) -> Report:
-        """Return the report for gateways."""
+        """Return the status report that this replica sends to the gateways."""
         return build_report(self.parts)
 
     def members(self) -> list[MemberReport]:

@@ -16,7 +16,7 @@ from trimaran.storage.queries.summary import clock_ms, dead_lettered_count, queu
 
 
 def build_report(parts: ReplicaParts) -> Report:
-    """Return the report for gateways. It does not read the store, so it cannot hit damage."""
+    """Return the status report for gateways. This does not read the store, so it works even if the store is damaged."""
     engine = parts.engine
     health = parts.health
     migration = parts.upgrades.migration

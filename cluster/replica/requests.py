@@ -1,7 +1,8 @@
 """Takes the requests that gateways send to a replica. They arrive between ticks, and none of them writes to the store.
 
-The leader queues a request for its next tick. Any other replica drops it: the gateway learns the leader from the
-replica's report, and sends the request there. Only local reads are answered at once, by every replica.
+The leader queues each request for its next tick. A replica that is not the leader drops the request. The gateway then
+learns from that replica's status report who the leader is, and sends the request to the leader. The exception is a
+local read, a query that accepts stale data: every replica answers such a query at once.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Requests:
         self._parts = parts
 
     def submit(self, gateway: object, items: memoryview) -> bool:
-        """Accept a gateway's operations. Return False and drop them if this replica is not serving as leader.
+        """Accept a gateway's operations. If this replica is not serving as leader, drop them and return False.
 
         Raises `ValueError` if `items` is malformed.
         """
@@ -75,7 +76,7 @@ class Requests:
         return True
 
     def begin_scrub(self, number: int) -> ScrubResponse:
-        """Start a scrub pass as soon as any current one has ended, if this replica is the leader."""
+        """On the leader, request a full check of the stored data (a scrub pass). A running pass finishes first."""
         parts = self._parts
         if not build_report(parts).serving:
             return ScrubResponse(number, "this replica is not the leader")
@@ -106,8 +107,9 @@ class Requests:
     def _refusal_of(self, request: LocalReadRequest) -> Outcome | None:
         if self._parts.health.cause is not None:
             return Refused(REPLICA_DAMAGED)
-        # These two queries skip the level check, so that the console can list messages during an upgrade. That is safe,
-        # because a local read comes from this node's gateway, which runs the same release as this replica.
+        # During an upgrade, the level check refuses queries that not every node supports yet. These two queries skip
+        # the check, so that the web console can still list messages. That is safe, because a local read comes from this
+        # node's gateway, which runs the same release as this replica.
         if type(request.query) in (BrowseByState, ListLeases):
             return None
         return self._parts.levels.check(request.query)

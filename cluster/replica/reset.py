@@ -1,43 +1,45 @@
-"""Reset: a replica with a damaged store quarantines it and starts empty, once a majority has approved that.
+"""Reset: a replica moves its damaged store aside and starts with an empty store, once a majority has approved that.
 
 A reset is the last resort. The replica first tries to fetch only the damaged entries (`cluster.replica.entry_repair`)
 or a snapshot (`cluster.replica.resync`).
 
-A replica is *damaged* once it has found a wrong checksum, or that its state differs from the majority's
-(`cluster.replica.scrub`). From then on it serves no requests. If it is the leader, it only brings another replica up to
-date and hands over. It keeps following, voting and acknowledging for as long as its store allows: its log has a
-checksum for every entry and still backs those promises, and the other replicas may need it for a majority.
+A replica is *damaged* once it has found a wrong checksum, or has found that its state differs from the state of the
+majority (`cluster.replica.scrub`). From then on it serves no requests. A damaged leader only brings another replica up
+to date, and then hands the leadership over. A damaged replica keeps following, voting and acknowledging for as long as
+its store allows, because the other replicas may need it for a majority. That is safe, because votes and
+acknowledgements rely on the log, and every log entry has its own checksum.
 
-The damaged replica polls all peers, in rounds, for approval of its reset. A peer approves if
+The damaged replica asks all peers to approve its reset, and repeats this poll in rounds. A peer approves if
 
-* it is not damaged itself, and counts towards the quorum,
-* it knows a leader and has applied an entry of that leader's term, so that its log is a prefix of the leader's, and
-* it has every entry that the damaged replica had committed.
+* the peer is not damaged itself, and counts towards the quorum,
+* the peer knows a leader and has applied an entry of that leader's term, which proves that the peer's log is a prefix
+  of the leader's log, and
+* the peer has every entry that the damaged replica had committed.
 
-When a majority of the voters, not counting the damaged replica, has approved within one round, the replica may
-*quarantine* its store: it moves the store into a folder of its own, and starts a new one. The replica is then *lost*
-(`cluster.raft.voting_eligibility`): like a wiped replica, it neither votes nor counts towards the quorum until a leader
-readmits it, and it gets all its data from its peers.
+A majority of the voters, not counting the damaged replica, must approve within one round. The replica may then
+*quarantine* its store: it moves the store into a separate folder, and creates an empty store. The replica is now *lost*
+(`cluster.raft.voting_eligibility`), and gets all its data from its peers. Like a replica whose disk was replaced, it
+neither votes nor counts towards the quorum until a leader admits it again.
 
-Two replicas never reset by relying on each other. Let Q(X) be the majority that approved X's reset, and Q(Y) the one
-that approved Y's. Suppose that Y is in Q(X) and X is in Q(Y). Y approved X before Y was damaged, hence before Y polled,
-hence before X approved Y. By symmetry, X approved Y before Y approved X. That is a contradiction. So of any two
-replicas that reset, at least one did not rely on the other, and each was backed by a healthy majority. In a cluster of
-three, a replica resets only if both others are healthy.
+Two replicas X and Y can never both reset with each other's approval. A replica approves only while it is healthy, and
+polls only once it is damaged. So if Y approved the reset of X, then Y did so before it started its own poll, and hence
+before X approved the reset of Y. By the same argument, X approved the reset of Y before Y approved the reset of X. That
+is a contradiction. So of any two replicas that reset, at least one did not rely on the other, and each had the approval
+of a healthy majority. In a cluster of three, a replica resets only if both other replicas are healthy.
 
-The whole store is discarded even if just one entry cannot be repaired, because a log with a gap is not the same as a
-shorter log. This replica has acknowledged the missing entry, and a leader may have committed it on the strength of
-that. A replica that has lost any of its data must be treated like one that has lost all of it, which
-`cluster.raft.voting_eligibility` proves to be safe.
+The whole store is discarded even if just one entry cannot be repaired. The replica cannot simply drop that entry,
+because it has acknowledged the entry, and a leader may have counted the acknowledgement to commit the entry. A replica
+that has lost any of its data must therefore be treated like a replica that has lost all of its data.
+`cluster.raft.voting_eligibility` proves that this treatment is safe.
 
-A follower that needs a snapshot, but has no free space for it next to its old store, polls in the same way. The
-argument above only requires that a replica approves no other reset once it has started polling, and that holds for this
-follower too. Its store is deleted as soon as it has been quarantined. It writes no damage record, for which there may
-be no space: after a crash it has either its old store or an empty one, and `cluster.raft.voting_eligibility` covers
-both cases.
+A healthy follower also polls for a reset if it needs a snapshot, but has no free space for the snapshot next to its old
+store. The argument about X and Y only requires that a replica approves no other reset once it has started polling. This
+follower obeys that rule too. To free the space, the follower deletes its old store right after the quarantine. It
+writes no file that records damage, because there may be no space for that file. After a crash, the follower has either
+its old store or an empty store, and both cases are safe (`cluster.raft.voting_eligibility`).
 
-If a store does not open, or a replica that is already marked as damaged hits the damage again, no replica can run on
-it. A stub (`cluster.replica.stub`) then takes the replica's place and does nothing but poll. I/O errors of the disk
+A replica cannot run at all if its store does not open, or if it is already marked as damaged and runs into the damage
+again. A stub (`cluster.replica.stub`) then takes the replica's place and does nothing but poll. I/O errors of the disk
 itself are not repaired: the process exits.
 """
 

@@ -45,8 +45,10 @@ CPU_SHARE = 0.1
 """Fraction of one core that a scrub may use."""
 
 DIGEST_TIMEOUT_S = 10.0
-"""How long to wait for the digests of all replicas. After this time, the leader proposes the next marker without the
-missing ones, and differing digests without a majority are reported.
+"""How long to wait until all replicas have sent their digests of one range of keys.
+
+After this time, the leader moves on to the next range without the missing digests. If the digests that did arrive
+differ, and no digest has a majority, the disagreement is reported.
 """
 
 DIGESTS_KEPT = 8
@@ -167,7 +169,7 @@ class Scrub:
         """The store format at the last marker."""
         self._marked_s = -inf
         self._joined_s: dict[int, float] = {}
-        """For each unfinished pass, when this replica started to work on it. Only used to log the duration."""
+        """The time at which this replica joined each unfinished scrub pass. Used only to log the pass's duration."""
         self._has_new_marker = False
         self._digesting: BackgroundRead | None = None
         self._digested_marker = (0, 0)
@@ -217,8 +219,9 @@ class Scrub:
             self.damage = str(error)
             self.damaged_entries = error.entries
             return
-        # Finishing a pass drops the digests of earlier passes. That comes first, so that no report shows a finished
-        # pass together with a disagreement that this pass has cleared.
+        # The order of these two calls matters. When a scrub pass finishes, the digests of earlier passes are dropped.
+        # If the digests were compared first, a status report could show the finished pass together with an outdated
+        # disagreement from an earlier pass.
         self._count_finished_pass(now_ms, now_s)
         self._compare_digests(now_s)
 

@@ -1,10 +1,13 @@
 """The files next to a store, which stay readable when the store itself is not.
 
-* `ailing.json` is the damage record: the cause, and the damaged entries. It exists from when damage is found until the
-  store is repaired or quarantined.
-* `members.json` is the last known membership, for finding the peers when the store cannot be read. The configuration
-  may be outdated, and on a node that joined later it yields a cluster id that the members would reject.
-  In a data replica's directory it is `null` until the first membership is recorded, so that its loss can be noticed.
+* `ailing.json` is the damage record. It holds the cause of the damage and lists the damaged entries. The file is
+  written when damage is found, and removed when the store has been repaired or moved aside (quarantined).
+* `members.json` holds the last known membership, so that the replica can find its peers when the store cannot be read.
+  The node's configuration is no substitute, because it may be outdated. Also, on a node that joined an existing
+  cluster, the cluster id that is derived from the configuration is wrong, and the members would reject it.
+
+The replica of a data shard has a `members.json` even before it knows a membership. The file then contains `null`. This
+distinguishes a new replica from a replica whose file was lost.
 """
 
 from __future__ import annotations

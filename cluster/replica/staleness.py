@@ -40,7 +40,7 @@ class Staleness:
         self._newest: _CommitReport | None = None
 
     def milliseconds(self, now_s: float) -> int | None:
-        """Return the staleness, or None if the state has not been complete since the replica started."""
+        """Return how long ago the state was last known to be up to date, or None if it never was since the start."""
         if self.since_s == -inf:
             return None
         return max(0, round(1000 * (now_s - self.since_s)))

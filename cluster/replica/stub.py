@@ -31,7 +31,8 @@ class _EnrollmentStub:
 
 class _VotingEligibilityStub:
     is_eligible = False
-    initialized = True  # a store can only be damaged if the cluster was founded
+    # The stub tells its peers that the cluster already exists, so that they do not found a new cluster.
+    initialized = True
 
 
 class _CoreStub:
@@ -49,7 +50,7 @@ class _MembershipsStub:
 
 
 class EngineStub:
-    """Replaces the Raft engine while the store is unusable. It has those parts that connections to peers depend on."""
+    """Replaces the Raft engine while the store is unusable. It has only the attributes that peer connections use."""
 
     def __init__(self, membership: Membership) -> None:
         self.core = _CoreStub()
@@ -123,7 +124,7 @@ class RepairStub:
 
     @property
     def is_reset_approved(self) -> bool:
-        """Whether the store may be quarantined."""
+        """Whether a majority has approved that this replica moves its damaged store aside and starts empty."""
         return self._reset_poll.is_reset_approved
 
     def tick(self) -> None:

@@ -23,13 +23,20 @@ from trimaran.storage.queries.summary import clock_ms
 from trimaran.storage.work.backup import is_cluster_paused
 
 REFERENCE_META = "clock"
-"""Meta key of the stored `ClockReference`."""
+"""The key under which the store's metadata holds the `ClockReference`."""
 ESTIMATES_S = 1.0
-"""How long a new leader that must start cluster time waits for further estimates, once it has those of a majority."""
+"""How long a new leader waits for all voters' estimates of the cluster time, after all replicas have restarted.
+
+After this time, the estimates of a majority are enough.
+"""
 NO_EPOCH = ClockEpoch(-1)
 """The epoch of a replica that has stored no `ClockReference`. It is earlier than every real epoch."""
 IDLE_ENTRY_MS = 3_600_000
-"""Interval at which an idle leader logs an empty entry, so that a restart does not mistake idle days for downtime."""
+"""Interval at which an idle leader appends an empty log entry.
+
+After a restart, the downtime is measured from the timestamp of the last entry. Without the empty entries, days without
+traffic would look like downtime.
+"""
 
 _RELIABILITY_FIELDS = attrgetter("epoch", "behind_ms", "has_time_service")
 _log = structlog.get_logger()
@@ -39,7 +46,10 @@ class _Estimate(NamedTuple):
     """A voter's cluster time, or its estimate of that time."""
 
     ahead_ms: float
-    """How far the time is ahead of the leader's boot clock. In this form, estimates of different ages compare."""
+    """How far the voter's time is ahead of the leader's boot clock (the uptime of the leader's machine).
+
+    Unlike a timestamp, this difference does not age. Estimates that arrived at different times can thus be compared.
+    """
     is_running: bool
     """Whether the voter has kept running, and so knows the cluster time instead of estimating it."""
     epoch: ClockEpoch | None
@@ -47,10 +57,15 @@ class _Estimate(NamedTuple):
 
 
 class Timekeeper:
-    """Stores the replica's clock reference, and on a leader starts cluster time and logs the steps of the calendar.
+    """Keeps cluster time across restarts, and keeps the cluster's date in line with the wall clocks.
 
-    While a cluster is paused after a restore, nothing about its clocks is stored. The operator can then undo the effect
-    of a wrong clock by correcting it and restarting the node.
+    Every replica stores the offsets of its machine's clocks from cluster time (`ClockReference`). After all replicas
+    have restarted, the leader sets the cluster time from the voters' estimates. The leader also proposes a correction
+    of the cluster's date when that date differs from the wall clocks.
+
+    While a cluster is paused after a restore from a backup, no offsets or corrections are stored. If a wall clock was
+    wrong during the restore, the operator can therefore correct that clock and restart the node, with no lasting
+    effect.
     """
 
     def __init__(
@@ -66,7 +81,10 @@ class Timekeeper:
         clock.epoch = self._reference.epoch if self._reference else NO_EPOCH
         self._stored_s = -inf
         self._boot_offset_ms_max = -inf
-        """How far cluster time may fall behind the boot clock before the stored reference must be replaced."""
+        """Limit for `clock.boot_offset_ms`. Above this limit, the stored `ClockReference` must be replaced.
+
+        Otherwise a restarted replica would compute too late a cluster time from the stored offset.
+        """
         self._has_warned = False
         self.wall_clocks = WallClocks(name, clock)
         self.start_term()
@@ -77,18 +95,21 @@ class Timekeeper:
         self._estimates: dict[str, _Estimate] = {}
         self._estimates_until_s = self._clock.uptime_s() + ESTIMATES_S
         self._step_ms = 0
-        """The step of the calendar that is due to be proposed, or 0."""
+        """The correction of the cluster's date that is waiting to be proposed, or 0 if there is none."""
         self._step_index = 0
-        """Index of the entry with the last proposed step."""
+        """Log index of the last correction of the date that this leader has proposed."""
         self._last_entry_ms = 0
 
     @property
     def may_be_behind(self) -> bool:
-        """Whether the wall clock may be so far behind that part of the downtime of a reboot would not be counted."""
+        """Whether this machine's wall clock may be far behind the true date.
+
+        If the machine rebooted now, part of its downtime might not be added to cluster time.
+        """
         return self._reference is not None and self._reference.behind_ms > SET_BACK_MS
 
     def follow(self, clock_ms: int, epoch: ClockEpoch | None) -> None:
-        """Adopt the leader's cluster time, if it has one."""
+        """Adopt the leader's cluster time and epoch. A `clock_ms` of 0 means that the leader does not know the time."""
         clock = self._clock
         clock.set(clock_ms)
         epoch = epoch or max(clock.epoch, ClockEpoch())  # a leader of release 0.4.0 or older sends no epoch
@@ -99,7 +120,7 @@ class Timekeeper:
     def on_response(self, node: str, response: AppendResponse) -> None:
         """Record the clocks that a follower reported."""
         if not self._clock.is_known:
-            # Followers of releases up to 0.3.0 send no estimate, so their wall clock serves as one.
+            # A follower of release 0.3.0 or older sends no estimate, so its wall clock is used as the estimate.
             estimate_ms = response.clock_ms or response.estimate_ms or response.wall_ms
             ahead_ms = estimate_ms - 1000 * self._clock.uptime_s()
             self._estimates[node] = _Estimate(ahead_ms, bool(response.clock_ms), response.epoch)
@@ -112,7 +133,8 @@ class Timekeeper:
         is_restored = is_cluster_paused(store)
         reference = self._reference
         if reference is None or is_restored:
-            # Without a reference of its own, this machine assumes that its wall clock agrees with the calendar.
+            # No stored clock offsets apply to this machine. Assume that its wall clock shows the same date as the
+            # cluster. The cluster's date is cluster time plus `offset_ms`.
             reference = ClockReference(read_calendar(store).offset_ms)
         last_ms = self._last_logged_ms()
         wall_ms = self._wall_ms()
@@ -124,7 +146,10 @@ class Timekeeper:
         return estimate_ms or last_ms
 
     def resume(self, connected: Container[str] = ()) -> None:
-        """On a leader that does not know the cluster time: start a new epoch, once enough voters have estimated it."""
+        """Set the cluster time from the voters' estimates, on a leader that does not know the time after a restart.
+
+        This starts a new `ClockEpoch`. The call does nothing until enough voters have sent an estimate.
+        """
         clock = self._clock
         voters = self._engine.memberships.latest.voters
         now_s = clock.uptime_s()
@@ -142,7 +167,8 @@ class Timekeeper:
         latest_epoch = max(each.epoch or NO_EPOCH for each in estimates)
         last_entry_ms = self._last_logged_ms()
         agreed_ms = self._agree(estimates, latest_epoch, last_entry_ms, uptime_ms)
-        # A voter that has kept running did not depend on its wall clock, so cluster time is not later than its time.
+        # A voter that has not restarted still knows the cluster time, whereas an estimate may come from a wrong wall
+        # clock. The new cluster time must therefore not be later than the time of such a voter.
         ahead_ms = min([agreed_ms, *running_ms])
         now_ms = int(max(uptime_ms + ahead_ms, last_entry_ms))
         downtime_ms = now_ms - last_entry_ms if last_entry_ms else 0
@@ -152,8 +178,10 @@ class Timekeeper:
     def _agree(self, estimates: list[_Estimate], latest: ClockEpoch, last_entry_ms: int, uptime_ms: float) -> float:
         """Return the highest `ahead_ms` that a majority of the voters has reached, or -inf if there is none.
 
-        An estimate from before the `latest` epoch does not count. It includes the time that cluster time lost at the
-        start of that epoch, so following it would end later leases early. In a new cluster, all estimates count.
+        An estimate counts only if its voter knows the `latest` epoch. When that epoch started, cluster time may have
+        skipped part of a downtime. A voter that missed the start still includes the skipped time in its estimate. Using
+        that estimate would make cluster time jump forward, and leases would end early. In a new cluster, whose log has
+        no timestamps yet, all estimates count.
         """
         clock = self._clock
         current_ms = [each.ahead_ms for each in estimates if each.epoch in (None, latest) or not last_entry_ms]
@@ -161,7 +189,9 @@ class Timekeeper:
         if agreed_ms > -inf:
             return agreed_ms
         if clock.epoch == latest and self._reference is not None and clock.is_same_boot(self._reference):
-            return min(current_ms)  # this machine has not rebooted, so its boot clock proves the downtime
+            # There is no majority, but this machine has not rebooted. Its own estimate is then reliable, because it is
+            # based on the machine's uptime. The lowest estimate is no later than that, and so is safe.
+            return min(current_ms)
         cause = "too few of the running nodes took part in the cluster's previous start"
         _warn_of_lost_time(int(uptime_ms + max(current_ms)) - last_entry_ms, cause)
         return -inf
@@ -180,23 +210,25 @@ class Timekeeper:
             self._store_reference(reference)
         calendar = read_calendar(self._store)
         if not engine.core.is_leader:
-            # A follower times a step forward too, so that the wait does not begin again if it becomes the leader.
+            # A leader moves the cluster's date forward only after the wall clocks have been ahead for a while. A
+            # follower also measures how long its wall clock has been ahead, so that it need not start this wait again
+            # if it becomes the leader.
             self.wall_clocks.track_step(wall_ms - before_ms - calendar.offset_ms)
             return
         self._last_entry_ms = self._last_logged_ms()
         self.wall_clocks.record(self._name, wall_ms, before_ms)
         step_ms = self.wall_clocks.compare(calendar, engine.memberships.latest.voters)
-        # The step was computed from the applied calendar. It is dropped if the log may hold a step that is not applied
-        # yet, because the calendar would then move twice.
+        # `step_ms` is a correction of the cluster's date, computed from the applied state. If the log may hold an
+        # earlier correction that is not applied yet, `step_ms` is dropped. Otherwise the date would be corrected twice.
         self._step_ms = step_ms if engine.has_applied_own_term and engine.log.applied_index >= self._step_index else 0
 
     def before_commit(self) -> None:
-        """Update the stored reference in this transaction, if a restart would otherwise overestimate cluster time."""
+        """Store new clock offsets in this transaction, if the old offsets would overestimate time after a restart."""
         if self._clock.boot_offset_ms > self._boot_offset_ms_max:
             self.poll()
 
     def propose(self) -> None:
-        """Propose a step of the calendar if one is due, or an empty entry if the leader has been idle for long."""
+        """Propose a correction of the cluster's date if one is due, or an empty entry after a long idle time."""
         now_ms = self._clock.now_ms()
         store = self._store
         step_ms = self._step_ms
@@ -213,16 +245,19 @@ class Timekeeper:
             self._engine.leader_role.propose(encode_entry(now_ms, []))
 
     def _store_reference(self, reference: ClockReference) -> None:
-        """Replace the stored reference with a new reading, if the stored one is outdated.
+        """Replace the stored `ClockReference` with the new `reference`, if the stored offsets are outdated.
 
-        It is replaced at once after a reboot, after a step of the wall clock, and if it would make a restart
-        overestimate cluster time. One that would make a restart underestimate it is harmless, and is replaced at most
-        every `STABLE_S`. Otherwise a slow disk would delay the leader's timestamps, each of which would cause another
-        write.
+        The offsets are replaced at once after a reboot and after a jump of the wall clock. They are also replaced at
+        once if a restarted replica would compute too late a cluster time from them.
+
+        Offsets that yield too early a cluster time are harmless, so they are replaced at most once every `STABLE_S`.
+        This limit prevents a feedback loop on a slow disk. There, each write delays the handling of the leader's next
+        timestamp, the delay changes the offsets, and the changed offsets would cause another write.
         """
         stored = self._reference
         now_s = self._clock.uptime_s()
-        # Without a boot id, every start of the process has to count as a reboot.
+        # If the operating system provides no boot id, a reboot cannot be detected. Every start of the process then has
+        # to count as a reboot.
         is_first_without_boot_id = not reference.boot_id and self._stored_s == -inf
         is_rebooted = stored is None or stored.boot_id != reference.boot_id or is_first_without_boot_id
         stored = stored or reference

@@ -1,21 +1,22 @@
-"""The durability rule of a replica: nothing that it promises leaves it before its store is synced.
+"""The durability rule: a replica sends a vote or an acknowledgement only after it has synced its store to disk.
 
-A vote promises that the replica will not vote again in that term. An acknowledgement promises that it holds the
-entries. If either left before the sync, a crash could make the replica forget the promise. The cluster could then elect
-two leaders, or lose a message that it had confirmed to a client.
+A vote promises that the replica will not vote again in that term. An acknowledgement promises that the replica holds
+the entries. If either message were sent before the sync, a crash could make the replica forget its promise. The cluster
+could then elect two leaders, or lose a message that it had confirmed to a client.
 
 This file enforces the rule for all of `cluster.replica.replica`, in two parts:
 
-1. The store accepts writes only between `begin` and `commit`, and a running replica calls these only through
-   `with transaction:`. So whenever no transaction is open, all that the replica has written is durable.
+1. The store accepts writes only between `begin` and `commit`, and a running replica calls these methods only through
+   `with transaction:`. So whenever no transaction is open, everything that the replica has written is durable.
 2. Every message to another replica goes through `Transaction.send`. While a transaction is open, the message is held
    until the commit has succeeded. If the transaction fails, the message is never sent.
 
-Two kinds of output promise nothing about the open transaction, and so do not wait for its sync:
+Two kinds of output do not depend on the writes of the open transaction, and so are sent without waiting for the sync:
 
-* *Urgent* messages. The most important one carries a leader's new entries, so that the followers sync at the same time
-  as the leader. `cluster.raft.messages` marks each urgent type.
-* Responses to clients (`cluster.leader.outcome_buffer`). They report committed entries, which a majority has synced.
+* Messages whose type is marked as `urgent` in `cluster.raft.messages`. The most important example is the message with a
+  leader's new entries. Sending it early lets the followers sync at the same time as the leader.
+* Responses to clients (`cluster.leader.outcome_buffer`). A response reports the result of a committed entry, which a
+  majority has already synced.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from trimaran.storage.base.protocols import Store
 
 
 class Transaction:
-    """A reusable context manager. It opens a store transaction, commits it, and then sends the messages that it held.
+    """A reusable context manager that opens a store transaction, commits it, and then sends the held messages.
 
     After an exception inside the block, the transaction stays open and nothing is committed. The replica must then be
     replaced, which `cluster.replica.lifecycle` does.
@@ -58,7 +59,7 @@ class Transaction:
             self._commit()
 
     def send(self, node: str, message: Message) -> None:
-        """Send a message to another replica, as soon as the durability rule allows it."""
+        """Send a message to another replica. During a transaction, a non-urgent message is held until the commit."""
         if self._is_open and not message.urgent:
             self._held_sends.append(partial(self._host.post, node, message))
         else:
@@ -69,9 +70,10 @@ class Transaction:
         self._held_sends.append(partial(self._host.answer_change, gateway, response))
 
     def _commit(self) -> None:
-        """Sync the store, report that to the engine, and only then send the held messages.
+        """Sync the store, tell the engine that the writes are durable, and only then send the held messages.
 
-        Raises `StorageFailure` if the sync fails, and `SnapshotInstalledError` if the store must now be reopened.
+        Raises `StorageFailure` if the sync fails. Raises `SnapshotInstalledError` if a snapshot has replaced the state,
+        in which case the store must be reopened.
         """
         engine = self._engine
         host = self._host

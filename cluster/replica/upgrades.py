@@ -1,7 +1,10 @@
-"""The entries that a leader logs on its own for an upgrade: a level raise, or the decision after a migration.
+"""Proposes the log entries that a leader needs for an upgrade.
 
-If the founders of a new cluster have a storage key, the leader also logs that the cluster requires encryption. It does
-so before it serves any request.
+One kind of entry raises the cluster's feature level (`cluster.replica.levels`). Another kind decides which replica's
+state the cluster adopts after the stores were migrated to a new format (`cluster.replica.migration`).
+
+If a new cluster is founded with encrypted stores, the leader also proposes an entry that makes encryption mandatory.
+The leader proposes this entry before it serves any request.
 """
 
 from __future__ import annotations

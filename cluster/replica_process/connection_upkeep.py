@@ -1,7 +1,8 @@
 """Keeps a replica's connections in line with its replicated state.
 
-The state decides who the members are, which level the cluster has, and which storage keys it refuses. A new connection
-is checked against all three in its handshake. This file applies later changes to the connections that are already open.
+The replicated state determines three things: the members, the feature level that every node must support, and the
+encryption keys that a peer's store must not use. The handshake checks each new connection against all three. When one
+of the three changes, this file applies the change to the connections that are already open.
 """
 
 from __future__ import annotations
@@ -26,20 +27,20 @@ class ConnectionUpkeep:
     def __init__(
         self, assignment: Assignment, handshake: Handshake, peers: Peers, gateways: Gateways, report: Report
     ) -> None:
-        """`report` describes the replica before any connection is open."""
+        """`report` is the replica's status report at startup, before any connection is open."""
         self._assignment = assignment
         self._handshake = handshake
         self._peers = peers
         self._gateways = gateways
         self._followed: tuple[Replica | RepairStub, int] | None = None
-        """The replica, and the version of its memberships, for which the peers were last updated."""
+        """The replica object and its `memberships.version` when `follow_members` last updated the list of peers."""
         self._level = report.level
-        """The level that every open connection is known to support."""
+        """The feature level that the other end of every open connection is known to support."""
         self._key_record = report.key_record
         """The record of storage keys against which every open connection has been checked."""
 
     def follow_members(self, replica: Replica | RepairStub) -> None:
-        """Keep connections to all nodes that are members, or may become members again if a change is rolled back."""
+        """Keep connections to all members, and to former members whose removal from the cluster may be rolled back."""
         memberships = replica.engine.memberships
         if self._followed == (replica, memberships.version):
             return
@@ -50,8 +51,9 @@ class ConnectionUpkeep:
         for membership in reversed(memberships.known):  # the newest address of a member is tried first
             for name, address in membership.members.items():
                 addresses.setdefault(name, []).append(address)
-        # A new replica of a data shard replays an old log, which lists past members or those of the parent shard. Until
-        # it has caught up, it therefore also dials all peers in its node's layout file.
+        # A new replica of a data shard replays old log entries. The memberships in those entries list former members,
+        # or the members of the shard from which this shard was split. Until the replica has caught up, it therefore
+        # also connects to all peers that this node has on file for the shard (`assignment.peers`).
         is_new_data_replica = shard_of(assignment.name) != 0 and not replica.engine.voting.is_eligible
         for name, address in assignment.peers.items():
             if name in addresses or is_new_data_replica:
@@ -61,7 +63,10 @@ class ConnectionUpkeep:
         self._peers.follow({name: tuple(dict.fromkeys(addresses[name])) for name in others})
 
     def close_outdated(self, report: Report) -> None:
-        """Disconnect the peers and gateways that lack the replica's level, and the peers with a refused storage key."""
+        """Close the connections that a change of the feature level or of the encryption keys has ruled out.
+
+        Peers and gateways must support the feature level in `report`. A peer's store must not use a refused key.
+        """
         level = report.level
         if level > self._level:
             _log.info("level raised", from_level=self._level, to_level=level)

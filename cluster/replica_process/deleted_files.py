@@ -1,7 +1,7 @@
 """Notices when a running replica's files are deleted, for example by a clean-up job, and has them written back.
 
-The process keeps the files open (`storage.log.held_files`), so their contents survive until it exits. Exiting would
-destroy what may be the last copy of the data.
+The process keeps the files open (`storage.log.held_files`), so the kernel keeps their contents until the process exits.
+The process must therefore not exit when it notices the deletion: its open files may be the last copy of the data.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trimaran.storage.log.held_files import HeldFiles
 CHECK_S = 1.0
 """Interval between two checks."""
 FILES_PER_CHECK = 200
-"""Number of the store's files that one check examines. A large store thus takes several checks, which stay short."""
+"""Number of files that one check examines. A large store is covered over several checks, so each check stays short."""
 FULL_DISK_RETRY_S = 5.0
 """Interval between attempts to write files back to a full disk."""
 
@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 
 
 def hold_files(config: ReplicaConfig, files_max: int) -> HeldFiles:
-    """Return the object that keeps up to `files_max` of the replica's files open."""
+    """Return a `HeldFiles` that keeps up to `files_max` files open, so that they can be restored if deleted."""
     directory = Path(config.directory)
     other_files = [directory / "owner.lock"]
     if not config.replica:  # the replica of shard 0 also guards the file that identifies the node
@@ -57,7 +57,10 @@ async def watch_files(
     restore_store: Callable[[], None],
     restore_socket: Callable[[], None],
 ) -> None:
-    """Check the store's files and the gateways' Unix socket until cancelled, and call back if one is missing."""
+    """Check the store's files and the gateways' Unix socket regularly, until cancelled.
+
+    Call `restore_store` if a file of the store is lost, and `restore_socket` if the socket is missing.
+    """
     unchecked: list[str] = []
     while True:
         await sleep_until_aligned(CHECK_S)

@@ -59,7 +59,7 @@ class ReplicaFactory:
         self._post = post
 
     def open_store(self) -> DiskStore:
-        """Open the store, and prepare it for the replica's role in its shard."""
+        """Open the store, and let the `Assignment` prepare it for the shard that this replica belongs to."""
         return self._assignment.open_store(self._open_directory)
 
     def _open_directory(self) -> DiskStore:

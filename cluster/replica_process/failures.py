@@ -9,12 +9,15 @@ from trimaran.storage.base.protocols import DamageError, StorageFailure
 
 
 def exit_code(error: StorageFailure | UnusableError) -> int:
-    """Return the exit code for a storage error. A failed disk has its own code, because a restart would not help."""
+    """Return the exit code for a storage error. A disk failure has a separate code, because a restart cannot fix it."""
     return EXIT_FAILED if isinstance(error, DamageError) else EXIT_DISK_FAILED
 
 
 def remedy_for(error: StorageFailure) -> str:
-    """Return the advice for a storage error. Damaged data ends the process only if no peer can repair it."""
+    """Return the advice that is logged for the operator when a storage error ends the process.
+
+    A `DamageError` ends the process only if no peer can repair the data, so the advice assumes that there is no peer.
+    """
     if isinstance(error, DamageError):
         return f"{ONLY_COPY_REMEDY}, unless the line before this one names another remedy"
     return (

@@ -1,4 +1,4 @@
-"""Hands the leadership over before the process stops, so that a planned stop causes no failover."""
+"""Hands the leadership over before the process stops, so that the cluster need not first detect a missing leader."""
 
 from __future__ import annotations
 
@@ -13,15 +13,22 @@ from trimaran.cluster.raft.engine import Engine
 TIMEOUT_S = 1.0
 """How long a stopping leader tries to hand over before it stops anyway, if the disks are fast."""
 TIMEOUT_MAX_S = 5.0
-"""The same limit for the slowest disks."""
+"""Upper limit for the handover's timeout, which grows beyond `TIMEOUT_S` when the disks are slow."""
 SYNCS_PER_HANDOVER = 16
-"""Upper estimate of the syncs that a handover waits for in sequence: of pending entries, votes and the new term."""
+"""Upper estimate of the number of disk syncs that a handover waits for, one after another.
+
+The replicas must sync the pending entries, their votes, and the first entry of the new term.
+"""
 
 _log = structlog.get_logger()
 
 
 def timeout_s(commit_s: float, allowance_s: float) -> float:
-    """Return how long to wait for a handover, given the last commit's duration and the allowance for slow syncs."""
+    """Return how long to wait for a handover. The wait is longer if the disks are slow.
+
+    `commit_s` is the duration of the store's last commit. `allowance_s` is the time that the leader currently adds to
+    its Raft timeouts because of slow syncs.
+    """
     slow_disk_s = max(SYNCS_PER_HANDOVER * commit_s, 2 * allowance_s)
     return min(TIMEOUT_S + slow_disk_s, TIMEOUT_MAX_S)
 
@@ -34,7 +41,10 @@ class StopHandover:
         self._has_other_leader = asyncio.Event()
 
     async def run(self, engine: Engine) -> None:
-        """Hand over if this replica is the leader and has other voters. A timeout is only logged."""
+        """Hand the leadership over, if this replica is the leader and is not the only voter.
+
+        If the handover times out, the timeout is logged and the call returns normally.
+        """
         if not engine.core.is_leader or len(engine.memberships.latest.voters) == 1:
             return
         self._has_other_leader.clear()

@@ -1,7 +1,7 @@
-"""Accepts the connections to a replica: those of other nodes over TCP, and of this node's gateways over a Unix socket.
+"""Accepts a replica's incoming connections: over TCP from other nodes, and over a Unix socket from local gateways.
 
-A connection starts with a hello, which `cluster.replica.handshake` checks. After that, a gateway's frames go to
-`cluster.gateways`, and a replica's messages to the `on_message` callback.
+A connection starts with a hello message, which `cluster.replica.handshake` checks. After the hello, frames from a
+gateway go to `cluster.gateways`, and messages from another replica go to the `on_message` callback.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Listeners:
         return Connection(self._on_hello, self._on_lost)
 
     def _accept_local(self) -> Connection:
-        """Accept one of this node's gateways, which does not need to know the cluster id."""
+        """Accept a connection from a gateway on this node. Such a gateway may connect without the cluster id."""
         connection = self._accept()
         self.local_connections.add(connection)
         return connection

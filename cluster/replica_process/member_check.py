@@ -17,8 +17,9 @@ _log = structlog.get_logger()
 def check_members(config: ReplicaConfig, memberships: Memberships) -> None:
     """Compare the membership of shard 0 with the configured peers.
 
-    If the members were changed since the cluster was founded, the stored membership applies, and a difference is only
-    logged. Otherwise the peers must be the founders, or this raises `WrongSettingError`.
+    If members were added or removed since the cluster was founded, the stored membership takes precedence, and a
+    difference from the configuration is only logged. If the members have never changed, the configured peers must be
+    the nodes that founded the cluster. This function raises `WrongSettingError` if they are not.
     """
     members = {name: address for name, address in memberships.latest.members.items() if not shard_of(name)}
     if not config.listen and len(members) > 1:

@@ -1,7 +1,12 @@
-"""The shard process: assembles one replica (`cluster.replica.replica`) with its sockets and files, and runs it.
+"""The process that runs one replica of a shard (`cluster.replica.replica`), with its sockets and files.
 
-    listeners, peers  →  ticks  →  lifecycle  →  replica  →  peers, gateways
-    (receive)            (when)    (repairs)     (rules)     (send)
+An event passes through these parts, in order:
+
+1. `Listeners` and `Peers` receive it from the network.
+2. `TickScheduler` decides when the replica runs.
+3. `Lifecycle` runs the replica, and starts a repair if the store turns out to be damaged.
+4. `Replica` handles the event.
+5. `Peers` and `Gateways` send the resulting messages.
 
 This file starts and stops those parts, and passes events between them.
 """
@@ -71,7 +76,8 @@ class ReplicaProcess:
         assignment = Assignment(config)
         self._assignment = assignment
 
-        # The handshake and the lifecycle need parts that are built after them, so they get those through functions.
+        # `Handshake` and `Lifecycle` use objects that are built later in this constructor. They are therefore given
+        # functions that look those objects up when needed.
         self._handshake = Handshake(
             assignment.name,
             assignment.shard,
@@ -149,7 +155,10 @@ class ReplicaProcess:
 
     @property
     def has_store(self) -> bool:
-        """Whether the store is open. Opening or verifying a large store blocks the event loop for a long time."""
+        """Whether the store is open.
+
+        While this is False, the watchdog tolerates a blocked event loop, because opening a large store takes long.
+        """
         return self._lifecycle.store is not None
 
     # --- starting and stopping ----------------------------------------------------------------------------------------
@@ -185,10 +194,12 @@ class ReplicaProcess:
         _log.info("shard started", listen=listen, cluster=cluster, applied_index=self._replica.report().applied_index)
 
     async def _drain(self) -> None:
-        """Wait until this node's gateways and pusher have finished their requests, and avoid leading meanwhile.
+        """Wait until this node's gateways and its pusher have finished their requests, and avoid leading meanwhile.
 
-        The leader's node does the pushing, and a pusher that is stopping takes no new messages. So this replica hands
-        over again whenever it is re-elected. The supervisor kills the process if the wait takes too long.
+        The pusher delivers messages to HTTP endpoints, and only the pusher on the leader's node is active. A pusher
+        that is stopping takes no new messages, so deliveries would stall while this replica is the leader. The replica
+        therefore hands the leadership over again whenever it is re-elected. The supervisor kills the process if the
+        wait takes too long.
         """
         await self._hand_over()
         if not self._assignment.is_retired:
@@ -207,7 +218,7 @@ class ReplicaProcess:
     # --- around each full tick (`TickHooks`) --------------------------------------------------------------------------
 
     def before_full_tick(self) -> None:
-        """If this replica is a copy in a shard split, and the split has been decided, start the new shard."""
+        """If this replica copies a shard for a split, start the new shard once the shard map includes it."""
         assignment = self._assignment
         if not assignment.is_copy:
             return
@@ -216,7 +227,7 @@ class ReplicaProcess:
             self._found_shard()
 
     def after_full_tick(self, result: TickResult) -> float:
-        """Pass the replica's new state on to the connections, the log and the gateways."""
+        """Update the connections to match the replica's new state, log any election, and report to the gateways."""
         if result is not TickResult.NONE:
             self._on_replica_replaced(result)
         replica = self._replica
@@ -233,7 +244,7 @@ class ReplicaProcess:
         return due_s
 
     def on_tick_failed(self, error: StorageFailure | UnsupportedLevelError) -> None:
-        """Write the store's files back if their deletion caused the error. Otherwise exit the process."""
+        """Handle an error in a tick. If files of the store were deleted, write them back. Otherwise exit."""
         if isinstance(error, UnsupportedLevelError):
             fail("this release is too old for the cluster", error, code=1, with_traceback=False)
         if not self._held_files.lost():
@@ -241,7 +252,7 @@ class ReplicaProcess:
         self._restore_store()
 
     def _found_shard(self) -> None:
-        """Turn this copy of the parent shard into a replica of the new shard."""
+        """Finish a shard split: turn this replica, which has copied the old shard, into a member of the new shard."""
         assignment = self._assignment
         _log.info("founding a shard", shard=assignment.shard, replicas=list(assignment.peers))
         self._handshake.change_shard(assignment.shard, assignment.peers)
@@ -250,7 +261,8 @@ class ReplicaProcess:
             self._replica.engine.elections.skip_startup_delay()
         self._gateways.close_all()
         self._on_replica_replaced(TickResult.RESTARTED)
-        self._peers.follow({})  # so that the other copies are dialled again without a backoff
+        # Forget all peers, so that the new shard's other replicas are dialled at once, without a reconnect backoff.
+        self._peers.follow({})
 
     def _on_replica_replaced(self, result: TickResult) -> None:
         """Continue with a new replica object, after a snapshot was installed or after a restart because of damage."""
@@ -296,7 +308,8 @@ class ReplicaProcess:
         enrollment = self._replica.engine.enrollment
         if enrollment.is_removed:
             return
-        # For the replica of a data shard, removal is no error: every move of a replica to another node ends with one.
+        # The removal of a data shard's replica is not logged as an error. It is the normal last step of moving the
+        # replica to another node.
         if not self._config.replica:
             _log.error("this node was removed from the cluster and has stopped serving", cause=reason)
         enrollment.mark_removed()
@@ -332,13 +345,13 @@ class ReplicaProcess:
     # --- values that the parts ask for --------------------------------------------------------------------------------
 
     def _storage_key(self) -> str:
-        """Return the id of the key of the store, or of the store that a repair will create."""
+        """Return the id of the store's encryption key. Without an open store, return the id for a new store."""
         if (store := self._lifecycle.store) is not None:
             return store.key_id
         return self._keys[0].id if self._keys else ""
 
     def _slow_sync_allowance_s(self) -> float:
-        """Return the time that timeouts between replicas must add, because recent syncs were slow."""
+        """Return the time to add to the timeouts between replicas, to allow for recent slow disk syncs."""
         replica = self._replica
         return replica.engine.leader_role.allowance.seconds if isinstance(replica, Replica) else 0.0
 
@@ -358,7 +371,8 @@ class ReplicaProcess:
     def _capacity(self) -> tuple[int, list[int]]:
         """Return the bytes that one more replica on this node could store, and the ports that it could listen on."""
         config = self._config
-        # Both this replica and the new one must leave their reserve free.
+        # The reserve is disk space that a replica must leave free. It is subtracted twice: once for this replica, and
+        # once for the additional replica.
         unreserved_bytes = free_bytes(Path(config.directory)) - config.disk_reserve_bytes
         storable_bytes = min(unreserved_bytes, config.store_bytes_max) - config.disk_reserve_bytes
         return storable_bytes, config.shard_ports

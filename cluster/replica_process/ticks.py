@@ -1,7 +1,10 @@
-"""Decides when a replica runs on the event loop, and through which of its entry points (`cluster.replica.replica`).
+"""Decides when the event loop runs a replica, and which kind of tick it runs.
 
-All events of one event-loop iteration share one tick, which runs at the end of that iteration. A timer schedules a full
-tick for the next time at which the replica has work that no event will prompt.
+A *tick* is one round of the replica's work. A full tick does all work that is due, and a short tick does only the work
+that clients are waiting for (`cluster.replica.replica`).
+
+All events of one event-loop iteration share one tick, which runs at the end of that iteration. Some work, such as
+sending heartbeats, is triggered by time instead of by an event. A timer schedules a full tick for such work.
 """
 
 from __future__ import annotations
@@ -18,20 +21,23 @@ from trimaran.cluster.replica.lifecycle import Lifecycle, TickResult
 from trimaran.storage.base.protocols import StorageFailure
 
 TIMER_S = 0.001
-"""Shortest timer delay. uvloop rounds much shorter delays down to zero, which would make the replica tick in a busy
-loop.
+"""Shortest delay for a timer.
+
+uvloop rounds much shorter delays down to zero, which would make the replica tick in a busy loop.
 """
 
 STALL_S = 0.25
 """A tick that takes this long, usually because the disk is slow, is followed by a pause without ticks."""
 PAUSE_S = 0.02
-"""The length of that pause. The handshake of a new connection needs several iterations of the event loop. It would time
-out if a slow tick ran in each of them.
+"""How long no tick runs after a tick that took `STALL_S` or longer.
+
+The handshake of a new connection needs several iterations of the event loop. Without the pause, a slow tick could run
+in every iteration, and the handshake would time out.
 """
 
 
 class TickHooks(Protocol):
-    """The work of the process that surrounds the replica's ticks."""
+    """Callbacks through which the process does its own work before and after the replica's ticks."""
 
     def before_full_tick(self) -> None:
         """Prepare for a full tick. This may replace the replica."""
@@ -72,8 +78,8 @@ class TickScheduler:
             self._any_tick_soon()
         elif not self._is_scheduled and replica.has_work:
             self._any_tick_soon()
-        # A heartbeat also postpones the election, so the timer may now be too early. It is left as it is, because one
-        # needless tick is cheaper than a new timer for every heartbeat.
+        # A heartbeat that `receive_now` has handled postpones the election timeout, so the tick timer may now fire too
+        # early. The timer is not reset, because one needless tick is cheaper than a new timer for every heartbeat.
 
     def tick_soon(self) -> None:
         """Schedule a full tick for the end of this event-loop iteration."""
@@ -81,14 +87,14 @@ class TickScheduler:
         self._any_tick_soon()
 
     def tick_by(self, due_s: float) -> None:
-        """Schedule a tick, possibly a short one, for no later than the monotonic time `due_s`."""
+        """Schedule a full tick or a short tick for no later than the monotonic time `due_s`."""
         if due_s <= time.monotonic():
             self._any_tick_soon()
         elif due_s < self._full_tick_s:
             self._full_tick_at(due_s)
 
     def _any_tick_soon(self) -> None:
-        """Schedule a tick, possibly a short one, for the end of this event-loop iteration."""
+        """Schedule a tick for the end of this event-loop iteration. `_run` decides which kind of tick it is."""
         if not self._is_scheduled:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._run_unless_paused)
@@ -119,13 +125,15 @@ class TickScheduler:
             self._paused_until_s = ended_s + PAUSE_S
 
     def _run(self) -> None:
-        """Run the cheapest kind of tick that is enough."""
+        """Run the cheapest kind of tick that can do the pending work."""
         self._is_scheduled = False
         if self._is_stopped:
             return
         try:
             if self._lifecycle.response_tick():
-                self._any_tick_soon()  # the event loop reads the sockets before that tick
+                # The waiting requests still need a tick. Scheduling that tick, instead of running it now, lets the
+                # event loop read further requests from the sockets first.
+                self._any_tick_soon()
                 return
             if self._try_short_tick():
                 return
@@ -135,7 +143,8 @@ class TickScheduler:
             self._hooks.on_tick_failed(error)
             return
         process_due_s = self._hooks.after_full_tick(result)
-        # If the hook has asked for another full tick, setting the timer would turn that tick into a short one.
+        # The hook may have called `tick_soon` to request another full tick. Setting the timer would overwrite
+        # `_full_tick_s`, and the requested tick would then run as a short tick.
         if not self._is_scheduled:
             self._full_tick_at(min(self._lifecycle.next_wakeup(), process_due_s))
 
@@ -147,8 +156,9 @@ class TickScheduler:
         due_s = self._lifecycle.short_tick()
         if due_s == -inf:
             return False  # the store may be damaged, and only a full tick handles that
-        # After a slow short tick, the sockets are read before the full tick. Otherwise the full tick would consider
-        # peers silent whose responses are still in the socket buffers.
+        # If the short tick was slow, the full tick is left to a later iteration of the event loop, so that the sockets
+        # are read first. Responses from peers may be waiting in the socket buffers. A full tick that ran before they
+        # were read would conclude that those peers had stopped responding.
         ended_s = time.monotonic()
         was_slow = ended_s >= begun_s + self._tuning.defer_s
         if due_s <= ended_s and not was_slow:

@@ -1,18 +1,23 @@
 """How the store of a data shard's replica starts: empty, or as a copy of the parent shard.
 
-During a split, each replica of the new shard follows the parent as a learner, and appends nothing after the entry with
-the fence. Once the map records that they all hold that entry, each appends the same two entries by itself:
+A split creates a new shard from an existing shard, the *parent*. Each replica of the new shard starts as a *copy*: it
+follows the parent as a Raft learner. A copy appends nothing after the *fence*, a log entry that the parent writes for
+the split. Once the shard map records that all copies hold the fence, each copy appends the same two entries without a
+leader:
 
     fence + 1   the new shard's membership
-    fence + 2   `EndSplit`, which makes the state that of the new shard
+    fence + 2   `EndSplit`, which turns the parent's state into the new shard's state
 
-Both have the term after that of the fence. Identical logs are a valid Raft state, so an ordinary election follows. The
-replicas never talk to the parent again, because their hello names another shard.
+The term of both entries is the fence's term plus one. All copies now have identical logs, which is a valid Raft state,
+so an ordinary election follows. The new shard is now *founded*. Its replicas never talk to the parent again, because
+they name the new shard in the handshake of every connection.
 
-An empty store starts as lost (`cluster.raft.voting_eligibility`). A data shard is only ever founded by a split, so
-replicas that have all lost their disks wait for an operator instead of starting an empty shard.
+A replica with an empty store may not vote until a leader admits it (`cluster.raft.voting_eligibility`). A data shard is
+only ever founded by a split. So if all replicas of a data shard lose their disks, they wait for an operator instead of
+starting an empty shard.
 
-Only an empty store becomes a copy, and only a copy is ever deleted here. So no map can cost a founded store its data.
+Only an empty store becomes a copy, and only a copy is ever deleted here. So even an outdated or wrong shard map cannot
+cause the store of a founded shard to be deleted.
 """
 
 from __future__ import annotations
