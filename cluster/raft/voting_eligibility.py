@@ -97,7 +97,7 @@ _LOST = b"2"
 
 
 def mark_lost(store: Store) -> None:
-    """Mark a new store as lost, because it replaces a damaged one. Requires an open transaction."""
+    """Record that the store's replica may have lost data, and so must not vote. Requires an open transaction."""
     store.set_meta("born", _LOST)
 
 
@@ -121,21 +121,24 @@ class VotingEligibility:
     """
 
     def __init__(self, store: Store, others: Set[str]) -> None:
-        """`others`: the other nodes that found the cluster together with this one, if it is new."""
+        """`others` names the other nodes that must all be connected before this replica may found a new cluster."""
         self._store = store
         self._others = others
         self._value = store.meta("born")
         self._uninitialized_peers: set[str] = set()
         self.initialized_peers: set[str] = set()
-        """The connected peers that are initialized or lost."""
-        # Whether there is evidence that the cluster exists: entries from a leader, here or at a peer.
+        """The connected peers that have announced that they belong to an existing cluster."""
+        # Whether the cluster is known to exist already. It is, once this replica or a peer has held a leader's entries.
         self._is_founded = store.last_index > 1 or self.is_lost
         if self._is_founded:
-            self.appended()  # a founder may have received its first entries through a snapshot
+            self.appended()  # a snapshot may have brought this replica its first entries, without a call of `appended`
 
     @property
     def initialized(self) -> bool:
-        """Whether this replica is initialized or lost, which proves that its cluster exists. Sent in every hello."""
+        """Whether this replica belongs to an existing cluster, even if it has since lost its data.
+
+        The replica announces this on every new connection, so that an empty peer does not found a second cluster.
+        """
         return self._value in (_INITIALIZED, _LOST)
 
     @property
@@ -155,7 +158,7 @@ class VotingEligibility:
         return not self._is_founded and self._others <= self._uninitialized_peers
 
     def connected(self, node: str, initialized: bool) -> None:
-        """Record whether a newly connected peer is initialized."""
+        """Record a newly connected peer. `initialized` says whether the peer belongs to an existing cluster."""
         self._is_founded |= initialized
         self.disconnected(node)
         if initialized:
@@ -169,18 +172,18 @@ class VotingEligibility:
         self.initialized_peers.discard(node)
 
     def voted(self) -> None:
-        """Record a vote. An uninitialized replica becomes a founder."""
+        """Record that this replica has voted. An empty replica thereby becomes a founder of a new cluster."""
         if self._value is None:
             self._set(_FOUNDER)
 
     def appended(self) -> None:
-        """Record that the log holds an entry from a leader. A founder becomes initialized."""
+        """Record that the log holds an entry from a leader, which proves that the cluster has been founded."""
         self._is_founded = True
         if self._value == _FOUNDER:
             self._set(_INITIALIZED)
 
     def lost(self) -> None:
-        """Become lost, because an acknowledged entry is missing."""
+        """Make this replica ineligible to vote, because it has lost an entry that it had acknowledged."""
         self._is_founded = True
         self._set(_LOST)
 
