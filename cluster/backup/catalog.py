@@ -92,26 +92,35 @@ class Point(msgspec.Struct, frozen=True):
 
     number: int
     base: int
-    """The number of the snapshot point that this point builds on. A snapshot point has its own number here."""
+    """The number of the restore point whose snapshot this point builds on.
+
+    If this point has a snapshot of its own, `base` equals `number`.
+    """
     at_ms: int
-    """The point's date, in calendar time. The point contains no later operation."""
+    """The wall-clock time of the restore point. The point contains no operation that happened after this time."""
     writer: str
     """Identifies the backup process that wrote the point."""
     release: str
     level: int
-    """The cluster's level at the time of the snapshot. `queues` and `messages` were counted then too."""
+    """The cluster's feature level when the snapshot was taken. `queues` and `messages` are counts from that moment."""
     queues: int
     messages: int
     added_bytes: int
     shards: list[ShardPoint]
     ordered_from: int = 0
-    """The number of the first point in this point's series (`cluster.backup.point_times`), or 0 in the first series."""
+    """The number of the first restore point in this point's series, or 0 if that series is the first.
+
+    A series is a run of consecutive points whose dates never decrease (`cluster.backup.point_times`).
+    """
     requires_encryption: bool = False
-    """Whether the cluster required encryption. A restore must know that before it writes anything."""
+    """Whether the cluster required encrypted stores. A restore must know this before it writes any file."""
     running_ms: int | None = None
-    """The cluster's running time at the snapshot (`cluster.backup.point_times`). None from releases up to 0.4.0."""
+    """The cluster time at the snapshot, minus `downtime_ms`. None if release 0.4.0 or older wrote the point."""
     downtime_ms: int = 0
-    """The cluster's total downtime before the snapshot. 0 from releases up to 0.4.0."""
+    """The total time before the snapshot during which all replicas were stopped.
+
+    It is 0 if release 0.4.0 or older wrote the point.
+    """
 
     @property
     def shard_numbers(self) -> list[int]:
@@ -124,7 +133,7 @@ class Point(msgspec.Struct, frozen=True):
 
 
 class _Series(NamedTuple):
-    """Consecutive points whose dates never decrease."""
+    """A run of consecutive restore points whose dates never decrease."""
 
     numbers: list[int]
     end_ms: int
@@ -241,10 +250,11 @@ class Catalog:
         return None
 
     def last_point(self, numbers: list[int], time_of: Callable[[Point], int], until_ms: int) -> Point | None:
-        """Return the last point for which `time_of(point)` is not after `until_ms`, or None.
+        """Return the last restore point for which `time_of(point)` is at most `until_ms`, or None if there is none.
 
-        This is a binary search. If the times are not sorted, the result may be an earlier point than the last.
-        Points whose manifest is damaged are skipped, so that they do not prevent the restore of others.
+        This method uses a binary search. If the points are not sorted by `time_of`, it may return an earlier point than
+        the last one that matches. A point whose manifest is damaged is skipped, so that the other points can still be
+        restored.
         """
 
         def time_at(position: int) -> int:
@@ -255,9 +265,10 @@ class Catalog:
         return self.intact_point(numbers, first_later - 1)
 
     def point_at(self, numbers: list[int], at_ms: int) -> Point | None:
-        """Return the point for a restore to the date `at_ms`: the closest point that is not later, or None.
+        """Return the restore point whose date is closest to `at_ms` without being later, or None if there is none.
 
-        If the clocks were set back, the date may have occurred twice. Its more recent occurrence is then used.
+        If the wall clocks were set back, they may have shown the date `at_ms` twice. In that case, the result is the
+        point for the second time that they showed this date.
         """
         candidates: list[Point] = []
         for series in self._series_newest_first(numbers):
@@ -270,7 +281,10 @@ class Catalog:
         return max(candidates, key=_date_of_point, default=None)
 
     def _series_newest_first(self, numbers: list[int]) -> Iterator[_Series]:
-        """Divide the points into their series. This reads only the newest intact manifest of each series."""
+        """Divide the restore points into series: runs of consecutive points whose dates never decrease.
+
+        This method reads only the newest intact manifest of each series.
+        """
         while (newest := self.intact_point(numbers, len(numbers) - 1)) is not None:
             start = bisect_left(numbers, newest.ordered_from)
             yield _Series(numbers[start:], newest.at_ms)

@@ -13,14 +13,14 @@ class LogTail:
     """The entries after `start`, which is a snapshot or a shard's part of the previous point."""
 
     def __init__(self, uploads: Uploads, start: ShardPoint, at_ms: int, calendar: Calendar | None = None) -> None:
-        """`at_ms` is the date of `start`: no operation that `start` contains is later."""
+        """`at_ms` is the wall-clock time of `start`. No operation in `start` happened after that time."""
         self.start = start
         self.cluster = uploads.catalog.cluster
         self.index = start.index
         self.term = start.term
         self.at_ms = at_ms
         self.calendar = calendar or Calendar()
-        """The shard's calendar, as of the latest entries that were added."""
+        """The shard's mapping from cluster time to dates. Each call of `add` replaces it with the current mapping."""
         self._uploads = uploads
         self._paths: list[str] = []
         self._entries: list[tuple[int, bytes]] = []
@@ -32,7 +32,7 @@ class LogTail:
         return self.index == self.start.index
 
     def add(self, entries: list[tuple[int, bytes]], calendar: Calendar) -> None:
-        """Append the next entries. `calendar` converts their cluster times to dates."""
+        """Append the next log entries. `calendar` converts the entries' timestamps from cluster time to dates."""
         self.calendar = calendar
         for term, payload in entries:
             self._entries.append((term, payload))

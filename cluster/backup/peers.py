@@ -1,7 +1,8 @@
-"""Asks the peers of a node that is about to be restored whether they are running, and in which cluster.
+"""Before a node is restored from a backup, asks the node's peers whether they are running, and in which cluster.
 
-A restored store counts towards the quorum at once. If the node has been a member before and lost its disk, it would
-vote without remembering its earlier votes (`cluster.raft.voting_eligibility`).
+A restore into a running cluster is unsafe. The node may have been a member of that cluster, and then lost its disk with
+the record of its votes. A restored node may vote at once, so it could vote a second time in the same term
+(`cluster.raft.voting_eligibility`).
 """
 
 from __future__ import annotations

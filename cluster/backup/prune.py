@@ -15,10 +15,11 @@ _SNAPSHOT_KINDS: tuple[Kind, ...] = ("snapshots", "state", "inventory", "bodies"
 
 
 def prune(catalog: Catalog, keep_from_ms: int | None, calendar: Calendar | None = None) -> None:
-    """Delete expired points, and the objects that no remaining point needs. Raises `BackupError`.
+    """Delete the expired restore points, and the objects that no remaining point needs. Raises `BackupError`.
 
-    A point has expired if no restore to the running time `keep_from_ms` or later needs it. If `keep_from_ms` is None,
-    all points are kept.
+    A point has expired if it is not needed to restore the cluster to the time `keep_from_ms` or to any later time.
+    `keep_from_ms` is a running time: cluster time minus the time during which all replicas were stopped. If
+    `keep_from_ms` is None, all points are kept.
     """
     numbers = catalog.numbers()
     if not numbers:

@@ -181,7 +181,9 @@ class Writer:
                     for uploads in draft.uploads:
                         uploads.discard()
                     if not isinstance(error, PermanentError):
-                        self._prune(running_ms, leader)  # the destination may be full of expired points
+                        # The backup may have failed because the destination is full. Deleting the expired restore
+                        # points frees space for the next attempt.
+                        self._prune(running_ms, leader)
             raise
         finally:
             self._release_logs()
@@ -355,7 +357,10 @@ class Writer:
             self._listener.on_warning(f"the backup is complete, but the cluster's monitoring lacks it: {cause}")
 
     def _prune(self, running_ms: int, leader: BackupLogResponse) -> None:
-        """Delete the points that have expired by the running time `running_ms`, and all unused objects."""
+        """Delete the expired restore points, and all objects that no remaining point needs.
+
+        `running_ms` is the current cluster time, minus the time during which all replicas were stopped.
+        """
         keep_ms = self._plan.keep_ms
         keep_from_ms = None if keep_ms is None else running_ms - keep_ms
         prune(self._catalog, keep_from_ms, leader.calendar)

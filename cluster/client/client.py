@@ -70,14 +70,17 @@ UNLOGGED_REFUSALS = frozenset({STORE_FULL, DAMAGED, MATCHING_TOO_LONG, UPGRADE_N
 """Refusals that a leader or a gateway decides without the log, and therefore without checking remembered outcomes."""
 
 NACK_TIMEOUT_MS = 5000
-"""Interval between the attempts to learn the outcome of an abandoned receive. It is also the timeout of the nack that
-releases the messages of that receive, and the delay before a failed nack is retried.
+"""The timeout and the retry interval for cleaning up after a receive whose caller has stopped waiting.
+
+The client asks for the outcome of such a receive at this interval. If the receive has leased messages, the client
+releases them with a nack, which has this timeout. A failed nack is retried after the same time.
 """
 OUTCOME_PROBE = Nack("", [])
-"""An operation without any effect, which is sent under the id of an abandoned receive to learn the receive's outcome.
+"""An operation without any effect, used to learn the outcome of a receive whose caller has stopped waiting.
 
-If the receive took effect, the shard treats the probe as a retry, and returns the receive's remembered outcome.
-Otherwise the shard refuses the probe.
+The client sends this probe with the request id of the receive. If the receive took effect, the shard treats the probe
+as a retry of the receive, and returns the stored outcome. If the receive did not take effect, the shard refuses the
+probe.
 """
 
 FORGET_AFTER = 16
@@ -112,10 +115,10 @@ class _Call:
 
     @property
     def releasable_receive(self) -> Receive | None:
-        """The receive whose messages must be released if they do not reach the caller, or None.
+        """This call's receive, if its messages must be released when they do not reach the caller. Otherwise None.
 
-        A receive with an idempotency key keeps its messages. The caller may retry with that key, possibly on another
-        node, and must then get the same lease.
+        The messages of a receive with an idempotency key are not released. The caller may retry with the same key,
+        possibly on another node, and the retry must return the same lease.
         """
         return None if self.is_keyed else self.receive
 
@@ -263,10 +266,11 @@ class ShardClient(ControlClient):
         self._abandon(call)
 
     def _abandon(self, call: _Call) -> None:
-        """Stop waiting for an operation that was cancelled or has failed. If it was sent, it may still take effect.
+        """Stop waiting for an operation that was cancelled or has failed.
 
-        A receive may lease messages that no consumer will get. Its call therefore stays in flight until the outcome is
-        known, and `_complete` then releases the messages.
+        An operation that was already sent may still take effect. A receive would then lease messages that no consumer
+        gets. The call of a receive therefore stays in flight until the outcome arrives, so that `_complete` can release
+        the messages.
         """
         if call.is_abandoned:
             return
@@ -280,12 +284,13 @@ class ShardClient(ControlClient):
         if call.sent_to is None or not call.may_wait:
             self._finish(call)
             return
-        # The leader may be holding the operation as a long poll.
+        # The operation may be a long poll that is still waiting on the leader, so tell the leader to drop it.
         call.sent_to.connection.send(CANCEL, CANCEL_PAYLOAD.pack(self._session, call.seq))
         if receive is None:
             self._finish(call)
             return
-        # Resending the receive itself could lease messages, so from now on the probe is sent in its place.
+        # A call in flight is resent after a reconnection, and a resent receive could lease messages. So replace the
+        # receive with `OUTCOME_PROBE`, which only asks for the outcome of the receive.
         call.is_abandoned = True
         call.operation = OUTCOME_PROBE
         call.item = encode_item(self._session, call.seq, OUTCOME_PROBE)
@@ -295,17 +300,19 @@ class ShardClient(ControlClient):
         asyncio.get_running_loop().call_later(NACK_TIMEOUT_MS / 1000, self._ask_for_outcome, call)
 
     def _ask_for_outcome(self, call: _Call) -> None:
-        """Send the probe for an abandoned receive, and repeat that until the outcome of the receive is known.
+        """Send `OUTCOME_PROBE` repeatedly to learn the outcome of a receive whose caller has stopped waiting.
 
-        There is no deadline: if the shard has lost its quorum, the receive can commit whenever the quorum returns.
+        The attempts have no deadline. If the shard has lost its quorum, the receive can still commit when the quorum
+        returns, however late that is.
         """
         if call.seq not in self._calls:
             return  # the outcome has arrived
         was_cancelled = not isinstance(call.future, Merged) and call.future.cancelled()
         has_same_leader = not call.is_resent and call.sent_to == self.links.leader
         if was_cancelled and has_same_leader:
-            # A leader drops a cancelled long poll without a response. If the receive had leased messages before the
-            # cancellation, this leader would have sent the outcome by now.
+            # The receive has leased nothing. The leader has not changed, so it would have sent the outcome by now if
+            # the receive had leased messages. No response will come, because a leader drops a cancelled long poll
+            # silently.
             self._finish(call)
             return
         if self.links.leader is not None:

@@ -350,9 +350,10 @@ class ControlClient:
     async def consumer_reports(
         self, request: ConsumersRequest, *, timeout_ms: int
     ) -> list[tuple[str, ConsumersReport | None]]:
-        """Ask all other gateways for their consumers. Return each gateway's node and report (None if it is missing).
+        """Ask all other gateways for their consumers. Return a pair (node name, report) for each gateway.
 
-        This node's replica relays the request. If that replica does not respond, the result is one missing report.
+        The report is None if it did not arrive. This node's replica relays the request to the gateways. If the replica
+        itself does not respond, the result is a single pair whose report is None.
         """
         try:
             response = await self._request(lambda number: msgspec.structs.replace(request, number=number), timeout_ms)

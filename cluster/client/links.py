@@ -55,9 +55,10 @@ wait out an ordinary election.
 """
 
 CONNECTING_S = 1.0
-"""Longest time for which a link counts as connecting, if its connection attempt neither succeeds nor fails.
+"""The longest time for which a link counts as connecting while its connection attempt has no result yet.
 
-A status request waits for such links, so that it does not show a node that has just started as unreachable.
+A status request waits for the links that are connecting. Otherwise the status would show a node that has just started
+as unreachable.
 """
 
 _log = structlog.get_logger()
@@ -83,14 +84,16 @@ class Link:
         """The address of the latest connection."""
         self.heard_s = 0.0
         self.commit_s = 0
-        """The duration of the replica's last commit in whole seconds, from its latest report.
+        """The duration of the replica's last disk commit in whole seconds, from the replica's latest report.
 
-        A very slow commit makes the connection time out. This value is kept, so that the status can name the cause.
+        A very slow commit makes the connection time out. This value outlives the connection, so that the status can
+        name the slow disk as the cause of the timeout.
         """
         self.allowance = Allowance(0.0)
         """The time that is added to the connection's timeout while the replica's commits are slow.
 
-        A replica is silent while it commits. Reconnecting would resend all requests, and slow it down even more.
+        A replica sends nothing while it commits to disk, so a slow commit looks like a dead connection. Reconnecting
+        would resend all requests, and the extra load would slow the replica down further.
         """
         self.cause = ""
         """Why the last connection attempt failed, or why the connection was lost."""
@@ -261,9 +264,10 @@ class Links:
         self._follow_members()
 
     def _dial_new_peers(self, previous: Report | None, report: Report) -> None:
-        """Redial at once each replica that is a connected peer in `report`, but was not in the `previous` report.
+        """Redial at once each replica that is in `report.connected_peers`, but not in `previous.connected_peers`.
 
-        That replica has evidently just become reachable, so there is no reason to wait for the backoff to end.
+        The sender of the report has just connected to such a replica, so the replica is reachable again. This gateway
+        therefore need not wait for its own backoff to end.
         """
         previous_peers = previous.connected_peers if previous is not None else []
         for name in report.connected_peers:

@@ -320,7 +320,8 @@ def _split_settled(parts: list[MergePart], settled: Settled) -> Iterator[Settled
 def _split_received(parts: list[MergePart], received: Received, block: memoryview) -> Iterator[Reply | None]:
     """Yield the reply for each receive, or None if it got no message."""
     tokens = received.tokens or [received.token] * len(received.deliveries)
-    # The block is empty in the reply to `OUTCOME_PROBE`, which lists the deliveries without their bodies.
+    # `block` holds the message bodies. It is empty in the reply to `OUTCOME_PROBE`, because that reply lists the
+    # deliveries without their bodies.
     blocks = split_block(block, len(tokens)) if block else [b""] * len(tokens)
     found = dict(zip(tokens, zip(received.deliveries, blocks, strict=True), strict=True))
     for part in parts:

@@ -266,20 +266,21 @@ class ShardRouter:
         self.shard_0.release_messages(receive, outcome)
 
     async def _resume_all(self, timeout_ms: int) -> Reply[Any]:
-        """End the pause after a restore in every shard. Raises `ClusterError`.
+        """Resume every shard of a cluster that is paused after a restore. Raises `ClusterError`.
 
         Return the first refusal, or the last reply if no shard refuses.
 
-        A split may be creating a shard meanwhile. The new shard is a copy of its parent up to the split's fence entry,
-        so it starts paused if the fence precedes the parent's resume. This method waits for such a shard, and resumes
-        it too.
+        A shard split may be in progress. The new shard is a copy of its parent shard up to the *fence*, the log entry
+        at which the two shards separate. If the parent logged the fence before it was resumed, the new shard starts
+        paused. This method therefore waits for the new shard, and resumes that shard as well.
         """
         deadline_s = time.monotonic() + timeout_ms / 1000
         resumed = set[int]()
         while True:
             paused_data_shards = self.data_shards.keys() - resumed
             paused_shard_0 = {0} - resumed
-            # Shard 0 is resumed last, because releases up to 0.2.0 check only shard 0 for a pause.
+            # Shard 0 is resumed last. Releases up to 0.2.0 check only shard 0 to see whether the cluster is paused, so
+            # shard 0 must stay paused for as long as any other shard is paused.
             for shards in (paused_data_shards, paused_shard_0):
                 replies = await all_of(self.submit_to(each, ResumeCluster(), timeout_ms=timeout_ms) for each in shards)
                 resumed |= shards
@@ -298,13 +299,17 @@ class ShardRouter:
             await self.wait_for_map(shard_map.version, remaining_s)
 
     async def _may_split_be_fenced(self, shard_map: ShardMap, timeout_ms: int) -> bool:
-        """Whether a split is still copying according to `shard_map`, but its parent shard may have logged the fence."""
+        """Whether `shard_map` shows a split as still copying, although the parent shard may have logged the fence.
+
+        The fence is the log entry at which the new shard separates from its parent shard.
+        """
         change = shard_map.change
         if change is None or change.task.kind != "split" or change.phase != "copying":
             return False
         reply = await self.submit_to(change.task.shard, GetPlacement(), timeout_ms=timeout_ms)
         if not isinstance(reply.outcome, ShardPlacement):
-            return True  # the parent has refused the query, so a fence cannot be ruled out
+            # The shard that is being split has refused the query, so assume that it has logged the split's fence entry.
+            return True
         placement = reply.outcome.placement
         has_ended = placement.ended >= change.number
         has_fence = placement.split is not None and placement.split.fence_index > 0
@@ -458,9 +463,9 @@ class ShardRouter:
     # --- status -------------------------------------------------------------------------------------------------------
 
     async def finish_connecting(self) -> None:
-        """Wait up to `CONNECTING_S` for the links that are just connecting.
+        """Wait up to `CONNECTING_S` for the connection attempts that have just started.
 
-        Call this before `status`, which would otherwise show a node that has just started as unreachable.
+        Call this method before `status`. Otherwise the status would show a node that has just started as unreachable.
         """
         deadline_s = time.monotonic() + CONNECTING_S
         while any(client.links.is_connecting for client in self.clients.values()):

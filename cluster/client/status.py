@@ -29,7 +29,8 @@ def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatu
     link = links.of(member.name)
     report = link.report if link is not None else None
     is_reachable = link is not None and report is not None and now_s - link.heard_s < STALE_S
-    # A new leader assumes an index of 0 for a member that it has never reached, so that value must not be shown.
+    # `held_index` is the end of the member's log as far as the leader knows. A new leader reports 0 for a member that
+    # it has never reached, which would look like an empty log. So hide the index of an unreachable member.
     held_index = member.held_index if is_reachable else None
     return NodeStatus(
         name=member.name,

@@ -35,7 +35,10 @@ def find_full_stores(
 
 
 def describe_full_stores(reports: Iterable[Report]) -> str:
-    """Return why the replicas of a shard are out of space, or "" if no reason is known. The text names no node."""
+    """Return why the replicas of a shard are out of space, or "" if no reason is known.
+
+    The returned text does not include the names of the nodes.
+    """
     reasons = {each.full_reason for each in reports if each.full_reason and each.is_at_size_limit is not None}
     return "; ".join(sorted(reasons))
 

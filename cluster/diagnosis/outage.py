@@ -19,7 +19,7 @@ _CANNOT_VOTE: tuple[StoreState, ...] = ("partial", "empty", "new", "unusable")
 _WITHOUT_DATA_IN_0_2_0 = ("this replica started empty", "this replica was reset", "is empty and is waiting")
 """Phrases in `Report.not_ready_reason` which show that a replica of release 0.2.0 cannot vote.
 
-The reports of that release have no `store_state`, so the text is the only evidence.
+Release 0.2.0 does not report `store_state`, so these phrases are the only way to recognize such a replica.
 """
 
 

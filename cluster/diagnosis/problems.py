@@ -170,8 +170,9 @@ def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[F
     reachable = sum(node.reachable for node in voters)
     needed = len(voters) // 2 + 1
     if not unreachable or (reachable < needed and shard.trouble is None):
-        # A ready replica has a quorum. If this gateway nevertheless reaches fewer than a majority of the nodes, the
-        # gateway is still connecting, and there is nothing to report.
+        # `shard.trouble` is None if this node's replica is ready, which implies that the replica has a quorum. If this
+        # gateway nevertheless reaches fewer than a majority of the nodes, the gateway is still connecting. That is not
+        # a problem to report.
         return
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
     causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)

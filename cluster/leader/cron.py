@@ -1,15 +1,17 @@
-"""Computes when schedules fire: cron expressions in time zones with daylight saving time, and fixed intervals.
+"""Computes when schedules fire. A schedule has either a cron expression with a time zone, or a fixed interval.
 
-Only the leader computes these times, and it writes the result into the log entry. Replicas must not use their own time
-zone data, which differs between machines. Nothing here is therefore part of the replicated rules. No function reads a
-clock.
+Only the leader computes the fire times, and it writes them into the log entry. If each replica computed them, the
+results could differ, because time zone data differs between machines. This module is therefore not part of the
+replicated state machine. No function in this module reads a clock.
 
-`trimaran.client.cron_syntax` parses the expressions. `cronsim` does the calendar arithmetic and follows Debian's cron.
-This module handles changes of the clocks, such as daylight saving time, in the way that Debian's cron documents:
+`trimaran.client.cron_syntax` parses the expressions. The library `cronsim` does the date arithmetic. This module
+handles changes of the local time, such as daylight saving time, in the way that Debian's cron documents:
 
-- A fixed-time schedule (second, minute and hour do not start with `*`) fires once for each of its local times. If the
-  clocks skip a time, it fires right after the change. If a time occurs twice, it fires at the first occurrence.
-- Any other schedule fires whenever the local time matches: never for skipped times, and twice for repeated ones.
+- A schedule has a *fixed time* if none of its second, minute and hour fields starts with `*`, as in "30 2 * * *". If
+  the clocks skip 02:30, this schedule fires right after the change. If 02:30 occurs twice, the schedule fires only the
+  first time.
+- Any other schedule fires whenever the local time matches. It does not fire for a skipped time, and it fires twice for
+  a time that occurs twice.
 """
 
 from __future__ import annotations
@@ -172,7 +174,8 @@ def unwrap_ranges(expression: str) -> str:
     try:
         parse_cron(unwrapped)
     except ScheduleError as error:
-        # The error's position refers to the rewritten text. Report the start of the same field in the original.
+        # The error's position refers to `unwrapped`, which the user has never seen. Report the position at which the
+        # same cron field starts in `expression`.
         field_number = unwrapped.count(" ", 0, error.position)
         field = list(FIELD.finditer(expression))[field_number]
         raise ScheduleError("cron", field.start(), error.reason) from None

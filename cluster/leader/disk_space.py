@@ -76,9 +76,10 @@ class ClusterDiskSpace:
         self.has_local_space = True
         """Whether this replica has enough free space."""
         self.is_local_space_low = False
-        """Whether this replica has less than twice the reserve free.
+        """Whether this replica's free space is less than twice `reserve_bytes`.
 
-        The replica then saves space: it stops retaining log entries for absent members and for backups.
+        While this is true, the replica saves space by no longer retaining old log entries for absent members or for
+        backups.
         """
         self.size_limit: int | None = None
         """The store's size limit, if that leaves less space than the disk does."""

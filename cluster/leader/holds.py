@@ -63,7 +63,9 @@ class Holds:
         engine = self._engine
         hold = self._holds.get(owner)
         if hold is None or hold.released_s >= hold.until_s:
-            return False  # the hold is unknown, or was not released before its time ran out
+            # Either this backup has no hold (a pause of the leader's proposals), or the hold expired before the backup
+            # released it.
+            return False
         if not engine.core.is_leader or engine.core.current_term != hold.term:
             return False
         has_led_until_release = engine.leader_role.confirmed_since() > hold.released_s

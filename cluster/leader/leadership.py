@@ -81,7 +81,7 @@ class _Proposal(msgspec.Struct):
 
 
 class _EntryDraft(msgspec.Struct):
-    """The requests that have been chosen for the next entry, and the bytes and cost that the entry can still take."""
+    """The log entry that is being filled: the requests chosen so far, and the remaining budgets of bytes and cost."""
 
     requests: list[GatewayRequest]
     bytes_left: int
@@ -92,7 +92,7 @@ class _RetryLookup(GatewayRequest, kw_only=True):
     """A read that checks whether a refused request is the retry of an earlier success (see `Leadership._refuse`)."""
 
     refusal: Refused
-    """The response if the request is not such a retry."""
+    """The refusal to send if the request turns out not to be the retry of an earlier success."""
 
 
 class Leadership:
@@ -128,7 +128,7 @@ class Leadership:
         self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
         """Requests that are waiting for an entry, by (session, seq). A resent request replaces the earlier copy."""
         self._retry_lookups: list[_RetryLookup] = []
-        """The lookups for the requests that were refused while the current entry was being filled."""
+        """A lookup of the idempotency key for each request that was refused while the current log entry was filled."""
         self._costly = CostlyRequests()
         self._layout = QueueLayout(partial(_has_per_message_cost, store), partial(spread, store))
         self._forgets: dict[int, bytes | memoryview] = {}
@@ -259,9 +259,10 @@ class Leadership:
             self._choose_routed(draft)
         last_index = self._engine.journal.last_index
         self._costly.fill(chosen, last_index + 1, draft.cost_left, draft.bytes_left + reserved_bytes)
-        # Receives go last, so that they can take the messages of all sends in this entry. A receive claims as many
-        # messages as it may take, so no second receive is woken for a send that follows it. The messages of that send
-        # would have to wait for the next entry.
+        # Receives go last, so that they can take the messages of all sends in this entry. Suppose that a receive came
+        # before a send to the same queue. The receive could not take the messages of that send. But the dispatcher
+        # counts those messages as claimed by the receive, and would wake no waiting receive for them. The messages
+        # would be delayed until the next entry.
         chosen.sort(key=lambda request: request.receive is not None)
         if self.receives.dispatcher:
             sends = [inner for request in chosen if type(inner := request.operation.inner) is Send]
@@ -269,14 +270,18 @@ class Leadership:
         if self.receives.dispatcher.may_time_out(now_s):
             self._reads.add_all(self.receives.pop_timed_out(now_s, last_index))
         if self._retry_lookups:
-            # A request's first attempt may be in any entry so far, including the entry that is about to be proposed.
+            # Each lookup checks whether a refused request is the retry of an attempt that succeeded. That attempt may
+            # be in the entry that is about to be proposed, so the lookups wait until that entry is applied.
             self._start_retry_lookups(after_index=last_index + 1 if chosen else last_index)
         return chosen
 
     def _choose_pending(self, draft: _EntryDraft, now_s: float, is_full: bool) -> None:
-        """Move pending requests into `draft` until it is full. Answer or park those that cannot enter the log now.
+        """Move pending requests into `draft` until the draft is full.
 
-        This loop runs for every request that changes the state, so its steps are not split into further calls.
+        A request that cannot enter the log now is either answered at once or put on a waiting list.
+
+        The loop runs once for every request that changes the state. Its steps are written inline to avoid the cost of
+        function calls.
         """
         chosen = draft.requests
         while self._pending:
@@ -288,7 +293,7 @@ class Leadership:
                 break
             del self._pending[request.session, request.seq]
 
-            # Some requests are answered without an entry.
+            # Some requests are answered at once, and never enter the log.
             if (decided := self._check_level(request.operation)) is not None:
                 self._outcomes.reply(request, decided)
                 continue
@@ -302,7 +307,8 @@ class Leadership:
                 request.operation = stripped
                 request.raw = encode_item(request.session, request.seq, stripped)
 
-            # Some requests must first wait: for messages, for the routing of a publish, or for their queue's turn.
+            # Some requests must wait before they enter the log. A receive waits for messages. A publish waits until its
+            # target queues are known. A costly request waits for its turn, because queues take turns at such requests.
             receive = request.receive
             if receive is not None:
                 if self.receives.suspend_if_silent(request):
@@ -322,7 +328,7 @@ class Leadership:
             draft.cost_left -= cost
 
     def _choose_routed(self, draft: _EntryDraft) -> None:
-        """Move the requests whose routing has finished into `draft`, until it is full."""
+        """Move the publishes whose target queues have been determined into `draft`, until the draft is full."""
         routed = self._router.routed
         while routed:
             request, refusal = routed[0]
@@ -338,13 +344,14 @@ class Leadership:
             draft.cost_left -= cost
 
     def _refuse(self, request: GatewayRequest, refusal: Refused) -> None:
-        """Refuse a request without logging it, unless it is the retry of a request that has succeeded.
+        """Refuse a request without writing it to the Raft log, unless it is the retry of a request that has succeeded.
 
-        A retry with an idempotency key must get the outcome of its first attempt, even if the disk has filled up since.
-        Normally the rules look up the key when they apply the request. A refused request is never applied, so the
-        leader looks up its key with a read.
+        A retry with an idempotency key must get the outcome of the first attempt, even if the disk has filled up since
+        that attempt. Normally the state machine looks up the key when it applies the request. A refused request is
+        never applied, so the leader looks up the key with a separate read.
         """
-        # A receive is always refused, because its stored outcome lacks the bodies of its messages.
+        # A receive is refused even if it is a retry. The stored outcome of a receive lacks the message bodies, so that
+        # outcome is not enough to answer the retry.
         if not request.key or request.receive is not None:
             self._outcomes.reply(request, refusal)
             return
@@ -361,7 +368,7 @@ class Leadership:
         self._retry_lookups.append(lookup)
 
     def _start_retry_lookups(self, after_index: int) -> None:
-        """Queue the collected lookups as reads that are answered once the entry `after_index` has been applied."""
+        """Queue the lookups of idempotency keys as reads that run once the log entry `after_index` has been applied."""
         while self._retry_lookups:
             lookup = self._retry_lookups.pop()
             lookup.index = after_index
@@ -370,8 +377,10 @@ class Leadership:
     def _has_moved(self, queue: str) -> bool:
         """Whether the queue now belongs to another shard.
 
-        A receive for such a queue must still enter the Raft log. Only a logged refusal proves that no copy of the
-        receive has taken effect here, which lets the gateway repeat it in the other shard.
+        A receive for such a queue must still enter this shard's Raft log, and is refused when it is applied. The
+        gateway may have sent the receive more than once. Only a refusal through the log proves that none of these
+        attempts has taken effect in this shard. With that proof, the gateway can safely send the receive to the other
+        shard.
         """
         return self._ownership is not None and not self._ownership.owns(queue)
 

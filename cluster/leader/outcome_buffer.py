@@ -1,4 +1,4 @@
-"""Collects the outcomes of requests, so that a gateway gets all its outcomes from one tick in a single frame."""
+"""Buffers the outcomes of requests, so that all outcomes of one tick for the same gateway are sent in one frame."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ class OutcomeBuffer:
         self._answers: dict[object, list[tuple[bytes, bytes, bytes]]] = {}
         """For each gateway, its queued items. An item is a header, an encoded outcome and a block of messages."""
         self.calendar = calendar
-        """The calendar of the applied state. Clients expect dates, so it converts the cluster times in outcomes."""
+        """The shard's current mapping from cluster time to dates.
+
+        The timestamps in outcomes are in cluster time. `reply` converts them, because clients expect dates.
+        """
         self.answer_bytes = 0
         """Total size of the outcomes that are waiting to be sent."""
 
@@ -28,7 +31,9 @@ class OutcomeBuffer:
 
         A caller that has already encoded the outcome passes `encoded`, which saves encoding it again.
         """
-        if self.calendar.steps:  # dates differ from cluster times, so the caller's encoding cannot be used
+        if self.calendar.steps:
+            # Dates differ from cluster time, so the timestamps in the outcome must be converted to dates. The caller's
+            # `encoded` has the unconverted timestamps, and cannot be used.
             encoded = encode_outcome(self.calendar.convert(outcome))
         encoded = encoded or encode_outcome(outcome)
         header = ITEM_HEADER.pack(request.session, request.seq, len(encoded), len(block))
@@ -41,9 +46,10 @@ class OutcomeBuffer:
         return bool(self._answers)
 
     def flush(self) -> None:
-        """Send the queued outcomes. A gateway gets several frames if its outcomes are too large for one.
+        """Send the queued outcomes. If a gateway's outcomes do not fit in one frame, they are sent in several frames.
 
-        Outcomes reflect only committed entries, which are already durable on a majority.
+        The caller need not wait for a disk sync first. Outcomes reflect only committed entries, which are already
+        durable on a majority of the replicas.
         """
         if not self._answers:
             return

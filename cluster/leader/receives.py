@@ -100,9 +100,10 @@ class Receives:
         self._suspended.pop(gateway, None)
 
     def suspend_if_silent(self, request: GatewayRequest) -> bool:
-        """Return False if the gateway of this receive responds. Otherwise take the receive over, and return True.
+        """Suspend or drop a receive if its gateway has stopped responding. Return whether the receive was held back.
 
-        The receive of a silent gateway is suspended until `resume`. The receive of a disconnected gateway is dropped.
+        If the gateway is still connected, the receive is suspended until `resume` is called. If the gateway has
+        disconnected, the receive is dropped. In both cases, the caller must not propose the receive.
         """
         if request.gateway in self._responsive:
             return False
@@ -198,7 +199,8 @@ class Receives:
             receive = request.receive
             assert receive is not None, "only receives wait"
             end_s = request.arrived_s + receive.wait_ms / 1000
-            # A receive with a filter waits at most `WAIT_MS_MAX`. Only new receives keep the filter's index alive.
+            # The wait of a receive with a filter is never extended beyond `WAIT_MS_MAX`. The queue's index for a filter
+            # expires unless new receives use it, so the consumer must send a new receive from time to time.
             is_long = receive.wait_ms > WAIT_MS_MAX and not receive.filter
             if is_long and end_s > now_s and last_index - request.index < QUIET_ENTRIES_MAX:
                 if receive.queue not in is_idle:

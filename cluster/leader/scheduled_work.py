@@ -43,7 +43,7 @@ class ScheduledWork:
         self._running_timers = False
         self._redriving = False
         self._timers_run_ms = inf
-        """The cluster time at which this leader last proposed `RunTimers`, or inf before the first time."""
+        """The cluster time at which this leader last proposed `RunTimers`, or inf if it has never proposed one."""
         self._step: StepRedrive | None = None
         """The next redrive step, once the search has found it."""
         self._nacks: list[Nack] = []
@@ -88,9 +88,10 @@ class ScheduledWork:
         yield
 
     def due(self, now_ms: int, blocked_reason: str) -> list[bytes]:
-        """Return the items to propose now. No more of the same kind are returned until `done` is called.
+        """Return the encoded operations that are due to be proposed now.
 
-        `blocked_reason` is the reason why schedules cannot send messages, or empty if they can.
+        Once an operation has been returned, no further operation of the same kind is returned until `done` is called.
+        `blocked_reason` says why schedules cannot send messages now. It is empty if schedules can send.
         """
         if now_ms < self.next_ms():
             return []

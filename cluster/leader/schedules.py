@@ -1,11 +1,14 @@
 """Fires schedules on the leader: proposes their messages when they are due, and computes their next fire times.
 
-A proposal takes effect only if the schedule has not changed since it was read (`storage.rules.schedules`), so a stale
-or repeated proposal is harmless. A fire time counts as *missed* if it is later than any failover takes, or fell within
-a pause. The plan's `catch_up` setting decides what happens to missed times.
+A proposal takes effect only if the schedule has not changed since the leader read it (`storage.rules.schedules`). A
+stale or repeated proposal is therefore harmless.
 
-When the calendar is set back, some dates occur twice. A fire time that has already fired does not fire again. When the
-calendar then steps forward, no fire time before the schedule's start or before its latest run counts as missed.
+A run counts as *missed* if it is overdue by more than a minute (`SCHEDULE_LATE_MS`), or if it was due while the
+schedule was paused. The schedule's `catch_up` setting decides whether missed runs are made up.
+
+When the wall clocks are set back, some dates occur twice. A run that has already happened is not repeated. When the
+clocks are later corrected, they jump forward over many fire times. Such a fire time does not count as missed if it lies
+before the schedule's start or before the schedule's latest run.
 """
 
 from __future__ import annotations
@@ -111,9 +114,12 @@ class Occurrences:
 def occurrence(
     schedule: TrackedSchedule, now_ms: int, cause: str = "", calendar: Calendar | None = None
 ) -> tuple[FireSchedule, int]:
-    """Return the operation for a schedule that is due at the date `now_ms`, and the number of computed fire times.
+    """Build the operation that handles a schedule which is due at the wall-clock time `now_ms`.
 
-    `cause` is the reason why messages cannot be sent now, or empty if they can.
+    Return the operation and the number of fire times that had to be computed. The caller uses that number to limit its
+    work per log entry.
+
+    `cause` says why messages cannot be sent now. It is empty if messages can be sent.
     """
     due_ms = schedule.next_ms
     try:
@@ -138,7 +144,9 @@ def occurrence(
     if due_ms > missed_until_ms:  # the run is on time
         return send(due_ms, next_after_ms=due_ms, is_missed=False), 1
     settled_until_ms = _settled_until_ms(schedule, now_ms, calendar or Calendar())
-    if due_ms <= settled_until_ms:  # the run only looks missed, because the calendar has stepped forward
+    if due_ms <= settled_until_ms:
+        # The run lies before the schedule's start, or is no later than a run that has already happened. It looks missed
+        # only because the wall clocks have jumped forward, so skip it.
         return advance_past(settled_until_ms), 1
     if schedule.plan.catch_up == "none":
         return advance_past(missed_until_ms), 1
@@ -156,7 +164,8 @@ def _settled_until_ms(schedule: TrackedSchedule, now_ms: int, calendar: Calendar
     """
     started_ms = schedule.started_ms or schedule.created_ms
     settled_ms = [0, *_possible_start_dates(started_ms, calendar)]
-    # Dates after `now_ms` are ignored. They were recorded while the calendar was ahead.
+    # A start or a past run with a date after `now_ms` is ignored. Such a date was recorded while the wall clocks were
+    # wrongly set to the future.
     start_date_ms = calendar.date_of(started_ms)
     if start_date_ms <= now_ms:
         settled_ms.append(start_date_ms - 1)
@@ -167,14 +176,18 @@ def _settled_until_ms(schedule: TrackedSchedule, now_ms: int, calendar: Calendar
 
 
 def _possible_start_dates(started_ms: int, calendar: Calendar) -> list[int]:
-    """Return the dates at which a schedule may really have started, given the cluster time `started_ms` of its start.
+    """Return the dates at which a schedule may really have started. `started_ms` is the cluster time of the start.
 
-    Suppose that the clocks are set back by a year, a schedule is created, and the clocks are corrected. The schedule
-    then seems to have missed a year of runs. Its real start date follows from the offset that the calendar had before
-    the error. Each offset that the calendar has had up to the start is therefore a candidate, unless it exceeds the
-    current offset.
+    A date is cluster time plus an offset. `calendar` records each change of this offset, which happens when the wall
+    clocks jump. Suppose that the clocks are wrongly set back by a year, a schedule is created, and the clocks are
+    corrected. The schedule now seems to have missed a year of runs. The real start date is `started_ms` plus the offset
+    from before the mistake.
+
+    It is not known which offset was correct, so every offset that was in use up to the start gives a possible date. An
+    offset that exceeds the current offset is left out.
     """
-    # A step that was logged in the millisecond of the start takes effect one millisecond later.
+    # A change of the offset takes effect one millisecond after it is logged. The `+ 1` includes a change that was
+    # logged in the same millisecond in which the schedule started.
     steps_until_start = [(from_ms, offset_ms) for from_ms, offset_ms in calendar.steps if from_ms <= started_ms + 1]
     offsets_ms = Calendar(tuple(steps_until_start)).offsets_ms
     return [started_ms + offset_ms for offset_ms in offsets_ms if offset_ms <= calendar.offset_ms + STEP_MS]
@@ -206,7 +219,8 @@ def next_times(schedule: Schedule, count: int) -> list[int]:
 def _next_fire_ms(timing: Timing, after_ms: int, done: list[tuple[int, int]]) -> int:
     """Return the first fire time after `after_ms`, or `NEVER` if there is none.
 
-    `done` has the sorted periods whose runs have already happened. Fire times within these periods are skipped.
+    `done` is a sorted list of time ranges (start, end) in which the schedule has already run. Fire times within these
+    ranges are skipped.
     """
     found = timing.next_after(after_ms)
     for first_ms, end_ms in done:

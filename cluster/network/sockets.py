@@ -1,12 +1,14 @@
-"""Dialling and accepting connections, with TLS if the node has certificates.
+"""Dials and accepts connections, with TLS if the node has certificates.
 
-A connection is *unidentified* until its hello arrives, and may use few resources until then. The TLS handshake and the
-hello share one deadline. Input from an unidentified peer reaches only this module and the code that checks the hello.
+A connection is *unidentified* until the peer's first frame, the hello, arrives. An unidentified connection is allowed
+only a small amount of resources. One deadline covers both the TLS handshake and the hello. Input from an unidentified
+peer reaches only this module and the code that checks the hello.
 
-The number of unidentified connections is limited. At the limit, new connections wait in the kernel's accept queue. An
-unidentified connection is evicted for them only if its peer has *stalled*: it has not sent its next handshake message
-in time. The time that a connection has spent in the accept queue counts towards that stall. Connections that never
-send anything are therefore evicted quickly, and cannot clog the queue.
+The number of unidentified connections is limited. At the limit, new connections wait in the kernel's accept queue. To
+make room, the listener evicts an unidentified connection, but only one whose peer has *stalled*. A peer has stalled if
+its next handshake message is overdue. The time that a connection has spent in the accept queue counts as time in which
+the peer could have sent its first message. A connection that never sends anything is therefore evicted soon after it is
+accepted, and cannot clog the queue.
 """
 
 from __future__ import annotations
@@ -36,16 +38,23 @@ UNIDENTIFIED_MAX = 64
 may use the 256 KiB buffer that uvloop allocates for TLS, so together they use at most 20 MiB.
 """
 STALL_S = 1.0
-"""How long a peer may take for one step of its handshake before it is evicted for a waiting connection.
+"""How long a peer may take to send its next handshake message while a new connection is waiting for a slot.
 
-This is half of `HELLO_TIMEOUT_S`, so that the waiting connection still has time for its own handshake.
+After this time, the listener closes the slow peer's connection to make room. The value is half of `HELLO_TIMEOUT_S`, so
+that the new connection still has time for its own handshake.
 """
 BACKLOGGED_STALL_DIVISOR = 10
-"""The allowed stall is divided by this once a waiting connection has itself waited for longer than that stall."""
+"""The factor by which the listener shortens `STALL_S` when it has a backlog.
+
+The listener has a backlog if a new connection has waited for longer than `STALL_S` to be served.
+"""
 BACKLOG = 1024
-"""Minimum length of the kernel's accept queue. A listener that allows more unidentified connections uses its limit."""
+"""The minimum length of the kernel's accept queue. A listener uses its `unidentified_max` if that is larger."""
 CANDIDATES_MAX = 32
-"""How many unidentified connections, oldest first, are examined when the listener looks for a stalled one to evict."""
+"""How many connections the listener examines when it looks for a stalled handshake to evict.
+
+The listener examines the oldest of the connections that have not sent their hello yet.
+"""
 SLOT_POLL_S = 0.005
 """Interval at which the listener looks for a free slot or a stalled connection while a new connection is waiting."""
 TLS_SHUTDOWN_TIMEOUT_S = 1.0
@@ -154,13 +163,13 @@ class Listener(ABC):
     """Accepts connections until it is closed, and allows at most `unidentified_max` unidentified ones at a time."""
 
     def __init__(self, unidentified_max: int, stall_s: float) -> None:
-        """`stall_s` is how long an unidentified peer may stall before it is evicted for a waiting connection."""
+        """`stall_s` is how long a peer may delay its handshake before it is evicted to make room for another peer."""
         self._stall_s = stall_s
         self._unidentified_max = unidentified_max
         self._sockets: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._unidentified: dict[asyncio.Task[None], socket.socket] = {}
-        """The socket of each unidentified connection, oldest first, by the task that runs its handshake."""
+        """Maps each task that runs a handshake to the socket of that handshake. The oldest connection comes first."""
         self._closed = False
 
     @abstractmethod
@@ -246,19 +255,25 @@ class Listener(ABC):
                 await asyncio.sleep(SLOT_POLL_S)
 
     def _longest_stall(self) -> tuple[asyncio.Task[None], float]:
-        """Return the handshake whose peer has stalled the longest among the oldest ones, and that stall in seconds."""
+        """Return the task of the handshake that has waited the longest for its peer, and that wait in seconds.
+
+        Only the `CANDIDATES_MAX` oldest handshakes are examined.
+        """
         oldest = islice(self._unidentified.items(), CANDIDATES_MAX)
         stalls_s = {handshake: stalled_s(accepted) for handshake, accepted in oldest}
         longest = max(stalls_s, key=stalls_s.__getitem__)
         return longest, stalls_s[longest]
 
     def _allowed_stall_s(self, waiting: socket.socket) -> float:
-        """Return how long a peer may stall before it is evicted for the new connection `waiting`.
+        """Return how long a peer may delay its handshake before it is evicted for the new connection `waiting`.
 
-        A peer that stalls only after its first message gets a new period when this side responds. Many such peers
-        would hold up the accept queue for a long time, so the period shrinks once the queue has fallen behind.
+        The delay is measured from the last message that this side sent. A peer that sends one message and then goes
+        silent can therefore hold its slot for the full allowed time after this side's response. Many such peers in a
+        row would block the accept queue for a long time. The allowed time is therefore shortened when `waiting` has
+        already waited for longer than `_stall_s`.
         """
-        waited_s = since_sent_s(waiting)  # nothing has been sent yet, so this is the time since its peer connected
+        # This side has sent nothing on `waiting` yet, so `since_sent_s` returns the time since the peer connected.
+        waited_s = since_sent_s(waiting)
         if waited_s > self._stall_s:
             return self._stall_s / BACKLOGGED_STALL_DIVISOR
         return self._stall_s

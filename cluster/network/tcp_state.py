@@ -1,7 +1,8 @@
 """Asks the kernel about the TCP state of an accepted socket.
 
-The kernel's timers start when the peer connects, so they include the time that the socket spent in the accept queue.
-Only Linux provides this information. Elsewhere, every socket looks connected and new.
+The kernel measures times from the moment at which the peer connects, so these times include the socket's wait in the
+accept queue. Only Linux provides this information. On other systems, this module reports every socket as connected, and
+every time as 0.
 """
 
 from __future__ import annotations
@@ -44,7 +45,8 @@ def since_sent_s(accepted: socket.socket) -> float:
 def stalled_s(accepted: socket.socket) -> float:
     """Return for how many seconds this side has been waiting for the peer's next handshake message.
 
-    The wait starts when this side sends its own message. A peer therefore cannot restart it by trickling single bytes.
+    The wait is measured from the last data that this side sent, not from the last data that it received. A peer
+    therefore cannot restart the wait by sending one byte at a time.
     """
     with suppress(OSError):
         has_unread_data = bool(accepted.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))

@@ -64,25 +64,37 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     """Either "replica" or "gateway"."""
     name: str
     initialized: bool = msgspec.field(default=False, name="born")
-    """Whether the sending replica is initialized (`cluster.raft.voting_eligibility`)."""
+    """Whether the sending replica is initialized: it has joined a cluster, and has not lost its store since.
+
+    `cluster.raft.voting_eligibility` has the exact rules.
+    """
     blank: bool = False
-    """Whether the sending replica is blank (`cluster.network.admission`)."""
+    """Whether the sending replica belongs to no cluster yet: it has no log entries, and has never voted."""
     address: str = ""
     """The address at which peers can reach the sending replica."""
     data: str = ""
     """The random ID of the sending replica's store."""
     level: int = LEVEL_MIN
-    """The level that the sending replica has applied."""
+    """The feature level that is in effect in the sending replica's state."""
     level_max: int = LEVEL_MIN
-    """The highest level that the sender supports."""
+    """The highest feature level that the sender supports."""
     migrated_index: int | None = None
-    """The entry at which the replica's state was migrated (`cluster.replica.migration`), or None if it never was."""
+    """The log index at which the replica's store was converted from an older format, or None if it never was.
+
+    `cluster.replica.migration` explains why replicas compare this index.
+    """
     is_backup: bool = False
-    """Whether the sender is a backup process in the role of a gateway. A stopping node does not wait for a backup."""
+    """Whether the sender is a backup process, which connects with the role "gateway".
+
+    A node that is shutting down waits for its real gateways to finish, but not for a backup process.
+    """
     storage_key: str | None = None
-    """The id of the key that encrypts the replica's store. Empty without encryption; None from releases up to 0.3.0."""
+    """The id of the key that encrypts the replica's store, or empty if the store is not encrypted.
+
+    It is None if the sender runs release 0.3.0 or older.
+    """
     key_policy: KeyPolicy = KeyPolicy()
-    """The values of `storage_key` that the replica refuses in its peers."""
+    """The storage keys that this replica does not allow. It refuses a peer whose `storage_key` is one of them."""
 
 
 class MemberReport(msgspec.Struct, array_like=True, frozen=True):
@@ -128,9 +140,10 @@ class Notice(msgspec.Struct, array_like=True, frozen=True):
 
 
 class NodeKeys(msgspec.Struct, array_like=True, frozen=True):
-    """The ids of the storage keys or seal keys that a node has and uses. An empty id means no encryption.
+    """The ids of one kind of encryption keys on a node: either its storage keys or its seal keys.
 
-    For seal keys, only `configured` and `file_error` are set.
+    Storage keys encrypt the stores. An empty key id stands for a store that is not encrypted. Seal keys encrypt
+    secrets, such as those of access keys. For seal keys, only `configured` and `file_error` are set.
     """
 
     configured: list[str] = []
@@ -142,7 +155,7 @@ class NodeKeys(msgspec.Struct, array_like=True, frozen=True):
     file_error: str = ""
     """Why the key file is unusable, or empty if it is usable."""
     conversion_error: str = ""
-    """Why a store was not converted to the current key when the node started, or empty."""
+    """Why the node could not convert a store to the current storage key at startup. Empty if no conversion failed."""
     is_beside_data: bool = False
     """Whether the key file is on the same file system as the data directory."""
 
@@ -164,22 +177,25 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     http_port: int = 0
     """The port on which the node serves clients. Pushers refuse to call this port."""
     push_options: str = ""
-    """The node's other push settings that should be equal on all nodes, or empty if they have their defaults."""
+    """The node's push settings, apart from `push_allow`, that should be equal on all nodes.
+
+    The text is empty if all these settings have their default values.
+    """
     issuers: dict[str, bytes] = {}
     """A digest of the settings of each OIDC issuer that the node accepts, by the issuer's name."""
     seal_keys: NodeKeys | None = None
-    """The node's seal keys. None from releases up to 0.3.0."""
+    """The ids of the keys with which the node encrypts secrets. None if the node runs release 0.3.0 or older."""
     exposed_files: list[str] = []
     """The node's secret files that other users can read or write."""
     first_key: str = ""
-    """The id of the admin key in the node's settings, which the node creates if the cluster has no access keys.
+    """The id of the admin key in the node's settings. The node creates this key if the cluster has no access keys.
 
-    Empty if the cluster stores a key with this id and a different secret.
+    The field is empty if the cluster already has a key with this id, but with another secret than the configured one.
     """
     number: int = 0
     """A counter that rises with each run of the checks, so that a reader can wait for fresh results.
 
-    0 from releases up to 0.4.0.
+    It is always 0 if the node runs release 0.4.0 or older.
     """
 
 
@@ -204,9 +220,10 @@ class ClockMismatch(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Report(msgspec.Struct, array_like=True, frozen=True):
-    """A replica's status, which it sends to gateways on every change and periodically.
+    """A replica's status. The replica sends it to the gateways periodically, and whenever the status changes.
 
-    Fields are encoded by position. Their order must never change, and new fields must be appended with a default.
+    The fields are encoded by position, so their order must never change. A new field must be added at the end, and must
+    have a default.
     """
 
     # Raft state and readiness
@@ -244,43 +261,61 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     # Upgrades
     release: str = FIRST_RELEASE
     level: int = LEVEL_MIN
-    """The level that the replica has applied."""
+    """The feature level that is in effect in the replica's state."""
     level_max: int = LEVEL_MIN
-    """The highest level that the replica's release supports."""
+    """The highest feature level that the replica's release supports."""
     has_old_idempotency_keys: bool = False
-    """Whether idempotency records from before a store migration may still exist."""
+    """Whether the store may still hold idempotency records from before its conversion from an older format."""
 
     # The node's self-checks
     checks: SelfChecks | None = None
-    """The latest results, or None until the node has published any. Release 0.1.0 never publishes them."""
+    """The latest results of the node's checks of its own files and settings, or None if there are no results yet.
+
+    A node of release 0.1.0 never reports any results.
+    """
 
     # Shards
     map_version: int = 0
     """In shard 0: the version of the applied shard map."""
     fenced: tuple[int, str] | None = None
-    """For a copy that has applied the fence of its split: the index of the fence, and the ID of the copy's store."""
+    """During a shard split: (the log index of the fence, the ID of this replica's store). Otherwise None.
 
-    # Evidence for the diagnosis of an outage
+    The fence is the log entry at which the new shard separates from its parent shard. Only a replica that is being
+    built for the new shard sets this field, once it has applied the fence.
+    """
+
+    # Details that help to diagnose an outage
     snapshot_error: str | None = None
     """The latest failure of a snapshot transfer that the replica is retrying, or None."""
     store_state: StoreState | None = None
-    """How much of the shard's data the replica has. None from releases up to 0.2.0."""
+    """How much of the shard's data the replica has. None if the replica runs release 0.2.0 or older."""
     is_at_size_limit: bool | None = None
-    """Whether the store's size limit leaves less free space than the disk does. None from releases up to 0.2.0."""
-    blank_peers: list[str] = []
-    """While the replica knows no leader: the connected replicas whose hellos say that they are blank.
+    """Whether the store's free space is bounded by its configured size limit rather than by the disk.
 
-    A gateway cannot connect from a blank node to any other kind of node, or the reverse. It learns about those nodes
-    only from this list and `initialized_peers`.
+    It is None if the replica runs release 0.2.0 or older.
+    """
+    blank_peers: list[str] = []
+    """The connected replicas that are *blank*, which means that they belong to no cluster yet.
+
+    The list is filled only while this replica knows no leader.
+
+    The gateway of a blank node cannot connect to a node that belongs to a cluster, and the reverse is also true. A
+    gateway learns about the nodes that it cannot connect to only from this list and from `initialized_peers`.
     """
     initialized_peers: list[str] = []
-    """While the replica knows no leader: the connected replicas whose hellos say that they are initialized."""
+    """The connected replicas that have joined a cluster (`Hello.initialized`).
+
+    The list is filled only while this replica knows no leader.
+    """
 
     # Wrong clocks and slow disks
     clock_mismatch: ClockMismatch | None = None
     """How far the wall clocks differ from cluster time. Only leaders of release 0.3.0 report this field."""
     clock_skews_s: dict[str, int] = {}
-    """On a leader: for each voter whose wall clock persistently differs from the calendar, how far it is ahead."""
+    """For each voter whose wall clock persistently differs from the cluster's date: by how much that clock is ahead.
+
+    Only a leader fills this field.
+    """
     slow_sync_ms: int = 0
     """While the replica's disk is slow: the duration of the fastest of its recent syncs. Otherwise 0."""
 
@@ -290,23 +325,33 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
     # Encryption
     key_record: KeyRecord = NO_RECORD
-    """In shard 0: the applied record of the cluster's storage keys and seal keys, as of `access_index`."""
+    """The cluster's record of its encryption keys, as of the log entry `access_index`. Only shard 0 has this record."""
 
     # Time
     clock_ms: int = 0
-    """On a serving leader: the current cluster time. 0 from releases up to 0.3.0."""
+    """The current cluster time if the replica is a serving leader. Always 0 if it runs release 0.3.0 or older."""
     calendar_offset_ms: int = 0
-    """How far the calendar is ahead of cluster time."""
+    """The number of milliseconds to add to the current cluster time to get the current date."""
     may_clock_be_behind: bool = False
-    """Whether the node's wall clock may be so far behind that a reboot would make the replica undercount downtime."""
+    """Whether the node's wall clock may be well behind the real time, for example because it was set back.
+
+    After a reboot, the replica uses the wall clock to measure how long it was down. With a clock that is behind, the
+    measured downtime may be too short, so that leases and delays end late.
+    """
 
     # Responsiveness
     silent_gateways: int = 0
-    """In shard 0: how many gateways of this node have stopped sending heartbeats. 0 from releases up to 0.4.0."""
+    """The number of this node's gateways that have stopped sending heartbeats.
+
+    Only a replica of shard 0 counts them. The field is always 0 if the replica runs release 0.4.0 or older.
+    """
     commit_s: int = 0
-    """The duration of the replica's last commit, rounded down to whole seconds. 0 from releases up to 0.4.0."""
+    """The duration of the replica's last disk commit, rounded down to whole seconds.
+
+    It is always 0 if the replica runs release 0.4.0 or older.
+    """
     connected_peers: list[str] = []
-    """The other replicas that this replica is connected to. Empty from releases up to 0.5.0."""
+    """The other replicas that this replica is connected to. Always empty if it runs release 0.5.0 or older."""
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -370,7 +415,10 @@ class ScrubRequest(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class ScrubResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """Confirms that a scrub pass will start after the cluster time `asked_ms`, or says in `error` why none can."""
+    """Confirms that a scrub pass will start after the cluster time `asked_ms`.
+
+    If the replica cannot start a pass, `error` has the reason.
+    """
 
     number: int
     error: str | None
@@ -432,10 +480,10 @@ class PublishChecks(msgspec.Struct, array_like=True, frozen=True, tag=130):
 
 
 class GatewayHeartbeat(msgspec.Struct, array_like=True, frozen=True, tag=133):
-    """Sent periodically by a gateway to its node's replica, to show that the gateway still runs. No response."""
+    """A gateway sends this periodically to its node's replica, to show that it is alive. There is no response."""
 
     number: int
-    """The gateway's number on its node. In other requests, this field numbers the request."""
+    """The number of the gateway among its node's gateways. Unlike `number` in other requests, it is no request id."""
 
 
 class KeyUsageRequest(msgspec.Struct, array_like=True, frozen=True, tag=131):
@@ -474,7 +522,7 @@ class ResourcesResponse(msgspec.Struct, array_like=True, frozen=True, tag=132):
     cpu_s: float = 0.0
     """The CPU time that the replica's process has used."""
     spare_bytes: int = 0
-    """The free space for one more replica on this node, without the reserves."""
+    """The disk space that an additional replica could use on this node, after subtracting the space kept in reserve."""
     shard_ports: list[int] = []
     """The ports on which this node may run replicas of data shards."""
 
@@ -524,7 +572,7 @@ class ConsumersRequest(msgspec.Struct, array_like=True, frozen=True, tag=151):
     queues: set[str]
     """The queues whose consumers are requested."""
     leases: dict[int, set[int]]
-    """The leased messages whose holders are requested: the message ids for each lease token."""
+    """The leased messages for which the sender wants to know the client: maps each lease token to its message ids."""
 
 
 class ConsumersReport(msgspec.Struct, array_like=True, frozen=True, tag=152):
@@ -533,7 +581,10 @@ class ConsumersReport(msgspec.Struct, array_like=True, frozen=True, tag=152):
     number: int
     consumers: list[LiveConsumer]
     holders: dict[tuple[int, int], ClientProcess]
-    """The client process that holds each requested message, by (lease token, message id), if the gateway knows it."""
+    """Maps (lease token, message id) to the client process that has leased the message.
+
+    A requested message is left out if this gateway does not know which client has leased it.
+    """
     is_complete: bool = True
     """False if the gateway has more consumers than it lists in `consumers`."""
 
@@ -543,7 +594,7 @@ class ConsumersResponse(msgspec.Struct, array_like=True, frozen=True, tag=151):
 
     number: int
     reports: list[tuple[str, ConsumersReport | None]]
-    """For each gateway that was asked: its node's name, and its report, or None if that was late or too large."""
+    """A pair (node name, report) for each gateway that was asked. A report that was late or too large is None."""
 
 
 class BackupSnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=20):
@@ -581,7 +632,10 @@ class BackupLogRequest(msgspec.Struct, array_like=True, frozen=True, tag=21):
 
 
 class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
-    """Log entries from one replica, together with the status of that replica that a backup needs."""
+    """A replica's response to a backup process that has asked for log entries.
+
+    Besides the entries, the response has status fields, such as the replica's applied index and the current time.
+    """
 
     number: int
     node: str
@@ -592,17 +646,20 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     is_current: bool = False
     """Whether the replica is the leader and has applied every acknowledged write."""
     clock_ms: int = 0
-    """The replica's current calendar time."""
+    """The current date and time according to the replica: its cluster time, converted with `calendar`."""
     data_shards: list[int] = []
     """In shard 0: the numbers of the data shards in the applied shard map."""
     is_encrypted: bool = False
     """Whether the replica's store is encrypted."""
     calendar: Calendar = Calendar()
-    """The shard's calendar, which converts the cluster times of the entries to dates."""
+    """The shard's mapping from cluster time to dates. The backup uses it to convert the timestamps of the entries."""
     requires_encryption: bool = False
     """In shard 0: whether the cluster requires encrypted stores."""
     downtime_ms: int = 0
-    """How much of the cluster time has passed while all replicas were down. 0 from releases up to 0.4.0."""
+    """The part of the cluster time that has passed while all replicas were stopped.
+
+    It is always 0 if the replica runs release 0.4.0 or older.
+    """
 
 
 class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):
@@ -613,13 +670,19 @@ class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):
 
 
 class BackupHoldResponse(msgspec.Struct, array_like=True, frozen=True, tag=30):
-    """Confirms a hold or its release, unless there is a `refusal`."""
+    """A leader's response to a request to begin or to release a hold. The request has failed if `refusal` is set.
+
+    A hold is a short pause of the leader's proposals, which lets a backup capture all shards at a consistent point.
+    """
 
     number: int
     refusal: str = ""
-    """The reason for a refusal, as a sentence without its subject. Empty if the request has succeeded."""
+    """Why the request was refused, or empty if the request has succeeded.
+
+    The text completes a sentence that starts with the shard's name. An example is "has changed its leader".
+    """
     index: int = 0
-    """The index of the last entry before the hold."""
+    """The index of the last log entry that the leader proposed before it paused for the backup."""
     data_shards: list[int] = []
     """In shard 0: the numbers of the data shards in the applied shard map."""
 

@@ -1,7 +1,8 @@
-"""Starts processes as forks of a parent that has imported their code, which saves time and shares memory.
+"""Starts child processes by forking a parent that has already imported their code. This saves time and memory.
 
 Only `trimaran local`, which runs several nodes on one machine, enables forking. A single node would gain little,
-because its processes run mostly different code. Without forking, `start` runs each child in a new interpreter.
+because its processes have little code in common. While forking is disabled, `start` runs each child in a new
+interpreter.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class _Program(NamedTuple):
     """A program whose code has been imported, so that a fork can run it."""
 
     command: tuple[str, ...]
-    """The start of the command line that would run the program in a new interpreter, without its arguments."""
+    """The command that would run the program in a new interpreter, without the program's own arguments."""
     main: Callable[[], None]
 
 
@@ -48,10 +49,10 @@ _command_line_buffers: list[object] = []
 
 
 def enable(*modules: str) -> None:
-    """Import `modules`, so that this process and its forks can run the `main` function of each module in a fork.
+    """Enable forking: import `modules`, so that `start` can run the `main` function of each module in a fork.
 
-    Forking stays disabled if the kernel does not let a process change its command line. All forks would then look
-    like their parent in `ps`.
+    Forking stays disabled if the kernel does not let a process change its command line. On such a kernel, `ps` would
+    show every fork with the command line of its parent.
     """
     own_command_line = Path("/proc/self/cmdline").read_bytes()
     if not _set_command_line(own_command_line):
@@ -65,14 +66,17 @@ def enable(*modules: str) -> None:
 async def start(
     argv: tuple[str, ...], prepare: Callable[[], None], descriptors: Collection[int] = (), stderr: int | None = None
 ) -> Process:
-    """Start a child with the command line `argv`: as a fork if possible, and otherwise as a new program.
+    """Start a child with the command line `argv`. Fork this process if possible, and otherwise execute `argv`.
 
-    The child calls `prepare` before it runs the program. It inherits only the standard descriptors and `descriptors`.
-    To redirect the child's standard error, pass a descriptor as `stderr`. Doing that in `prepare` would not work,
-    because uvloop sets up the standard descriptors of a new program afterwards.
+    The child calls `prepare` before it runs the program. The child inherits only the standard descriptors and
+    `descriptors`.
+
+    To redirect the child's standard error, pass a descriptor as `stderr`. A redirection in `prepare` would be lost when
+    `argv` is executed, because uvloop sets up the standard descriptors after it has called `prepare`.
     """
     program = _find_program(argv)
-    # A fork has only the calling thread, so any lock that another thread holds would never be released in the child.
+    # Do not fork if this process has other threads. Only the calling thread exists in the child, so a lock that another
+    # thread holds would never be released there.
     if program is None or _thread_count() > 1:
         return await asyncio.create_subprocess_exec(*argv, pass_fds=descriptors, preexec_fn=prepare, stderr=stderr)
 
@@ -104,9 +108,9 @@ class Fork:
     """A forked child, with the interface of asyncio's processes."""
 
     def __init__(self, run: Callable[[int], NoReturn]) -> None:
-        """Fork, and call `run` in the child with the write end of a pipe.
+        """Fork this process. The child calls `run`, and passes the write end of a pipe as the argument.
 
-        The child must keep that descriptor open. The parent learns of the child's exit when the pipe is closed.
+        The child must keep that descriptor open, because the parent takes the closing of the pipe as the child's exit.
         """
         self.returncode: int | None = None
         loop = asyncio.get_running_loop()
@@ -115,13 +119,15 @@ class Fork:
         assert task is not None
         sys.stdout.flush()  # otherwise the child would inherit the buffered output, and print it again
         reader, writer = os.pipe()
-        # The garbage collector writes to each object that it scans, which would copy the pages that the forks share.
+        # Exempt the existing objects from garbage collection. The collector writes to each object that it scans, and
+        # each write would make the kernel copy a memory page that the parent and its forks could otherwise share.
         gc.freeze()
         # The child inherits the parent's signal handlers, which would pass the child's signals to the parent's event
         # loop. The stop signals therefore stay blocked until the child has reset its handlers.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
-        # Python 3.14 records the running task per thread, not per loop. If the child inherited a running task, its own
-        # event loop could not run any.
+        # Python 3.14 records the running task per thread, not per event loop. If the child inherited this task as the
+        # running task, the child's new event loop would refuse to run any other task. So leave the task during the
+        # fork.
         asyncio._leave_task(loop, task)
         try:
             self.pid = os.fork()
@@ -163,7 +169,7 @@ Process = asyncio.subprocess.Process | Fork
 
 
 def _run(program: _Program, argv: Sequence[str], prepare: Callable[[], None], kept_descriptors: set[int]) -> NoReturn:
-    """Run a program in a fork as a new interpreter would. The process then exits, and never runs the parent's code."""
+    """Run a program in the forked child, as a new interpreter would. Then exit, instead of returning to the caller."""
     code = 1
     try:
         _reset_signal_handlers()
@@ -197,8 +203,9 @@ def _reset_signal_handlers() -> None:
 def _release_descriptors(kept: set[int]) -> None:
     """Release the files and sockets that the fork has inherited, except the standard descriptors and `kept`.
 
-    Each descriptor is redirected to /dev/null instead of being closed. An inherited Python object may still close its
-    descriptor later, and would close an unrelated file if the number had been reused by then.
+    Each descriptor is redirected to /dev/null instead of being closed, so that its number cannot be reused. An
+    inherited Python object may still close that number later. If the number had been reused, the object would close an
+    unrelated file.
     """
     with open(os.devnull, "rb") as placeholder:
         opened = {int(name) for name in os.listdir("/proc/self/fd")}
@@ -245,8 +252,8 @@ def _set_command_line(text: bytes) -> bool:
     libc = ctypes.CDLL(None)
     libc.sbrk.restype = ctypes.c_void_p
     libc.prctl.argtypes = (ctypes.c_int, ctypes.c_ulong, ctypes.c_void_p, ctypes.c_ulong, ctypes.c_ulong)
-    # An unprivileged process cannot set only the address of its command line. It must set its whole memory map, so all
-    # other addresses are given their current values.
+    # The kernel does not let an unprivileged process change the address of its command line alone. The process must set
+    # all addresses of its memory map in one call, so the other addresses are set to their current values.
     stat = _read_own_stat()
     memory_map = _MemoryMap(
         start_code=int(stat[26]),
@@ -268,6 +275,6 @@ def _set_command_line(text: bytes) -> bool:
 
 
 def _read_own_stat() -> dict[int, bytes]:
-    """Return the fields of /proc/self/stat that follow the process's name, by their numbers in proc(5)."""
+    """Return the fields of /proc/self/stat that follow the process's name, keyed by their field numbers in proc(5)."""
     _, _, after_name = Path("/proc/self/stat").read_bytes().rpartition(b")")
     return dict(enumerate(after_name.split(), start=3))

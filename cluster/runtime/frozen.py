@@ -1,10 +1,16 @@
 """Kills another process of this node if its event loop no longer wakes up, as after SIGSTOP or in a deadlock.
 
-Every event loop has timers, so its thread is scheduled at least every few seconds. A process counts as frozen if its
-main thread has had no context switch for `FROZEN_CHECKS` checks, and all its threads were asleep or stopped. A process
-that is waiting for a CPU, a disk or a debugger has threads in other states, and is never killed.
+Every event loop has timers, so the main thread of a healthy process runs at least every few seconds. A process counts
+as frozen if both of these conditions hold in `FROZEN_CHECKS` periodic checks:
 
-The limit is a number of checks, not of seconds. If the whole machine is paused, the pause costs only one check.
+- The main thread has had no context switch since the first of these checks.
+- All threads of the process are asleep or stopped.
+
+A thread that is waiting for a CPU, a disk or a debugger is in neither of these two states. A process with such a thread
+is never killed.
+
+The limit is a number of checks, not a number of seconds. A pause of the whole machine therefore counts as only one
+check, however long the pause lasts.
 """
 
 from __future__ import annotations
@@ -22,7 +28,10 @@ from trimaran.cluster.runtime.aligned_timers import sleep_until_aligned
 CHECK_S = 1.0
 """Interval between the checks of a process."""
 FROZEN_CHECKS = 30
-"""Number of checks that must find a process blocked before it is reported. The next such check kills it."""
+"""The number of checks that must find a process blocked before the process is logged as frozen.
+
+If one more check finds the process blocked, the process is killed.
+"""
 
 _SLEEPING = "S"
 _STOPPED = "T"
@@ -38,9 +47,10 @@ async def kill_when_frozen(pid: int, name: str) -> None:
                 blocked_checks = 0
             elif activity.is_blocked():
                 blocked_checks += 1
-                # The log line comes one check before the kill. All processes of a node share stderr, so the process
-                # may only be blocked because the log is not being read. Writing this line then blocks too, and once
-                # the reader continues, the process has one more interval to show that it runs.
+                # The log line is written one check before the kill. The watched process may be blocked only because it
+                # is writing to stderr, and nothing is reading that pipe. This process shares the same stderr, so it
+                # blocks on this log line too. When the pipe is read again, the watched process has one more interval to
+                # show that it is running.
                 if blocked_checks == FROZEN_CHECKS:
                     structlog.get_logger().critical("a process is frozen: killing it", frozen=name, pid=pid)
                 elif blocked_checks > FROZEN_CHECKS:
@@ -69,8 +79,8 @@ class _Activity:
         """Whether all threads are asleep or stopped. Return False if /proc cannot be trusted to show that."""
         if not _is_own_proc():
             return False
-        # Some sandboxes report constant counters, which would make every idle process look frozen. Sleeping threads
-        # therefore count only once the counters have been seen to change.
+        # In some sandboxes, the counters of context switches never change, so every idle process would look frozen. A
+        # sleeping thread therefore counts as blocked only if the counters have changed at least once.
         do_counters_work = self._last_switches != self._first_switches
         blocked_states = {_SLEEPING, _STOPPED} if do_counters_work else {_STOPPED}
         return _states(self._pid) <= blocked_states

@@ -78,7 +78,7 @@ def raise_descriptor_limit(wanted: int) -> int:
 def lacks_descriptors(error: BaseException | None) -> bool:
     """Whether an error, or an error that caused it, means that no file descriptors are left.
 
-    Such an error is no evidence that the file which could not be opened is missing or damaged.
+    If opening a file fails with such an error, the caller must not conclude that the file is missing or damaged.
     """
     if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
         return True

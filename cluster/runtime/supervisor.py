@@ -30,9 +30,10 @@ RESTART_S = (0.5, 30.0)
 """Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
 
 LAST_STOP_S = 1.0
-"""Extra time to exit for a child with `stops_last`. The shards wait for such children, so they get twice this time.
+"""The extra time that a child with `stops_last` gets to exit at a shutdown.
 
-It is short because service managers commonly allow only 30 s for the whole stop.
+The shard processes exit only after such children, so the shard processes get twice this extra time. The value is small
+because service managers commonly allow only 30 s for the whole shutdown.
 """
 _CRASHES = (
     EXIT_FAILED,
@@ -44,10 +45,13 @@ _CRASHES = (
     -signal.SIGFPE,
     -signal.SIGVTALRM,  # sent by the timer of `cluster.runtime.watchdog`
 )
-"""The exit codes after which a child's crash marker is created. A negative code is the signal that ended the child."""
+"""The exit codes that count as a crash, after which the supervisor creates the file `Child.crash_marker`.
+
+A negative code means that a signal ended the child.
+"""
 
 _freeze_watchers: set[asyncio.Task[None]] = set()
-"""The running `kill_when_frozen` tasks. The event loop itself holds only weak references to tasks."""
+"""Keeps the running `kill_when_frozen` tasks alive, because the event loop holds only weak references to tasks."""
 _log = structlog.get_logger()
 
 
@@ -62,9 +66,10 @@ class Child:
     crash_marker: Path | None = None
     """An empty file that is created if it crashes or hangs, so that its successor can verify its data."""
     stops_last: bool = False
-    """Whether a requested stop signals this child only after the `restarted` children of `supervise` have exited.
+    """Whether this child is told to stop only after the children in the `restarted` argument of `supervise` exit.
 
-    The gateways of a single-node cluster use this to keep serving clients while the pusher finishes its deliveries.
+    The delay applies only to a shutdown by SIGTERM or SIGINT. The gateways of a single-node cluster set this flag, so
+    that they keep serving clients while the pusher process finishes its deliveries.
     """
 
 
@@ -86,14 +91,17 @@ async def supervise(
     optional: OptionalChildren | None = None,
     restarted: Sequence[Child] = (),
 ) -> int:
-    """Run the children until SIGTERM or SIGINT, or until one of them exits. Return the node's exit code.
+    """Run `children` until SIGTERM or SIGINT arrives, or until one child exits. Return the node's exit code.
 
-    All children except those with `stops_last` are signalled at the same time, because they order their own shutdown.
-    A shard first hands over leadership, and then serves the node's gateways until they have finished their requests.
-    A child that takes longer than `stop_s` is killed; `LAST_STOP_S` extends that time if any child has `stops_last`.
+    At the shutdown, `on_stopping` is called first. Then all children get SIGTERM at the same time, except those with
+    `stops_last`. The children coordinate the order of their exits among themselves. For example, a shard process hands
+    over its leadership, and then serves the node's gateways until the gateways have finished their requests.
 
-    `on_stopping` is called before the children are signalled. The `restarted` children run throughout, and are
-    restarted like optional ones.
+    A child that has not exited after `stop_s` is killed. If any child has `stops_last`, this time is extended as
+    described at `LAST_STOP_S`.
+
+    The children in `restarted` and `optional` are restarted when they exit. A child in `restarted` runs until the
+    shutdown. A child in `optional` runs only while `optional.wanted()` lists it.
     """
     loop = asyncio.get_running_loop()
     stopping = stop_event()
@@ -107,7 +115,11 @@ async def supervise(
         shard_stop_s = stop_s + 2 * LAST_STOP_S
 
     async def stop(child: Child) -> None:
-        """Stop one of `children`. The time that it waits for the restarted children counts towards its deadline."""
+        """Stop one of `children`.
+
+        A child with `stops_last` is signalled only after the children in `restarted` have exited. That delay is
+        deducted from the time that the child gets to exit.
+        """
         allowed_s = last_child_stop_s if child.stops_last else shard_stop_s
         deadline_s = loop.time() + allowed_s
         if child.stops_last and stopping.is_set():
@@ -136,7 +148,7 @@ async def supervise(
 
 
 async def _start(child: Child) -> Process:
-    """Start a child, and watch it until it exits, so that it is killed if it freezes."""
+    """Start a child, and a background task that kills the child if the child freezes."""
     process = await start(child.argv, _ignore_ctrl_c, child.descriptors)
     watcher = asyncio.create_task(kill_when_frozen(process.pid, child.name))
     _freeze_watchers.add(watcher)
@@ -217,7 +229,7 @@ async def _watch(running: dict[str, Process], failure: asyncio.Future[int], stop
 
 
 async def _stop(child: Child, process: Process, stop_s: float) -> None:
-    """Stop a child unless it has exited, and create its crash marker if it has crashed or hung."""
+    """Stop a child unless it has exited. If the child has crashed or hung, create the file `child.crash_marker`."""
     has_hung = False
     if process.returncode is None:
         process.terminate()

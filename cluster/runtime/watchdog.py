@@ -1,9 +1,11 @@
-"""Exits a process whose event loop is stuck in an endless computation, so that it is restarted.
+"""Ends this process if its event loop is stuck in an endless computation, so that the process can be restarted.
 
-Only the CPU time of the loop's thread counts. A slow disk, a busy machine or a paused VM never causes an exit.
+A watchdog thread measures how much CPU time the event loop's thread uses without responding. Time spent waiting does
+not count, so a slow disk, a busy machine or a paused VM never causes an exit.
 
-A separate thread watches the loop. If native code is stuck while it holds the interpreter lock, that thread cannot run
-either. The thread therefore keeps restarting a kernel timer of the process's CPU time, whose signal ends the process.
+If native code gets stuck while it holds the global interpreter lock, the watchdog thread cannot run. A kernel timer,
+which counts the CPU time of the process, covers this case. The watchdog thread keeps resetting the timer. If the resets
+stop, the timer expires, and its signal ends the process.
 """
 
 from __future__ import annotations
@@ -43,7 +45,8 @@ def watchdog(is_exempt: Callable[[], bool] = lambda: False, limit_s: float = STU
         since_s = time.clock_gettime(clock)
         loop.call_soon_threadsafe(responded.set)
         while not stopped.wait(limit_s / _CHECKS_PER_LIMIT):
-            # The kernel timer has twice the limit, so it expires only if this thread cannot run. 0 turns it off.
+            # The kernel timer is set to twice `limit_s`, so it expires only if this watchdog thread cannot run. A value
+            # of 0 turns the timer off.
             timer_s = 0 if is_exempt() else 2 * limit_s
             signal.setitimer(signal.ITIMER_VIRTUAL, timer_s)
             cpu_s = time.clock_gettime(clock)

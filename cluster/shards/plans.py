@@ -300,7 +300,10 @@ def _is_running(shard_map: ShardMap, planned: Sequence[Task]) -> bool:
 
 
 async def cancel_plan(router: ShardRouter, version: int | None = None) -> bool:
-    """Drop the planned tasks, and undo the current one unless it has been decided. Raises `ClusterError`.
+    """Cancel the plan in the shard map. Raises `ClusterError`.
+
+    The tasks that have not started are dropped. The running task is undone if it is still copying data. A task that is
+    past that phase runs to its end.
 
     Returns False if there is nothing to cancel. If `version` is given and the shard map has a different version,
     nothing is cancelled, and `ChangeError` is raised.

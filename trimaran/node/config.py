@@ -460,7 +460,7 @@ def _check_order(config: Config) -> None:
 
 
 def decode_path(kind: type, value: Any) -> Path:
-    """Decode a `Path` for msgspec, which supports all other types in `Config` itself."""
+    """Decode a `Path` for msgspec. `Path` is the only type in `Config` that msgspec cannot decode by itself."""
     if kind is Path and isinstance(value, str) and value:
         return Path(value)
     raise ValueError("expected a path")

@@ -26,14 +26,18 @@ from trimaran.api.push.allow_list import AllowList
 from trimaran.node.config import FIELDS, LEGACY_SETTINGS, Config, ConfigError, check, decode_path, flag
 
 RENAMED_SETTINGS = {"room_reserve_bytes": "disk_reserve_bytes", "under_way_bytes_max": "in_flight_bytes_max"}
-"""The current name of each renamed setting, by its former name. Former names still work, but no help lists them."""
+"""Maps the former name of each renamed setting to its current name.
+
+The former names are still accepted, but `--help` does not list them.
+"""
 
 
 def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
-    """Merge flags, environment and file, and validate the result. Raises `ConfigError`.
+    """Merge the settings from the flags, the environment and the file, and validate the result. Raises `ConfigError`.
 
-    `flags` holds only the flags that were given, by field name. Unknown `TRIMARAN_*` variables are ignored, because
-    service discovery sets some of its own.
+    `flags` holds only the flags that the user gave, keyed by the field names of `Config`. Unknown `TRIMARAN_*`
+    variables are ignored, because platforms such as Kubernetes set variables with that prefix for a service named
+    "trimaran".
     """
     given: dict[str, tuple[Any, str]] = {}
     if file is not None:

@@ -54,16 +54,20 @@ from trimaran.node.service_state import ServiceState
 
 FLOW_FILE = "flow.db"
 OWN_DESCRIPTORS = 64
-"""The fewest file descriptors that a gateway needs in addition to its client connections.
+"""The minimum number of file descriptors that a gateway needs in addition to those for its client connections.
 
-They cover its files, its links to up to 24 replicas, and a few connections that it accepts only to refuse them.
+This number covers the gateway's files, its links to up to 24 replicas, and a few excess client connections, which the
+gateway accepts only to refuse them.
 """
 FILE_DESCRIPTORS = 32
-"""The share of `OWN_DESCRIPTORS` that is for files, pipes and listening sockets. An idle gateway uses about half."""
-WANTED_DESCRIPTORS = FILE_DESCRIPTORS + 2 * SPARE_MAX + 4096
-"""The file descriptors that a gateway asks the system for, in addition to its client connections.
+"""How many of the `OWN_DESCRIPTORS` are meant for files, pipes and listening sockets.
 
-They are enough for the links to all replicas of the largest cluster.
+An idle gateway uses about half of this number.
+"""
+WANTED_DESCRIPTORS = FILE_DESCRIPTORS + 2 * SPARE_MAX + 4096
+"""The number of file descriptors that a gateway asks the system for, in addition to those for client connections.
+
+This number is enough for links to all replicas of the largest possible cluster.
 """
 STUCK_CPU_S = 120.0
 """The CPU time that one iteration of the event loop may use before the watchdog treats the gateway as stuck.

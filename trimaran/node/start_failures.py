@@ -17,11 +17,13 @@ _VALIDITY_ERRORS = (9, 10)
 
 
 def exit_code(error: Exception, config: Config, seal_key: Path) -> int:
-    """Return 2 if the operator must correct a setting or the contents of a key or certificate, and otherwise 1.
+    """Return the exit code for a node that has failed to start with `error`.
+
+    Exit code 2 means that the operator must correct a setting, or the contents of a key file or a certificate.
 
     Exit code 1 means that a later start may succeed without the operator. For example, a port may become free, a disk
-    may be mounted late, or NTP may set the clock. A missing key file or an expired certificate also gives 1, because
-    another program may be about to write it.
+    may be mounted late, or NTP may set the clock. A missing key file or an expired certificate also gives exit code 1,
+    because another program may be about to create the key file or to renew the certificate.
     """
     files: list[Path | None]
     match error:

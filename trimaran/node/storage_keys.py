@@ -70,7 +70,9 @@ def describe_keys(config: Config, conversion_error: str) -> NodeKeys | None:
         configured = [key.id for key in read_keys(config.storage_key)]
         file_error = ""
     except StorageKeyError as error:
-        if lacks_descriptors(error):  # The process is out of file descriptors, so the key file may well be intact.
+        if lacks_descriptors(error):
+            # The key file could not be opened because the process has no file descriptors left. The file is probably
+            # intact, so do not report it as unusable.
             return None
         configured = []
         file_error = str(error)

@@ -48,9 +48,10 @@ _PAGES: dict[type, tuple[Callable[[list[Any]], Outcome], Callable[[Any], str]]] 
 }
 """For each list: its outcome, whose only field has the items, and the name of an item."""
 PAGE_ITEMS_MIN = 101
-"""The least number of items in a merged page, unless the list ends there or the query asks for fewer.
+"""The minimum number of items in a page that is merged from several shards.
 
-SNS's ListTopics asks for this many topics, and treats a shorter page as the end of the list.
+A page is shorter only if the list ends, or if the query asks for fewer items. The handler of SNS's ListTopics relies on
+this minimum: it asks for 101 topics, and treats a shorter page as the end of the list.
 """
 
 
@@ -115,15 +116,16 @@ class Gathering(NamedTuple):
         return await self.ask(shard, ListPart(self.steps, query, shard))
 
     async def _list(self, query: _Paged) -> Outcome:
-        """Merge one page of each shard into one sorted page.
+        """Read one page from each shard, and merge these pages into one page that is sorted by name.
 
-        If a shard has more items than its page holds, the merged page ends with that page's last name at the latest.
-        Beyond that name, the shard's remaining items would be missing from the order.
+        A shard may have more items than fit in its page. The merged page must not go past the last name in such a
+        shard's page, because it would skip the items of that shard that have not been read yet.
         """
         outcome_type, name_of = _PAGES[type(query)]
         shards = self.shards
         if isinstance(query, ListOwners):
-            shards = [0, *shards]  # shard 0 stores the owners of quotas
+            # Shard 0 must be asked as well, because it stores the records of who owns each quota.
+            shards = [0, *shards]
         pages = await all_of(self._shard_page(shard, query) for shard in shards)
         end = min((page.continues_after for page in pages if page.continues_after is not None), default=None)
         merged: dict[str, Any] = {}
@@ -148,7 +150,8 @@ class Gathering(NamedTuple):
             if not more:
                 return _ShardPage(items, continues_after=None)
             if missing <= 0:
-                break  # the page is long enough, and the one extra item has only shown that the list continues
+                # The page is already long enough. `more` was read only to find out whether the list continues.
+                break
             items += more
         return _ShardPage(items, continues_after=name_of(items[-1]))
 
@@ -187,7 +190,7 @@ class Gathering(NamedTuple):
             results.update(zip(names, found, strict=False))
         count = next((at for at, name in enumerate(query.queues) if name not in results), len(query.queues))
         merged = StuckMessagesWithAges([results[name] for name in query.queues[:count]], progress={}, oldest={})
-        # The type of a shard's page depends on the shard's level. Lower levels lack `progress` or `oldest`.
+        # A shard at an older feature level returns an older type of page, which lacks `progress` or `oldest`.
         for page in pages:
             if isinstance(page, StuckMessagesWithProgress):
                 merged.progress.update(page.progress)
