@@ -17,12 +17,14 @@ def help_(*command: Annotated[str, Parameter(help="A command, and its subcommand
 
 
 def version() -> None:
-    """Print the version of this program. `trimaran cluster upgrade` shows those of the nodes."""
+    """Print the version of this program. For the nodes' versions, run `trimaran cluster upgrade`."""
     print_line(__version__)
 
 
 def completion(shell: Annotated[Literal["bash", "zsh", "fish"], Parameter(help="The shell.")], /) -> None:
-    """Print a script that completes commands, options and choices. Save it again after an upgrade.
+    """Print a shell script for tab completion of commands, options and their values.
+
+    Generate the script again after you upgrade Trimaran.
 
     ```
     trimaran completion bash > ~/.local/share/bash-completion/completions/trimaran

@@ -32,7 +32,8 @@ def audit(
 ) -> Result:
     """Show the audit log: administrative changes, and requests denied for lack of a right. Newest first.
 
-    Each node logs the requests that it served, and all reachable nodes are queried. Message traffic is not logged.
+    Each node logs only the requests that it served, so this command merges the logs of all reachable nodes. Sending
+    and receiving messages is not logged.
 
     ```
     trimaran audit

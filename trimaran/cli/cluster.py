@@ -84,7 +84,7 @@ def _print_status(response: Status) -> None:
 
 
 def _status_warnings(response: Status) -> list[str]:
-    """Return the node's own warnings, and the reason for each missing leader and each unreachable node."""
+    """Return the node's own warnings, and explain each shard that has no leader and each node that is unreachable."""
     warnings = [f"trimaran: {warning}" for warning in response.get("warnings", ())]
     for shard in response["shards"]:
         if shard["leader"] is None and shard["trouble"]:

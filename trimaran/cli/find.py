@@ -56,9 +56,10 @@ def _print_matches(found: SearchOut) -> None:
 
 
 def _print_messages(messages: list[FoundMessageOut], columns: list[str]) -> None:
-    """Print messages as a table. If any is a task's message, a first column shows the task's call.
+    """Print messages as a table.
 
-    With --tsv, that column is not added, because scripts rely on the positions of the columns.
+    If any message belongs to a task, an extra first column shows the task's name and arguments. With --tsv, that column
+    is not added, because scripts rely on the positions of the columns.
     """
     if not TSV.get() and any("task" in each for each in messages):
         columns = ["task", *columns]

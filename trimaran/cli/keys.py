@@ -119,7 +119,9 @@ def create(
     force: Force = False,
     json: bool,
 ) -> Exit:
-    """Create a key. Its secret is shown only once, and never if the key has a trust.
+    """Create an access key. Its secret is shown only once.
+
+    With --trust, you get no secret. Clients instead exchange a trusted OIDC token for a temporary key.
 
     ```
     trimaran keys create --role admin --save
@@ -181,9 +183,10 @@ def edit(
     remove_trust: Annotated[tuple[str, ...], Parameter(help="A trust to remove, as listed; repeatable.")] = (),
     note: Annotated[str | None, Parameter(help="A new description of the key's purpose.")] = None,
 ) -> Result:
-    """Change a key's grants, trusts or note in one step, on all nodes. Its id and its secret stay.
+    """Change a key's grants, trusts or note in one step, on all nodes. The key keeps its id and its secret.
 
-    If you remove a right, the command warns of the subscriptions, schedules and push targets that still use it.
+    A grant gives the key a role for some queues. A trust lets holders of certain OIDC tokens use the key. If you
+    remove a right, the command warns of the subscriptions, schedules and push targets that still use that right.
 
     ```
     trimaran keys set TRIABCDEFGHIJKLMNOPQ --add-grant consumer:refunds --remove-grant consumer:orders
@@ -221,8 +224,8 @@ def edit(
 def revoke(client: Client, key: Key, /, *, yes: SkipWait = False) -> Result:
     """Revoke a key on all nodes. Requests that were already accepted still complete.
 
-    Revoking the last key turns authentication off. In a terminal, the command then waits five seconds, so that you
-    can cancel it.
+    Revoking the last key turns authentication off. In a terminal, the command waits five seconds before it revokes
+    the last key, so that you can cancel with Ctrl-C.
 
     ```
     trimaran keys revoke TRIABCDEFGHIJKLMNOPQ
@@ -230,8 +233,8 @@ def revoke(client: Client, key: Key, /, *, yes: SkipWait = False) -> Result:
     """
     path = path_of("key", key)
     is_last = False
-    # If the listing is refused, the revocation below is refused too. Report that refusal instead, so that the audit log
-    # records the attempt to revoke.
+    # A caller who may not list the keys may not revoke a key either. Ignore a refused listing, and still send the
+    # DELETE below, so that the audit log records the attempt to revoke the key.
     with suppress(Refused):
         is_last = [each["id"] for each in client.request("GET", "/v1/keys", returns=KeysOut)["keys"]] == [key]
     if is_last:

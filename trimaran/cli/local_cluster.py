@@ -48,7 +48,10 @@ _WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def _detach(parent: int) -> None:
-    """Run in a new node's process: give it its own process group, and make it exit when `parent` does."""
+    """Give the calling process its own process group, and make it exit when the process `parent` exits.
+
+    Each node's process calls this function when it starts.
+    """
     os.setsid()
     die_with_parent(parent)
 
@@ -151,8 +154,8 @@ async def run_local(
 
 
 def _import_server_for_forking() -> None:
-    """Import the server's modules here, so that the nodes' processes can be forked and need not import them again."""
-    # Imports create little garbage, so collections during them would only cost time.
+    """Import the server's modules once in this process, so that each forked node process starts with them loaded."""
+    # Imports create little garbage, so running the garbage collector during the imports would only waste time.
     gc.disable()
     try:
         import trimaran.node.certificates  # noqa: F401

@@ -115,7 +115,10 @@ VERBS = {
 LEADING_OPTIONS = {"--url": 1, "--ca": 1, "--tsv": 0}
 """The options that may come before the command's name, each with the number of values that it takes."""
 UNGUARDED_COMMANDS = frozenset({"serve", "work"})
-"""Commands that run without `run_guarded`. The node's logging or the user's application handles their write errors."""
+"""The commands that run without `run_guarded`, the wrapper that catches write errors on standard output and error.
+
+In `serve`, the node's logging handles such errors. In `work`, the user's application handles them.
+"""
 TAKE_LEADING_HYPHENS = frozenset({"send", "publish", "ack", "nack", "extend"})
 """Commands with an argument that may begin with a hyphen."""
 _FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
@@ -179,7 +182,10 @@ def _app(is_listed: bool) -> App:
 
 
 def installed_app() -> App:
-    """Build the app for shell completion. It omits commands that need an uninstalled extra or another system."""
+    """Build the command-line app from which the shell completion script is generated.
+
+    A command is left out if it needs an optional package that is not installed, or a different operating system.
+    """
     app = _app.__wrapped__(is_listed=False)
     for name in NAMES:
         try:
@@ -191,10 +197,10 @@ def installed_app() -> App:
 
 
 def command_first(tokens: Sequence[str], build: Callable[[bool], App] = _app) -> list[str]:
-    """Reorder a command line so that the command and its subcommands come first, and replace their aliases.
+    """Move the command and its subcommands to the front of a command line, and resolve any aliases among them.
 
-    For example, `--url URL keys delete ID` becomes `keys revoke --url URL ID`. No command group takes a positional
-    argument, so a word after a group's name is a subcommand or a mistake. Raises `CycloptsError` and `UsageError`.
+    For example, `--url URL keys delete ID` becomes `keys revoke --url URL ID`. A command group such as `keys` takes no
+    positional argument, so the word after a group's name must be a subcommand. Raises `CycloptsError` and `UsageError`.
     """
     app = build(False)
     path: list[str] = []

@@ -82,7 +82,8 @@ def list_(
     trimaran message list orders --key order-7 --json | jq .message_id
     ```
 
-    With --json, it prints one line for each message, and --task selects only dead letters unless --state is given.
+    With --json, the command prints one line for each message. If you combine --json with --task, only dead letters
+    are listed, unless you also give --state.
     """
     filters = {name: value for name, value in (("state", state), ("task", task)) if value is not None}
     if filters and (after or key is not None):
@@ -109,10 +110,12 @@ def list_(
 
 
 def _task_filter_params(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
-    """Return the query parameter that makes a listing by task include all messages, and not only dead letters.
+    """Return the query parameter that makes a listing with --task include all messages, and not only dead letters.
 
-    Return no parameter if the cluster is too old for that, or if --json is given without --state. Raises `CommandError`
-    if the cluster is too old for `state`, or cannot select by task at all.
+    The result is empty if the cluster is too old to support the parameter. It is also empty if --json is given without
+    --state.
+
+    Raises `CommandError` if the cluster is too old to filter by the given `state`, or too old to filter by task at all.
     """
     if not has_task_lists(client):
         if state in ("retrying", "scheduled"):
@@ -121,8 +124,8 @@ def _task_filter_params(client: Client, state: str | None, *, json: bool) -> dic
         print_stderr(f"Only dead letters are listed. Selecting other messages by task {NEEDS_UPGRADE}")
         return {}
     if json and state is None:
-        # In earlier releases, --task listed only dead letters. A script written for them may delete every message that
-        # it gets, so it must not get live ones.
+        # In earlier releases, --task listed only dead letters. A script that was written for such a release may delete
+        # every listed message. To protect live messages from that script, keep listing only dead letters.
         print_stderr("With --json, --task lists only dead letters. For the other messages too, add --state all")
         return {}
     return {"dead_only": "false"}
@@ -186,7 +189,7 @@ def set_(
         tuple[str, ...], Parameter(alias="-a", help="NAME=VALUE; repeatable. Replaces all its attributes.")
     ] = (),
 ) -> Result:
-    """Change a message that is not leased. Options that you omit are kept.
+    """Change a message that is not leased. Only the properties that you give are changed.
 
     ```
     trimaran message set orders 7 --at 2030-01-31T08:00:00Z
@@ -218,7 +221,9 @@ def delete(
     dry_run: DryRun = False,
     yes: Yes = False,
 ) -> Result:
-    """Delete one message, or all that match, in any state. The receipt of a leased message becomes stale.
+    """Delete one message, or all messages that match --task or --state.
+
+    A message can be deleted in any state. If the message is leased, its consumer can no longer ack it.
 
     ```
     trimaran message delete orders 7
@@ -246,11 +251,12 @@ def retry(
     dry_run: DryRun = False,
     yes: Yes = False,
 ) -> Result:
-    """Retry one message now, or all that match.
+    """Retry one message now, or all messages that match --task or --state.
 
-    A message that waits for a retry is delivered now. A dead letter returns to its source queue, with its attempts
-    reset. For a dead letter, QUEUE is the queue that holds it now. Scheduled messages keep their delivery time, unless
-    --state is scheduled or delayed.
+    A message that is waiting for its next attempt is delivered now. A dead letter returns to the queue that it came
+    from, and its count of attempts is reset. For a dead letter, QUEUE is the queue that currently holds the message.
+
+    A message that was scheduled for a later time keeps that time, unless you give --state scheduled or --state delayed.
 
     ```
     trimaran message retry orders-dead 7

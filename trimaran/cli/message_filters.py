@@ -26,7 +26,7 @@ _PARTICIPLES = {"retry": "retried", "delete": "deleted"}
 
 
 def has_task_lists(client: Client) -> bool:
-    """Whether the cluster's level allows selecting any message by task, and the states `retrying` and `scheduled`."""
+    """Whether the cluster is new enough to filter all messages by task, and by the state `retrying` or `scheduled`."""
     return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN) >= TASK_LISTS_LEVEL
 
 
@@ -37,8 +37,8 @@ def read_filters(message_id: int | None, state: str | None, task: str | None, *,
         raise UsageError("give either a message's id, or select messages with --task or --state")
     if dry_run and not filters:
         raise UsageError("--dry-run needs --task or --state instead of a message's id")
-    # An empty name would select every message that has no task. It usually comes from `--task "$NAME"` with an unset
-    # variable.
+    # An empty task name would select every message that has no task. The usual cause of an empty name is `--task
+    # "$NAME"` with an unset shell variable.
     if task == "":
         raise UsageError("--task is empty: give the task's name")
     return filters
@@ -47,7 +47,10 @@ def read_filters(message_id: int | None, state: str | None, task: str | None, *,
 def change_matching(
     client: Client, queue: str, action: str, filters: dict[str, str], *, dry_run: bool, yes: bool
 ) -> Result:
-    """Retry or delete all messages that match. Without `yes`, count them and ask first."""
+    """Retry or delete all messages that match `filters`.
+
+    Unless `yes` or `dry_run` is set, first count the matching messages and ask the user for confirmation.
+    """
     if not has_task_lists(client):
         raise CommandError(f"selecting messages to {action} {NEEDS_UPGRADE}")
     path = path_of("queue", queue, f"{action}-matching")
@@ -62,8 +65,9 @@ def change_matching(
         if counted:
             confirm(f"This will {action} {_describe(counted, queue)}.", yes=False)
         else:
-            # The count found nothing, so the user was not asked. Exclude all ids, so that a message that has begun to
-            # match since the count is not changed without confirmation.
+            # No message matched, so the user was not asked to confirm. A message could start to match before the
+            # request below, and must not be changed without confirmation. Setting the highest id to 0 makes that
+            # request match nothing.
             params["last_id"] = 0
     try:
         for part in _request_in_batches(client, path, params | {"dry_run": dry_run}):
@@ -91,7 +95,10 @@ def _dead_letter_queue(client: Client, queue: str) -> str:
 
 
 def _request_in_batches(client: Client, path: str, params: dict[str, Any]) -> Iterator[MatchingOut]:
-    """Repeat a bulk request with the node's cursor until it has covered the whole queue, and yield each response."""
+    """Send a bulk request repeatedly until the node has scanned the whole queue, and yield each response.
+
+    Each request continues at the cursor that the previous response returned.
+    """
     while True:
         part = client.request("POST", path, params, returns=MatchingOut)
         yield part

@@ -146,7 +146,7 @@ def receive(
     trimaran receive orders --filter '{"colour": ["red"]}' --wait 20s
     ```
 
-    With --json, one line for each message. Exit code 3: nothing was received.
+    With --json, the command prints one line for each message. Exit code 3: nothing was received.
     """
     if body and json:
         raise UsageError("give either --body or --json")
@@ -189,9 +189,10 @@ def receive(
 def _receive_up_to(
     client: Client, queue: str, params: dict[str, Any], count: int, left_ms: int
 ) -> tuple[list[DeliveredOut], ReceivedOut]:
-    """Wait up to `left_ms` for a message, and receive up to `count`. Return the messages and the last response.
+    """Receive up to `count` messages, waiting up to `left_ms` for the first. Return them with the last response.
 
-    This may take several requests, because a node limits the wait, the messages and the bytes of each one.
+    This may take several requests. A node limits how long one request may wait, and how many messages and bytes one
+    response may contain.
     """
     messages: list[DeliveredOut] = []
     while True:
@@ -304,7 +305,7 @@ def _settle(
 
 
 def _print_body(message: DeliveredOut, end: bytes) -> None:
-    """Write a body's exact bytes, followed by `end`. In a terminal, escape its control characters instead."""
+    """Write a message's body byte for byte, followed by `end`. In a terminal, control characters are escaped."""
     body = message["body"].encode() if "body" in message else base64.b64decode(message["body_base64"])
     if sys.stdout.isatty():
         print_line("\n".join(map(printable, body.decode(errors="backslashreplace").split("\n"))))

@@ -1,4 +1,4 @@
-"""The `needs` command, which prints what a task application needs in production."""
+"""The `needs` command, which prints the queues, schedules and access rights that a task application requires."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ def needs(
 ) -> None:
     """Print the queues and schedules of a task application as a definitions file, or the grants of its access keys.
 
-    It needs no cluster. If a worker's tasks enqueue other tasks, its key also needs --grants producer.
+    The command does not connect to a cluster. If a worker runs tasks that enqueue other tasks, add --grants producer
+    when you create the worker's key.
 
     ```
     trimaran needs shop.tasks:app --scope 'shop-*' > shop.toml
@@ -89,8 +90,9 @@ def _definitions(app: App) -> dict[Resource, Fields]:
 
 def _grants(patterns: dict[str, list[str]]) -> list[str]:
     """Return grants as ROLE:PATTERN[,PATTERN], within the limits of an access key."""
-    # If there are too many patterns for one key, replace a role's names with one wildcard, role by role. A wildcard may
-    # grant too much, so begin with the roles that can only read.
+    # An access key may have only a limited number of patterns. While there are too many, take the next role and replace
+    # all its names with one wildcard pattern. A wildcard may match more names than intended, so begin with the
+    # read-only roles, where that does the least harm.
     for role in ("viewer", "monitor", "producer", "consumer"):
         if role in patterns and sum(map(len, patterns.values())) > ACCESS_TOTAL_PATTERNS_MAX:
             patterns = patterns | {role: [_common_pattern(patterns[role])]}

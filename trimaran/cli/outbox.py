@@ -48,8 +48,8 @@ All = Annotated[bool, Parameter(name="--all", help="All parked rows.")]
 class _Opened(NamedTuple):
     """An opened outbox database.
 
-    With Django, `options` has the `OPTIONS` of the task backend, and `others` has the project's other databases that no
-    worker relays.
+    The last two fields are set only with --django. `options` is the `OPTIONS` setting of Django's task backend.
+    `others` has those other databases of the Django project whose outbox rows no worker sends to the cluster.
     """
 
     database: Database
@@ -119,10 +119,12 @@ async def _run_relay(running: Relay, watcher: Watcher, address: tuple[str, int] 
 @outbox.command
 @runner
 def status(*, database: DatabaseUrl = None, django: Django = False, using: Using = None) -> Result:
-    """Show each destination's backlog and lag, and the oldest 100 parked rows.
+    """Show the outbox's backlog and lag for each queue or topic, and the oldest 100 parked rows.
 
-    It also names outbox tables in other schemas or with row-level security, and with --django the project's other
-    databases that have rows and that no worker relays.
+    A row is parked if the cluster has rejected its message.
+
+    The command also lists the outbox tables that a relay may miss, because they are in another schema or have
+    row-level security. With --django, it also lists the project's other databases whose outbox rows no worker sends.
 
     ```
     trimaran outbox status --database postgresql://shop@db/shop
@@ -167,7 +169,10 @@ def _print_status(
 
 
 async def _unreachable_tables(store: Store) -> list[dict[str, Any]]:
-    """Describe the outbox tables whose rows a relay with this connection may not see, each with a remedy."""
+    """Describe the outbox tables whose rows may be invisible to a relay that uses this database connection.
+
+    Such a table is in another schema, or has row-level security. Each entry of the result includes a remedy.
+    """
     tables = [
         {"table": name, "rows": None, "remedy": "check that row-level security shows all rows to its relay"}
         if has_row_security

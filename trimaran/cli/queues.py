@@ -140,7 +140,7 @@ def set_settings(
 ) -> Result:
     """Change some settings of a queue, and keep the others.
 
-    If that drops messages, the command waits five seconds in a terminal, so that you can cancel it.
+    In a terminal, the command waits five seconds before a change that drops messages, so that you can cancel.
 
     ```
     trimaran queues set orders attempts_max=5
@@ -240,7 +240,8 @@ def _setting(text: str) -> tuple[str, Any]:
     try:
         name = field_name(name, value)
         known = QueueSettings.__struct_fields__
-        # An unknown setting gets only a hint, and is still sent: the node may be newer than this program.
+        # If this program does not know the setting, suggest a similar name but send the setting anyway. The node may
+        # run a newer release that knows the setting.
         if name not in known:
             for similar in get_close_matches(name, [each.removesuffix("_ms") for each in known], 1):
                 print_stderr(f"trimaran: {printable(name)}: did you mean {similar}?")
@@ -259,14 +260,16 @@ def _confirm(yes: bool, what: str) -> None:
 def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) -> QueuePutOut:
     """Change a queue's settings.
 
-    In a terminal, first ask the node whether the change would drop messages. If so, say how many, and leave time for
-    Ctrl-C. Elsewhere, the user learns of the loss from the warnings in the response.
+    In a terminal, first ask the node whether the change would drop messages. If it would, print the number of those
+    messages and wait a few seconds, so that the user can press Ctrl-C. Outside a terminal, the change is made at once,
+    and the node's response warns of any dropped messages.
     """
     if can_cancel(yes=yes):
         try:
             loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
         except Refused as refused:
-            # Continue without the check if the access key may not make it, or if a node before 0.5.0 lacks its route.
+            # Skip the check for dropped messages if the access key has no right to run it (403), or if the node is
+            # older than release 0.5.0 and does not have this route (404).
             if refused.status not in (403, 404):
                 raise
         else:

@@ -26,7 +26,10 @@ from trimaran.cli.terminal.runner import Result, runner
 from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 
 TASK_PAGES_MAX = 10
-"""The most pages that `redrive reasons` reads when it groups by task. That grouping makes the node read every body."""
+"""The maximum number of result pages that `redrive reasons` requests when it groups dead letters by task.
+
+Grouping by task is expensive, because the node must read the body of every message.
+"""
 NEEDS_UPGRADE = f"needs cluster level {TASK_VIEWS_LEVEL}. See: trimaran cluster upgrade"
 GroupBy = Annotated[
     Literal["task", "reason_type", "reason"] | None,
@@ -56,7 +59,10 @@ redrive = App(
 @redrive.command
 @runner
 def reasons(client: Client, queue: Queue, /, *, group_by: GroupBy = None, json: bool) -> Result:
-    """Count a queue's dead letters by task and type of error, or by reason, most frequent first.
+    """Count a queue's dead letters in groups, and list the largest group first.
+
+    With --group-by task, each group has one task and one type of error. With --group-by reason, each group has one
+    failure reason.
 
     ```
     trimaran redrive reasons orders-dead --group-by task
@@ -101,7 +107,8 @@ def _print_groups(client: Client, queue: str, by: str, groups: list[DeadGroupOut
         fields_by_heading["last id"] = "last_id"
     rows = []
     for group in groups:
-        values: dict[str, object] = {**group, "last_id": str(group["last_id"])}  # an id has no thousands separators
+        # Convert the id to a string, so that the table does not print it with thousands separators.
+        values: dict[str, object] = {**group, "last_id": str(group["last_id"])}
         rows.append([values[field] for field in fields_by_heading.values()])
     print_table(list(fields_by_heading), rows, numbers=("count",))
 
@@ -141,7 +148,7 @@ def start(
     trimaran redrive start orders-dead --filter '{"body": {"total": [{"numeric": [">", 100]}]}}' --dry-run
     ```
 
-    With --wait, exit code 1: the task stopped before it finished.
+    With --wait, the exit code is 1 if the redrive stopped before it had finished.
     """
     if reason is not None and reason_prefix is not None:
         raise UsageError("give either --reason or --reason-prefix, not both")
@@ -233,9 +240,9 @@ def _cluster_level(client: Client) -> int:
 
 
 def require_task_filter(client: Client) -> None:
-    """Raise `CommandError` if the cluster's level is too low to select dead letters by task.
+    """Raise `CommandError` if the cluster is too old to select dead letters by task.
 
-    The command must check this itself, because an older node does not report that it lacks this filter.
+    The command must check this itself, because an older node does not report that it lacks the task filter.
     """
     if _cluster_level(client) < TASK_VIEWS_LEVEL:
         raise CommandError(f"--task {NEEDS_UPGRADE}")
@@ -266,7 +273,10 @@ def _warn_of_partial_reason(client: Client, queue: str, reason: str) -> None:
 
 
 def _filter(text: str | None, dead: dict[str, Any]) -> dict[str, Any]:
-    """Combine the JSON `text` of --filter with `dead`, the values of flags such as --reason. Raises `UsageError`."""
+    """Merge the JSON filter in `text` (from --filter) with the conditions in `dead` (from flags such as --reason).
+
+    Raises `UsageError`.
+    """
     wanted = json_option("--filter", text) if text else {}
     if not isinstance(wanted, dict):
         raise UsageError("--filter is not a JSON object")

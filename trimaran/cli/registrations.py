@@ -1,4 +1,4 @@
-"""`trimaran producers` and `trimaran consumers`: list and register them, and list the live consumers."""
+"""`trimaran producers` and `trimaran consumers`: manage their registrations, and list the running consumers."""
 
 from __future__ import annotations
 
@@ -82,9 +82,9 @@ consumers = _commands("consumer")
 @consumers.command
 @runner
 def live(client: Client, queue: Annotated[str, Parameter(help="Only this queue.")] = "", /) -> Result:
-    """List the running workers, with their queues and the tasks that they hold.
+    """List the running workers, with their queues and the tasks that they have leased.
 
-    With --json or --tsv, it prints an entry for each queue of each process instead.
+    With --json or --tsv, the output is not grouped by worker. It has one entry for each pair of a process and a queue.
     """
     path = f"/v1/live-consumers?{urlencode({'queue': queue})}" if queue else "/v1/live-consumers"
     found = client.request("GET", path, returns=LiveConsumersOut)

@@ -18,7 +18,7 @@ from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cluster.raft.names import node_of
 
 REPEAT_S = 10.0
-"""Minimum time before a scrub is requested again, for a replica that may have missed the first request."""
+"""The minimum wait before the command repeats its scrub request, in case a replica has missed the first request."""
 REPAIR_S = 30.0
 """How long a damaged replica is given to repair itself. Most repairs take less than a second."""
 

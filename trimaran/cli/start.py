@@ -13,9 +13,10 @@ from trimaran import __version__
 from trimaran.cluster.runtime.launcher import START_THRESHOLD
 
 SHORT_COMMANDS = frozenset({"send", "receive", "ack", "nack", "extend", "ready"})
-"""Short commands, which run with fewer garbage collections because most of their time is spent on imports.
+"""Short-lived commands, for which the garbage collector is set to run less often.
 
-None of them runs a user's application, whose code could depend on the usual collections.
+These commands spend most of their time on imports, which create little garbage. None of these commands runs a user's
+application, which might rely on the collector's default settings.
 """
 
 
@@ -31,7 +32,8 @@ def main() -> None:
             return
     if SHORT_COMMANDS.intersection(sys.argv[1:2]):
         gc.set_threshold(START_THRESHOLD)
-        # Python runs full garbage collections at exit, and skips frozen objects in them.
+        # Python runs full garbage collections at exit, but skips frozen objects. Freezing all objects just before those
+        # collections makes the exit faster.
         atexit.register(gc.freeze)
     if sys.argv[1:2] == ["ready"]:
         from trimaran.cli.terminal.readiness import report_if_ready

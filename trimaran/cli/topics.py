@@ -120,9 +120,9 @@ def _row(subscription: SubscriptionOut) -> list[object]:
 @topics.command
 @runner
 def delete(client: Client, topic: Topic, /, *, yes: SkipWait = False) -> Result:
-    """Delete a topic and its subscriptions. Messages in queues stay.
+    """Delete a topic and its subscriptions. Messages that have already reached queues are kept.
 
-    If it has subscriptions, the command waits five seconds in a terminal, so that you can cancel it.
+    In a terminal, the command waits five seconds before it deletes a topic with subscriptions, so that you can cancel.
 
     ```
     trimaran topics delete orders
@@ -131,7 +131,8 @@ def delete(client: Client, topic: Topic, /, *, yes: SkipWait = False) -> Result:
     try:
         count = 0 if yes else client.request("GET", path_of("topic", topic), returns=TopicOut)["subscriptions"]
     except Refused as refused:
-        # Report this as a failed deletion. The remedy for a failed GET would tell the user to create the topic.
+        # The user asked for a deletion, so report the failed GET as a failed DELETE. The error message of a failed GET
+        # would advise the user to create the topic.
         raise Refused(refused.status, refused.problem, path_of("topic", topic), "DELETE") from None
     if count:
         consequence = f"This also deletes the topic's subscriptions ({count:,}), including those of other teams."

@@ -33,9 +33,13 @@ from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
 KEY_REPORT_S = 2.5
-"""The wait for the next key check of an older node, which does not number its checks. One is usually done by then."""
+"""How long to wait for a node of an older release to check its encryption key files again.
+
+Such a node does not report how many checks it has made, so the wait has a fixed length. A check has usually finished
+within this time.
+"""
 KEY_CHECK_TIMEOUT_S = 10.0
-"""The longest wait for the next key check of a node that numbers its checks."""
+"""The longest wait for a node to check its encryption key files again, if the node reports a count of its checks."""
 KEY_POLL_S = 0.1
 
 FIRST_RELEASE = "0.1.0"
@@ -128,10 +132,10 @@ def _wait_until_safe(client: Client, node: str, wait_s: float, ignores_keys: boo
 
 
 def _wait_for_key_check(client: Client, node: str) -> None:
-    """Wait until `node` has checked its key files again, so that a file that was just removed or replaced is noticed.
+    """Wait until `node` has checked its encryption key files again, and so has noticed any removed or replaced file.
 
-    The wait ends without an error after a timeout. A node that no longer runs its checks may be stuck, and `may-stop`
-    must not prevent its restart.
+    A timeout ends the wait without an error. A node that has stopped checking its files may be stuck and need a
+    restart, which the `may-stop` command must not prevent.
     """
     began_s = time.monotonic()
     first = 0
@@ -139,9 +143,10 @@ def _wait_for_key_check(client: Client, node: str) -> None:
         has_keys = found["key_id"] or ("seal" in found and found["seal"]["keys"])
         number = sum(each.get("check_number", 0) for each in found["nodes"] if each["node"] == node)
         first = first or number
-        # A node of an older release reports no check number, so only the timeout ends the wait for it.
+        # `number` counts the node's checks. It stays 0 for a node of an older release, which gets a short, fixed wait.
         timeout_s = KEY_CHECK_TIMEOUT_S if number else KEY_REPORT_S
-        # Wait for two more checks, because the first of them may have begun before this command did.
+        # Wait until the count has risen by two. The next check to finish may have read the files before this command
+        # started, so only the check after that is certain to see their current state.
         has_new_check = number >= first + 2
         if not has_keys or has_new_check or time.monotonic() - began_s >= timeout_s:
             return

@@ -16,8 +16,8 @@ from trimaran.cli.terminal.runner import Result, runner
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
 STATES: Final = ("ready", "leased", "delayed", "dead")
-"""The states whose messages may have passed their retention since the restore point. `delayed` is included, because a
-message's delay may have ended in that time too.
+"""The states in which a message may have exceeded its queue's retention since the time to which the cluster was
+restored. `delayed` is included, because a delay may have ended since then, after which the message can expire.
 """
 
 

@@ -1,4 +1,7 @@
-"""Stops a restore if the settings do not say which peer this node is. It could otherwise restore the wrong one."""
+"""Stops a restore if the settings list several peers but do not say which peer this node is.
+
+Without this check, the restore would use the default node name, which may be the name of another peer.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,8 @@ def check_node_name(config: Config, file: Path | None, node: str | None, raft: s
         own = Address.parse(config.raft)
         if own == candidates[config.node]:
             return
-        # The address differs from the peer's, probably because it is 0.0.0.0. Then only its port identifies the node.
+        # The node listens on an address that differs from its entry in `peers`, probably because the host is 0.0.0.0.
+        # The host then does not identify the node, so compare only the ports.
         candidates = {name: address for name, address in candidates.items() if address.port == own.port}
     if len(candidates) > 1 and [name for name, each in candidates.items() if _is_local(each.host)] != [config.node]:
         raise UsageError(

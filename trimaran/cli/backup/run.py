@@ -51,10 +51,10 @@ STOP_TIMEOUT_S = 5.0
 """How long a stopping process waits for the uploads in flight. Exiting at any moment is safe."""
 
 SCHEDULE_TIMEOUT_S = 10.0
-"""How long the process delays its exit so that it can still report its backup schedule to the cluster."""
+"""The longest time for which an exiting process waits until the cluster has recorded the backup schedule."""
 
 NICENESS = 10
-"""The `nice` value of the backup thread. It leaves the CPU to the node on the same machine."""
+"""The `nice` value that lowers the backup thread's priority, so that a node on the same machine gets the CPU first."""
 
 
 def run(
@@ -103,8 +103,8 @@ def run(
     check_space = protecting(settings.data, settings.disk_reserve_bytes)
 
     def work(feed: Feed) -> None:
-        # The destination and the key are opened in this thread. Meanwhile the event loop reports the backup schedule to
-        # the cluster, even if opening them fails or hangs.
+        # Opening the destination or the encryption key may fail or hang. Open both here, in the backup thread, so that
+        # the event loop stays free to report the backup schedule to the cluster.
         target = open_destination(destination, check_space)
         writer = Writer(feed, target, open_codec(key, plain), plan, listener, check_space)
         if plan.every_ms:

@@ -31,11 +31,11 @@ class Change:
     disruptions: list[str] = field(default_factory=list)
     """Descriptions of the change's effects on running consumers and on other teams."""
     workflows: Workflows | None = None
-    """For the deletion of a queue: the queue's unfinished workflows, which `loss` counts too."""
+    """If this change deletes a queue: the queue's unfinished workflows. `loss` includes their waiting steps."""
 
     @property
     def warnings(self) -> list[str]:
-        """Descriptions of this change's loss and disruptions. The printed plan marks each with `!`."""
+        """Descriptions of the data that this change drops and of its `disruptions`. The plan prints each with `!`."""
         return [self.loss.description, *self.disruptions] if self.loss else self.disruptions
 
 

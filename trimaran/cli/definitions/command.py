@@ -59,8 +59,10 @@ def export(
         print_stderr(f"Not exported: {'; '.join(omitted)}")
     if count := sum("paused" in definitions[each].keys() - state.owner(each).file_settings for each in definitions):
         print_stderr(f"warning: each apply of this file pauses {counted(count, 'resource')}. Check its paused = true")
-    # Warn of conflicts that an apply of this file to an empty cluster would report. Assume that two kinds of resource
-    # exist there: the parents of exported resources, and the resources outside the scope, which other teams create.
+    # Warn the user of the errors that `trimaran apply` would report for this file on an empty cluster. For this check,
+    # assume that two kinds of resource already exist on that cluster:
+    # - the parent of each exported resource, such as the topic of a subscription
+    # - the resources whose names are outside --scope, because other teams create them
     parents = {each.parent: Fields() for each in definitions if each.parent}
     others = {
         each: fields for each, fields in state.definitions.items() if not part.covers(each.name) and not each.parent
@@ -97,7 +99,9 @@ def apply(
     url: Url = DEFAULT_URL,
     json: Json = False,
 ) -> None:
-    """Check a whole file, and then change the cluster to match it. It asks before dropping messages or workflows.
+    """Check a whole definitions file, and then change the cluster to match the file.
+
+    The command asks for confirmation before it drops messages or workflows.
 
     ```
     trimaran apply queues.toml

@@ -29,7 +29,10 @@ class OldNodeError(CommandError):
 
 
 class RetryingClient(Client):
-    """A client that retries during failovers and rate limits. It fails at once if no node responds at the start."""
+    """A client that retries its requests during a failover, and when it is rate-limited.
+
+    The constructor makes one request without retries, so that a command fails at once if no node is reachable.
+    """
 
     def __init__(self, urls: str, key: str | None = None) -> None:
         """Raises `CommandError`."""

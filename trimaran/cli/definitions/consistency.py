@@ -68,7 +68,7 @@ def _orphaned(
 
 
 def _mismatch(resource: Resource, field: str, final: Mapping[Resource, Fields]) -> str:
-    """Return why a resource cannot refer to the queue or topic that its `field` names, or "" if it can."""
+    """Check the queue or topic that a resource names in `field`. Return why it is unsuitable, or "" if it suits."""
     fields = final[resource]
     target = final[references(fields)[field]]
     if resource.kind == "queue":

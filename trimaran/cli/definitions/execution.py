@@ -18,7 +18,10 @@ from trimaran.cli.terminal.client import Client, Refused, path_of
 from trimaran.cli.terminal.output import CommandError, print_stderr
 
 DEAD_LETTER_DEPTH_MAX = 16
-"""The longest chain of dead-letter queues that is followed to order their creation. A chain may be a cycle."""
+"""The maximum number of links that are followed from a queue to its dead-letter queue, and onwards from there.
+
+The links determine the order in which queues are created. The limit is needed because the links may form a cycle.
+"""
 _KINDS = ("queue", "topic", "subscription", "schedule", "push")
 _OUTDATED = {
     "queue-changed": "messages have arrived since the plan was made, so the queue was kept. Stop its producers",
@@ -49,10 +52,11 @@ def _record_owners(client: Client, plan: Plan) -> None:
         try:
             client.request("PUT", path_of("owner", resource.identifier), body)
         except Refused as refused:
-            # Three refusals are harmless. The access key may be read-only, which is enough if the cluster already
-            # matches the file. The resource may just have been deleted, or the cluster may be too old to record owners.
-            # And a node of release 0.4.0 rejects a quota's identifier as malformed, because quotas have owners only
-            # from level 11.
+            # The apply still succeeds if the owner cannot be recorded for one of these reasons:
+            # - The access key is read-only (403). Such a key may apply a file that the cluster already matches.
+            # - The resource has just been deleted, or the cluster is too old to record owners.
+            # - The resource is a quota, and the node runs release 0.4.0. That release records no owners for quotas, and
+            #   rejects a quota's identifier as malformed (400).
             is_quota_on_old_node = resource.kind == "quota" and refused.status == 400
             if not (refused.status == 403 or is_unsupported(refused) or is_quota_on_old_node):
                 raise CommandError(f"{dotted(resource.table)}: {refused}") from refused

@@ -13,9 +13,10 @@ _HIDDEN = {"quota": "quotas, which need an admin key", "schedule": "schedules, w
 
 
 def exported(state: ClusterState, scope: Scope, *, with_programs: bool) -> dict[Resource, Fields]:
-    """Return the definitions to export from a scope.
+    """Return the definitions that `trimaran export` prints for the name patterns in `scope`.
 
-    If an exported resource refers to another in the scope, such as its dead-letter queue, that one is exported too.
+    An exported resource may depend on another resource, as a queue depends on its dead-letter queue. Such a dependency
+    is always exported too, provided that it is in `scope`.
     """
 
     def is_wanted(resource: Resource) -> bool:
@@ -48,8 +49,9 @@ def omissions(state: ClusterState, scope: Scope, definitions: dict[Resource, Fie
 def _without_program_settings(state: ClusterState, resource: Resource) -> Fields:
     """Return a resource's definition for `export --without-programs`.
 
-    It omits `paused` and the settings that programs have made, except those that a file has also applied. A resource
-    that a program created and that no file owns keeps all its settings.
+    The result omits `paused`, and the settings that client applications ("programs") have set. A setting is not omitted
+    if a definitions file has set it too. Nothing is omitted if an application created the resource and no definitions
+    file owns the resource.
     """
     owner = state.owner(resource)
     if resource.kind == "push" or not state.has_owners or (owner.by_program and not owner.scope):

@@ -24,15 +24,19 @@ def loss_by_deletion(queue: QueueOut, workflows: Workflows) -> Loss | None:
 
 
 def loss_without_target(queue: QueueOut) -> Loss | None:
-    """Return the loss if a queue with `delete_unused_after_ms` loses its push target, which has counted as use."""
+    """Return the messages that may be lost if a queue with `delete_unused_after_ms` loses its push target.
+
+    A queue with a push target counts as in use. Without the target, the queue may delete itself with all its messages.
+    """
     count = stored_count(queue)
     return Loss(count, f"drops up to {messages(count)} if the queue stays unused") if count else None
 
 
 def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter_queue: Fields | None) -> Loss | None:
-    """Return the loss if the queue gets the `changed` settings.
+    """Return how many messages would be dropped if the queue got the `changed` settings, or None if none would be.
 
-    `dead_letter_queue` is the planned definition of its dead-letter queue, or None if it will have none.
+    `dead_letter_queue` has the settings that the queue's dead-letter queue will have after the apply. The argument is
+    None if the queue will have no dead-letter queue.
     """
     letters_fit = dead_letter_queue is not None and not dead_letter_queue.keys() & {"messages_max", "bytes_max"}
     path = path_of("queue", queue["queue"])
@@ -41,7 +45,8 @@ def loss_by_update(client: Client, queue: QueueOut, changed: Fields, dead_letter
         out = client.request("POST", check, as_body(changed), returns=LossOut)
         return Loss(out["messages_dropped"], out["description"]) if out["messages_dropped"] else None
     except Refused as refused:
-        # A node before 0.5.0 lacks this route. After any 4xx response, the loss is computed below instead.
+        # A node older than release 0.5.0 does not have this route. After any 4xx response, fall back to the code below,
+        # which computes the loss in this process.
         if refused.status >= 500:
             raise
 

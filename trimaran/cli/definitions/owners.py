@@ -1,4 +1,8 @@
-"""Owner records, which say which file or program made a resource, and which settings each of them gave."""
+"""Owner records, in which the cluster stores who manages a resource such as a queue.
+
+An owner is either a definitions file that `trimaran apply` has applied, or a client application, which the code calls a
+"program". A record also lists the settings that the file has set, and the settings that applications have set.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,11 @@ _MAPS = ("tags", "sqs")
 
 
 class Owner(NamedTuple):
-    """A resource's owner record. It is empty if the resource was made by hand, or before cluster level 10."""
+    """The record of which definitions file or client application manages a resource.
+
+    The record is empty if a person created the resource by hand. It is also empty if the resource was created before
+    the cluster was upgraded to level 10, which introduced these records.
+    """
 
     scope: tuple[str, ...] = ()
     file_settings: frozenset[str] = frozenset()
@@ -27,8 +35,9 @@ class Owner(NamedTuple):
         """Convert an entry of the API's list."""
         file_settings = frozenset(listed["file_settings"])
         program_settings = frozenset(listed["program_settings"])
-        # A task worker may raise attempts_max, and then keeps the former value in a tag. Definitions show the former
-        # value, so attempts_max does not count as a setting of that program.
+        # A task worker may raise a queue's attempts_max, for example from 5 to 20. The worker saves the original value,
+        # 5, in this tag. `export` and `diff` show the original value, which the worker did not choose. So do not count
+        # attempts_max among the settings that the worker has set.
         if f"tags.{DEFAULT_ATTEMPTS_TAG}" in program_settings and not listed["by_program"]:
             program_settings -= {"attempts_max"}
         return cls(tuple(listed["scope"]), file_settings, listed["by_program"], program_settings)
@@ -40,7 +49,10 @@ def recorded_scope(scope: Sequence[str]) -> tuple[str, ...]:
 
 
 def settings_of(kind: Kind, fields: Fields) -> Fields:
-    """Flatten a definition to the setting names that owner records use. Each tag, for example, becomes `tags.NAME`."""
+    """Flatten a resource's nested fields into the setting names that `Owner` lists.
+
+    For example, a queue's `{"tags": {"team": "shop"}}` becomes `{"tags.team": "shop"}`.
+    """
     if kind == "topic":
         others = {name: value for name, value in fields.items() if name == "fifo"}
         return others | {f"labels.{name}": text for name, text in labels_of(fields).items()}

@@ -55,18 +55,25 @@ NO_FLAGS = Flags()
 
 
 class Plan:
-    """The changes that make a cluster match a file.
+    """The changes that make a cluster match a definitions file.
+
+    The file's scope is the list of name patterns, such as `shop-*`, for which the file is responsible.
 
     Attributes:
-        defined: The file's resources, with the missing parents that are in its scope.
-        final: All definitions after the changes.
-        extra: The resources that only `prune` would delete.
-        foreign: The resources in the file's scope that it lacks, but that other files or programs own or need.
-        shared: The file's resources that stay with another file.
-        unconfirmed: The resources that `prune` would delete after a confirmation.
-        warnings: The values that have no effect.
-        skipped: The subscriptions that wait for another team's topic or queue.
-        not_compared: The resources and credentials that the access key may check, but not read.
+        defined: The resources that the file defines. If the file defines a subscription but not its topic, the topic is
+            included too, provided that it is in the scope and does not exist yet. The same holds for a push target and
+            its queue.
+        final: The definitions of all resources as they will be after the changes.
+        extra: The resources that --prune would delete. It is empty if --prune was given.
+        foreign: The resources in the scope that the file does not define, but that --prune keeps because another file
+            or a client application owns or needs them.
+        shared: The resources that this file defines, but that another file owns and will continue to own.
+        unconfirmed: The resources that --prune keeps because they may be in use and the user has not confirmed.
+        warnings: An error for each value in the file that would have no effect.
+        skipped: The subscriptions that --skip-missing leaves out, because another team has not yet created their topic
+            or queue.
+        not_compared: The names of the resources and credentials that could not be compared with the file, because the
+            access key may not read them.
     """
 
     def __init__(
@@ -148,10 +155,12 @@ class Plan:
         return [each for each in deletions if self.state.has_owners and not self.scope.owns(each.resource)]
 
     def keep_resources_in_use(self) -> None:
-        """Cancel the deletions of resources that others still use. `apply` calls this if it will not ask the user.
+        """Cancel the deletions of resources that may still be in use. `apply` calls this if it will not ask the user.
 
-        A queue is kept if a remaining subscription sends to it. If any of the `unowned_deletions` would disrupt a
-        consumer, all of them are cancelled, because that consumer may use the other resources too.
+        A queue is kept if a subscription that is not being deleted delivers to the queue.
+
+        The resources in `unowned_deletions` are all kept if deleting any one of them would disrupt a running consumer.
+        The reason is that the same consumer may also use the rest of those resources.
         """
         deleted = {each: fields for each, fields in self.state.definitions.items() if each not in self.final}
         used = {
@@ -164,10 +173,10 @@ class Plan:
         self.changes = [each for each in self.changes if each.resource not in self.unconfirmed]
 
     def new_owners(self) -> dict[Resource, Owner]:
-        """Return the owner records that must change.
+        """Return the new `Owner` record of each resource whose record this apply must change.
 
-        If the file's scope was edited, this includes resources that the file owns but no longer defines: their records
-        get the new scope too.
+        A record identifies the owning file by the file's name patterns (its scope). If the user has edited the
+        patterns, every resource that the file owns needs a new record, even a resource that the file no longer defines.
         """
         found = {}
         owned = {*filter(self.scope.owns, self.final), *self.defined} - self.shared
@@ -182,10 +191,10 @@ class Plan:
         return found
 
     def _stays_with_other_file(self, resource: Resource) -> bool:
-        """Whether another file owns a resource, and remains its owner after this apply.
+        """Whether another definitions file owns a resource, and will still own it after this apply.
 
-        The ownership of a subscription passes to this file if this file's scope covers the subscription's queue, and
-        the current owner's scope does not.
+        Only a subscription can change its owner here. It passes to this file if the name of the subscription's queue
+        matches this file's name patterns, and does not match the patterns of the other file.
         """
         queue = self.defined[resource].get("queue") if resource.kind == "subscription" else None
         covers_queue = isinstance(queue, str) and self.file.scope != ["*"] and self.scope.covers(queue)
@@ -207,15 +216,17 @@ class Plan:
         current = settings_of(resource.kind, self.state.definitions.get(resource, {}))
         others = {name: value for name, value in current.items() if name in kept}
         wanted = fields_of(others | settings_of(resource.kind, given))
-        # An invalid dedup_scope has no label, so the conversion above lost it. Restore it, so that the node rejects it.
+        # The conversion above turns a topic's dedup_scope into a label and back, which loses an invalid value. Restore
+        # the value from the file, so that the node can reject it.
         if given.get("dedup_scope", "topic") != "topic":
             wanted["dedup_scope"] = given["dedup_scope"]
         return definition(resource.kind, wanted)
 
     def _conflicts(self, deleted: Collection[Resource]) -> Iterator[InvalidError]:
         state = self.state
-        # Pruning the queue of a program's subscription is no conflict: the subscription stays, and the program may
-        # create the queue again.
+        # A client application may have created a subscription that delivers to a queue which --prune will delete. Leave
+        # such a subscription out of the conflict check. The subscription can exist without its queue, and the
+        # application may create the queue again.
         final = {
             resource: fields
             for resource, fields in self.final.items()
@@ -276,9 +287,10 @@ class Plan:
         return Change("update", resource, [request], lines, loss)
 
     def _without_program_attributes(self, resource: Resource, body: Fields) -> Fields:
-        """Remove from a request the SQS or SNS attributes that programs have set and the file has not.
+        """Return `body` without the SQS or SNS attributes that only client applications, and not the file, have set.
 
-        The node's validation reports unknown attributes, and only the file's own should be reported.
+        The result is sent to a node for validation, and the node reports every attribute that it does not know. The
+        user should see such reports only for the attributes in the definitions file.
         """
         field = "labels" if resource.kind == "topic" else "sqs"
         given = settings_of(resource.kind, self.defined[resource])
@@ -295,8 +307,8 @@ class Plan:
     def _check(self, resource: Resource, body: Fields, *, strict: bool = True) -> Fields:
         """Have a node validate a request without executing it, and return the response. Raises `InvalidError`.
 
-        If the request has SQS or SNS attributes, and fails only the strict validation, the error is recorded as a
-        warning instead.
+        If strict validation rejects a request that has SQS or SNS attributes, the request is validated again without
+        `strict`. If the request then passes, the first error is added to `warnings` and is not raised.
         """
         path = f"{resource.path}{self._check_path}&strict={str(strict).lower()}"
         try:

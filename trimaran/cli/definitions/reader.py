@@ -189,6 +189,9 @@ class DefinitionsFile:
 
 
 def _has_raised_attempts(fields: Fields) -> bool:
-    """Whether a queue has a valid attempts tag: "N of M", where M is its `attempts_max` and N differs from M."""
+    """Whether a queue's `default-task-attempts` tag validly records that a task worker has raised `attempts_max`.
+
+    A valid tag looks like "5 of 20". The second number must equal `attempts_max`, and the two numbers must differ.
+    """
     limits = AttemptLimits.of(DEFAULTS["queue"] | fields)
     return limits.default != limits.highest

@@ -18,14 +18,14 @@ NAMES_SHOWN_MAX = 5
 
 
 def describe_plan(plan: Plan) -> Result:
-    """Describe the changes. The warnings name the differences that remain between the file and the cluster."""
+    """Describe the planned changes. Warnings list where the cluster will still differ from the file afterwards."""
     warnings = [f"warning: {warning}" for warning in plan.file.located(plan.warnings)]
     warnings += [_note(label, names) for label, names in _notes(plan).items() if names]
     return Result(_document(plan), lambda: _print_as_text(plan), warnings)
 
 
 def _notes(plan: Plan) -> dict[str, Collection[str]]:
-    """Return the label of each note below the plan, with the names to which the note applies."""
+    """Return the notes to print below the plan: each note's text, with the names of the items that it is about."""
     defined = plan.defined
     unowned = [each.resource for each in plan.unowned_deletions]
     adopted = filter(plan.scope.is_of_program, defined)

@@ -61,7 +61,7 @@ class Resource(NamedTuple):
 
     @property
     def table(self) -> KeyPath:
-        """The keys of the resource's table in a definitions file."""
+        """The path of the resource's TOML table in a definitions file, such as `("queues", "orders")`."""
         if self.parent is None:
             return f"{self.kind}s", self.name
         return *self.parent.table, *(("push",) if self.kind == "push" else ("subscriptions", self.subscription))
@@ -73,7 +73,7 @@ class Resource(NamedTuple):
 
     @property
     def identifier(self) -> str:
-        """The resource's name in the cluster's list of owner records."""
+        """The key under which the cluster records who owns the resource, such as `queue:orders`."""
         return ":".join(filter(None, self))
 
     @property
@@ -99,9 +99,9 @@ class InvalidError(Exception):
 
 
 class IneffectiveError(InvalidError):
-    """A node would accept the value, but the value has no effect or makes another setting ineffective.
+    """A value in a definitions file that a node would accept, but that has no effect or disables another setting.
 
-    This is an error with `--strict`, and otherwise a warning.
+    With `--strict`, such a value is reported as an error. Without `--strict`, it is reported as a warning.
     """
 
 
@@ -119,7 +119,10 @@ def _without_defaults(fields: Mapping[str, Any], defaults: Fields) -> Fields:
 
 
 def is_same(one: object, other: object) -> bool:
-    """Compare two values as JSON, in which true is not 1. A `Decimal` is rounded for comparison with a float."""
+    """Whether two values are equal as JSON. Unlike in Python, `True` does not equal 1.
+
+    If one value is a `Decimal` and the other is a float, the `Decimal` is first rounded to a float.
+    """
     if isinstance(one, dict) and isinstance(other, dict):
         return one.keys() == other.keys() and all(is_same(one[name], other[name]) for name in one)
     if isinstance(one, list) and isinstance(other, list):

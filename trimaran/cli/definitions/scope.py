@@ -1,9 +1,12 @@
-"""Decides which resources and settings belong to a definitions file, and which to other files and to programs.
+"""Decides whether a resource or setting belongs to this definitions file, to another file, or to an application.
 
-A file owns the resources and settings that it has applied. A program owns those that it has made, unless a file has
-applied them. All others have no owner, and any file whose scope covers them may change or prune them.
+A definitions file owns the resources and settings that were applied from it with `trimaran apply`. A client
+application, which the code calls a "program", owns the resources and settings that it has created, unless a file has
+applied them too.
 
-A file's scope is its list of name patterns. The cluster does not know file names, so it identifies a file by its scope.
+A file's scope is its list of name patterns, such as `shop-*`. The cluster does not know file names, so it identifies a
+file by the file's scope. A resource without an owner may be changed or deleted by any file whose scope matches the
+resource's name.
 """
 
 from __future__ import annotations
@@ -30,18 +33,21 @@ class Scope:
             for each, fields in state.definitions.items()
             if self.owns(each) or self.covers(fields["queue"] if each.kind == "subscription" else each.name)
         }
-        """The existing resources in this scope. A subscription is in the scope of its queue."""
+        """The existing resources that this file owns, or whose names match `patterns`. For a subscription, the name
+        that must match is the name of the subscription's queue.
+        """
 
     def _former_scopes(self) -> set[tuple[str, ...]]:
-        """Return the scopes that this file had before patterns were added to it or removed from it.
+        """Return the scopes (lists of name patterns) that this file had before the user added or removed patterns.
 
-        The cluster identifies a file by its scope, so an edited file would otherwise lose its resources. A recorded
-        scope counts as a former scope of this file if all of this holds:
+        The cluster records which file owns a resource by storing the file's scope. After the user has edited the scope,
+        the file's resources would seem to belong to another file. To prevent that, a stored scope counts as a former
+        scope of this file if all these conditions hold:
 
-        - No resource is recorded under the file's current scope yet.
-        - The recorded scope owns a resource that the file defines.
-        - The current scope still covers the names that the recorded scope owns.
-        - One of the two scopes has all patterns of the other.
+        - No resource is stored with the file's current scope yet.
+        - At least one resource that the file defines is stored with the old scope.
+        - The current scope still matches the resources that are stored with the old scope.
+        - The current scope results from the old scope by only adding patterns, or by only removing patterns.
         """
         state = self._state
         found = {state.owner(each).scope for each in self._defined}
@@ -54,26 +60,30 @@ class Scope:
         return {scope for scope in found if scope and ({*scope} < {*self.recorded} or {*scope} > {*self.recorded})}
 
     def owns(self, resource: Resource) -> bool:
-        """Whether this file has applied a resource."""
+        """Whether this definitions file owns a resource, which it does once the resource was applied from the file."""
         return self._state.owner(resource).scope in self._identities
 
     def is_of_other_file(self, resource: Resource) -> bool:
-        """Whether another file has applied a resource. A file with the default scope `*` does not count as another."""
+        """Whether another definitions file owns a resource. An owner whose only name pattern is `*` is ignored."""
         return self._state.owner(resource).scope not in ((), ("*",), *self._identities)
 
     def is_of_program(self, resource: Resource) -> bool:
-        """Whether a program has created a resource, and no file owns it."""
+        """Whether a client application ("program") created a resource, and no definitions file owns the resource."""
         return self._state.owner(resource).by_program and not (self.owns(resource) or self.is_of_other_file(resource))
 
     def program_settings(self, resource: Resource) -> frozenset[str]:
-        """Return the names of a resource's settings that programs have set, except those that this file has applied."""
+        """Return the names of the settings that client applications ("programs") have set on a resource.
+
+        A setting is left out if this definitions file has set it too.
+        """
         owner = self._state.owner(resource)
         return owner.program_settings - owner.file_settings if self.owns(resource) else owner.program_settings
 
     def undefined(self, parents: Collection[Resource]) -> tuple[set[Resource], set[Resource]]:
-        """Return the resources in this scope that the file does not define, in two sets.
+        """Return the existing resources that are in the file's scope but that the file does not define, in two sets.
 
-        The file may prune the first set. Other files or programs own or need the second.
+        The first set has the resources that --prune may delete. The second set has the resources that must stay,
+        because another definitions file or a client application owns or needs them.
         """
         kept = {*self._defined, *parents, *self._state.unmanaged}
         lacking = {each: fields for each, fields in self.definitions.items() if each not in kept}
@@ -81,8 +91,9 @@ class Scope:
         unwanted = lacking.keys() - foreign
         subscriptions = {each for each in lacking if each.kind == "subscription"}
         losing_queue = {each for each in subscriptions if references(lacking[each])["queue"] in unwanted}
-        # A subscription to a topic outside this scope may belong to the topic's file: release 0.3.0 defined
-        # subscriptions there, and recorded no owners. Keep it, unless this file owns it or its queue is pruned.
+        # In release 0.3.0, a subscription was defined in the same file as its topic, and no owners were recorded. So a
+        # subscription whose topic is outside this file's scope may belong to another file. Keep such a subscription,
+        # unless this file owns the subscription or is about to delete the subscription's queue.
         foreign |= {each for each in subscriptions - losing_queue if not (self.covers(each.name) or self.owns(each))}
         foreign |= with_dependencies(foreign - losing_queue, lacking)
         return unwanted - foreign, foreign

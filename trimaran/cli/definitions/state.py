@@ -28,8 +28,10 @@ _R = TypeVar("_R")
 class ClusterState:
     """The resources that the access key can see, and their owners.
 
-    *Unmanaged* resources are temporary or follow from others. They are never pruned, and exported only if a file has
-    applied them or another resource needs them.
+    `unmanaged` has the resources that definitions files normally ignore. These are temporary resources, such as a queue
+    that deletes itself, and generated resources, such as the schedule of a periodic task. --prune never deletes an
+    unmanaged resource. `trimaran export` prints an unmanaged resource only if a definitions file owns it, or if an
+    exported resource depends on it.
     """
 
     def __init__(self, client: Client) -> None:
@@ -60,7 +62,8 @@ class ClusterState:
         self.has_owners = owners is not None
         """Whether the cluster records owners, which it does from level 10."""
         self._owners = {each["resource"]: Owner.of(each) for each in owners or ()}
-        # The schedules of periodic tasks are usually unmanaged. If a file has applied one, that file may prune it.
+        # Definitions files normally ignore the schedule of a periodic task, so it is in `unmanaged`. If a file has
+        # applied such a schedule, take the schedule out of `unmanaged`, so that --prune can delete it.
         self.unmanaged = {
             resource: reason
             for resource, reason in self.unmanaged.items()
@@ -72,7 +75,7 @@ class ClusterState:
         return self._owners.get(resource.identifier, Owner())
 
     def disregard_programs(self) -> None:
-        """Forget which resources and settings programs have made, so that `--all` can reset and prune them."""
+        """Forget which resources and settings client applications own, so that `--all` can reset or delete them."""
         self._owners = {name: Owner(each.scope, each.file_settings) for name, each in self._owners.items()}
 
     def is_hidden(self, resource: Resource) -> bool:
@@ -87,10 +90,11 @@ class ClusterState:
         return False
 
     def use_stored_attempts(self, queue: Resource) -> None:
-        """Make a queue's definition show `attempts_max` and the tags exactly as they are stored.
+        """Make a queue's definition show `attempts_max` and the tags exactly as the cluster stores them.
 
-        Usually `_add_queues` hides the attempts tag of task workers, and the `attempts_max` that they have raised. A
-        file that sets this tag itself must be compared with the stored values.
+        A task worker may raise `attempts_max`, and save the original value in the tag `default-task-attempts`. Normally
+        the definition shows the original value and omits that tag. Call this method if the definitions file sets the
+        tag itself, because the file must then be compared with the stored values.
         """
         if queue.name in self.queues:
             self.definitions[queue] = definition("queue", self.queues[queue.name]["settings"])

@@ -1,6 +1,8 @@
 """The load generators of `trimaran bench`. They share one HTTP client, but each treats a failed request differently.
 
-- `load` measures throughput. It retries a failed request, and then tolerates a duplicate of that send.
-- `sqs` compares APIs. A failed request ends the run, because a retry would distort the comparison.
-- `failover_load` runs while leaders are killed. It counts a failed request, and continues without a retry.
+- The module `load` measures throughput. It retries a failed request. A retried send may store its messages twice, so
+  duplicates of those messages do not count as errors.
+- The module `sqs` compares the speed of the APIs. A failed request ends the run, because a retry would distort the
+  comparison.
+- The module `failover_load` runs while leaders are being killed. It counts a failed request, and does not retry it.
 """

@@ -127,7 +127,7 @@ class Ledger:
             number = int(message["body"][:16], 16)
             message_id = message["message_id"]
             first_id = self.received.setdefault(number, message_id)
-            if first_id != message_id:  # one send was stored as two messages
+            if first_id != message_id:  # the cluster stored the same sent message twice, under two ids
                 self.doubled += 1
         if messages:
             content = msgspec.json.encode({"receipts": [message["receipt"] for message in messages]})

@@ -142,7 +142,7 @@ class Figure(msgspec.Struct, frozen=True):
     """Results of one workload through one API. A receive and its delete are two requests."""
 
     face: str
-    """The API's name. The field keeps this name in the JSON output."""
+    """The name of the API that was measured. The field is called `face` because the JSON output uses that key."""
     workload: str
     messages: int
     requests: int

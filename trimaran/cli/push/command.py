@@ -238,7 +238,7 @@ def _change(client: Client, method: str, queue: str, resource: str, params: dict
 
 
 def _changed(target: PushTargetOut, line: str) -> Result:
-    """Return the result of a change. Its text is `line`, and the signing secret if the node has generated one."""
+    """Return the output of a command that changed a push target: `line`, and any newly generated signing secret."""
 
     def print_text() -> None:
         print_line(printable(line))

@@ -42,9 +42,10 @@ REMEDIES = {
 }
 """Remedies that name a command, to replace those that name an HTTP request. `name` is the queue, topic or schedule."""
 LISTED_BY = {"queue-not-found": "queues", "topic-not-found": "topics", "push-target-not-found": "push"}
-"""For each type of error, the command group whose `list` is suggested if a deletion does not find its resource.
+"""Maps the type of a not-found error to the command group that can list such resources.
 
-The usual advice in `REMEDIES`, to create the resource, makes no sense for a deletion.
+If a deletion fails with one of these errors, the hint is to run, for example, `trimaran queues list`. The usual hint in
+`REMEDIES` is to create the resource, which makes no sense for a deletion.
 """
 
 
@@ -55,12 +56,13 @@ class Refused(CommandError):
         self, status: int, problem: dict[str, Any], path: str = "", method: str = "", content: Any = None
     ) -> None:
         slug = str(problem.get("type", "")).rpartition(":")[2]
-        # In a request with several steps, such as a transaction, the node names the queue and the field that has it.
+        # A request with several steps, such as a transaction, can refer to several queues. The node's error then says
+        # which queue is missing, and which field of the request named that queue.
         is_step = slug == "queue-not-found" and {"queue", "field"} <= problem.keys()
         queue = problem["queue"] if is_step else queue_outside_path(slug, path, content)
         self._missing = locate(slug, path, queue)
         self.get: Callable[[str], dict[str, Any]] | None = None
-        """A function that GETs a path from the cluster that refused. `describe` uses it to look for a similar name."""
+        """A function that sends a GET request to the cluster. `describe` uses it to look for a similar name."""
         if slug in REMEDIES:
             name = printable(queue or unquote("".join(path.partition("?")[0].split("/")[3:4])))
             problem = problem | {"remedy": REMEDIES[slug].format(name=name)}
@@ -80,9 +82,10 @@ class Refused(CommandError):
         """Whether the request may have taken effect."""
 
     def describe(self) -> str:
-        """Return the error's text. If a name was not found, list the existing names and suggest a similar one.
+        """Return the error's text. If a name was not found, add a "Did you mean" hint with a similar existing name.
 
-        The suggestion replaces the remedy, which would tell the user to create the mistyped name.
+        Finding that name takes further requests to the cluster. The hint replaces the usual remedy, which would tell
+        the user to create a resource with the mistyped name.
         """
         if self.get is not None and self._missing is not None:
             with suppress(CommandError):
@@ -147,9 +150,10 @@ class Client:
             ).document
 
     def post_single(self, path: str, content: Any, *, returns: type[_R]) -> _R:
-        """Send a POST request without importing aiohttp if possible, which makes a short command faster.
+        """Send a POST request, if possible over a plain socket, which saves the time that importing aiohttp takes.
 
-        Use it only for a command's single request, and not for a long poll. Raises `Refused` and `Unavailable`.
+        Use this method only in a command that makes a single request, and never for a long poll. Raises `Refused` and
+        `Unavailable`.
         """
         from trimaran.cli.terminal.quick_connection import QuickConnection
 
@@ -171,7 +175,10 @@ class Client:
         return found
 
     def export_temporary_key(self) -> None:
-        """Put the current temporary key, if any, into TRIMARAN_KEY. Load generators cannot exchange a token for one."""
+        """If this client has exchanged an OIDC token for a temporary access key, put that key into TRIMARAN_KEY.
+
+        The load generators of `trimaran bench` need the key, because they cannot exchange a token themselves.
+        """
         if self._nodes.temporary_keys is not None and (key := self._nodes.temporary_keys.fresh) is not None:
             os.environ[KEY_VARIABLE] = f"{key.id}:{key.secret}"
             del os.environ[TOKEN_FILE_VARIABLE]

@@ -43,8 +43,8 @@ class FileSender:
         self._progress = _Progress()
         self._in_flight = list[Line]()
         self._may_split = False
-        """Whether to halve a batch that the queue refuses as full. A queue whose limit is below the size of a batch
-        would otherwise accept no line at all.
+        """Whether to split a batch in half and retry if the node answers that the queue is full. Without splitting, a
+        queue whose capacity is smaller than one batch would accept none of the file's lines.
         """
 
     def run(self) -> None:

@@ -1,7 +1,9 @@
-"""Translates the flags of earlier releases to today's before a command line is parsed. Help never shows them.
+"""Replaces the flags of earlier releases with the current flags, before the command line is parsed.
 
-To rename a flag, add a row to `RENAMED_FLAGS`, or to `LEGACY_FLAGS` if its value changes form. Renamed node settings
-are in `trimaran.node.config_loading.RENAMED_SETTINGS`.
+The old flags keep working, but `--help` does not show them.
+
+To rename a flag, add an entry to `RENAMED_FLAGS`. If the format of the flag's value changes too, add the entry to
+`LEGACY_FLAGS` instead. Renamed node settings are listed in `trimaran.node.config_loading.RENAMED_SETTINGS`.
 """
 
 from __future__ import annotations

@@ -20,7 +20,10 @@ from trimaran.storage.limits import FILTER_NESTING_MAX
 UNFOLDED_NAME_MAX = 32
 """Names of up to this length in a table's first column are never wrapped onto a second line."""
 FOLDED_COLUMN_WIDTH = 9
-"""The minimum width of each other column, with padding. A longer name is wrapped only if it would leave them less."""
+"""The width, including padding, that is reserved for each column after a table's first column.
+
+A name longer than `UNFOLDED_NAME_MAX` is wrapped only if the name would take space that is reserved in this way.
+"""
 CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
 TSV = ContextVar("TSV", default=False)
@@ -125,7 +128,7 @@ def print_table(
         justify: Literal["right", "left"] = "right" if column in numbers else "left"
         table.add_column(column, justify=justify, overflow="fold", no_wrap=position == 0 and has_short_names)
     for row in cells:
-        # Markup is switched off above, so users' text cannot be interpreted as formatting.
+        # The `Console` above has `markup=False`, so Rich does not treat text such as `[red]` in a cell as formatting.
         table.add_row(*row)
     console.print(table)
 

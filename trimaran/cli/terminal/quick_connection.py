@@ -21,8 +21,9 @@ which tries a host's addresses in parallel.
 class QuickConnection(DirectConnection):
     """A blocking connection for one request.
 
-    If it cannot connect, the caller falls back to aiohttp, which reports the error. Unlike its base class, it can also
-    read HTTP/1.0 and chunked responses, as a proxy may send them.
+    If this connection cannot be opened, the caller sends the request through aiohttp, which reports any connection
+    error. Unlike `DirectConnection`, this class can also read HTTP/1.0 responses and chunked responses, which a proxy
+    may send.
     """
 
     makes_retries = False
@@ -53,7 +54,7 @@ class QuickConnection(DirectConnection):
                 raise EOFError
             with suppress(TransportUnusableError, EOFError):
                 return read_response(BytesIO(received).read)
-            from http.client import HTTPException, HTTPResponse  # imported only here, because it is slow
+            from http.client import HTTPException, HTTPResponse  # imported only here, because the import is slow
 
             source: Any = SimpleNamespace(makefile=lambda _: reader)
             try:

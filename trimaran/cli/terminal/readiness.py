@@ -20,16 +20,19 @@ TIMEOUT_S = 2.0
 NOT_APPLIED = "definitions-not-applied"
 
 _first_result: dict[str, str | None] = {}
-"""The result of the request that `report_if_ready` made, by URL. If the regular `ready` command runs afterwards, it
-uses this result instead of repeating the request.
+"""The result of the readiness request that `report_if_ready` has made, by URL: why the node is not ready, or None.
+
+If the node is not ready, the full `trimaran ready` command runs next in the same process. That command uses the stored
+result instead of repeating the request.
 """
 
 
 def report_if_ready(options: list[str]) -> bool:
-    """Run `trimaran ready` without the argument parser, and return whether that has printed that a node is ready.
+    """Try a fast version of `trimaran ready`, which does not import the argument parser.
 
-    This covers only the common case: there is no option except --url, all URLs are plain HTTP, and the first node is
-    ready. After False, the caller must run the regular command.
+    The fast version handles only the common case: there is no option except --url, all URLs are plain HTTP, and the
+    first node is ready. In that case, print that the node is ready and return True. In any other case, return False,
+    and the caller must then run the full command.
     """
     if options and options[:-1] != ["--url"]:
         return False
@@ -70,8 +73,8 @@ def why_not_ready(url: str) -> str | None:
 def _get_with_socket(url: str) -> tuple[int, bytes] | None:
     """Request the readiness of a node on this machine through a plain socket, and return the status and the body.
 
-    Importing urllib would double the command's time. Returns None for any other URL and for an unexpected response, and
-    the caller then uses urllib.
+    This avoids importing urllib, which would double the command's run time. Returns None if `url` is not a plain HTTP
+    URL of this machine, or if the response has an unexpected form. The caller then falls back to urllib.
     """
     if not (local := re.fullmatch(r"http://((127\.0\.0\.1|localhost):([0-9]{1,5}))", url)):
         return None

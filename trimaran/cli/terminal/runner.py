@@ -29,11 +29,11 @@ class Result(NamedTuple):
     """A command's output in both formats, and its exit code."""
 
     document: object
-    """The JSON document for `--json`. If the document costs a request of its own, give a function that returns it."""
+    """The output with `--json`. If building it takes an extra request, pass a function, which only `--json` calls."""
     text: str | Callable[[], None]
     """The output without `--json`: a line, or a function that prints the output."""
     warnings: Sequence[str] = ()
-    """Lines for standard error. They follow the output in both formats."""
+    """Lines that are printed to standard error after the output, with or without `--json`."""
     code: Exit = Exit.DONE
 
     def show(self, *, json: bool) -> None:
@@ -49,28 +49,32 @@ class Result(NamedTuple):
 
 
 def runner(command: Callable[..., Result | Exit]) -> Callable[..., Exit]:
-    """Add the flag `--json` to a command, print the command's `Result`, and return the exit code.
+    """Decorate a command: add the flag `--json`, print the `Result` that the command returns, and return the exit code.
 
-    The runner supplies three parameters, if the command has them. The first two also add the flag `--url`.
+    The decorator passes each of the following arguments if the command declares a parameter of that name. A command
+    that declares `client` or `connect` also gets the flag `--url`.
 
-    - `client: Client`, as the first parameter, is a client for the nodes of `--url`.
-    - `connect: Connect`, in place of `client`, is a function that creates the client. A command that checks its own
-      arguments takes this, so that a mistake in them is reported before an unusable URL, access key or CA file.
-    - `json: bool` says whether `--json` was given. A command that prints while it runs needs this. Such a command
-      returns its exit code instead of a `Result`.
+    - `client: Client` must be the first parameter. It is a client for the nodes that `--url` names.
+    - `connect: Connect` is an alternative to `client`. It is a function that creates the client. Declare it if the
+      command validates its own arguments. The command can then report a wrong argument before the client reports an
+      unusable URL, access key or CA file.
+    - `json: bool` says whether `--json` was given. Declare it if the command prints its output while it runs. Such a
+      command returns its exit code instead of a `Result`.
 
-    A command without `--json`, such as `trimaran top`, does not use the runner.
+    A command that has no `--json`, such as `trimaran top`, does not use this decorator.
     """
     parameters = inspect.signature(command).parameters
 
     @wraps(command)
     def run(*arguments: Any, json: bool = False, **options: Any) -> Exit:
         if "client" in parameters:
-            # The class is looked up in the command's module, where a test may have replaced it with a fake.
+            # Take the client's class from the annotation of `client`, which is evaluated in the command's module. A
+            # test can therefore replace `Client` in that module with a fake.
             client_class = inspect.get_annotations(command, eval_str=True)["client"]
             arguments = (client_class(options.pop("url", DEFAULT_URL)), *arguments)
         elif "connect" in parameters:
-            from trimaran.cli.terminal.client import Client  # commands without a client do not import it
+            # Imported here, so that commands that need no client do not pay for the import.
+            from trimaran.cli.terminal.client import Client
 
             arguments = (partial(Client, options.pop("url", DEFAULT_URL)), *arguments)
         if "json" in parameters:
@@ -81,7 +85,8 @@ def runner(command: Callable[..., Result | Exit]) -> Callable[..., Exit]:
         result.show(json=json)
         return result.code
 
-    # The argument parser derives the flags and their order in `--help` from the signature and the annotations.
+    # The argument parser builds the flags from a function's signature and annotations. Give the wrapper a signature
+    # that has only the parameters which the user can set, in the order in which `--help` should show them.
     visible = [each for each in parameters.values() if each.name not in ("client", "connect", "json")]
     if "client" in parameters or "connect" in parameters:
         visible.append(_URL_FLAG)

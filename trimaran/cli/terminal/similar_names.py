@@ -18,7 +18,10 @@ _NAME_FIELDS = {
     "quota-not-found": {"quotas": "pattern"},
     "party-not-found": {"producers": "id", "consumers": "id"},
 }
-"""For each not-found error: the API's collections that may lack the name, each with the name field of its entries."""
+"""For each type of not-found error: the API collections in which to look for a similar name.
+
+Each collection, such as `queues`, maps to the field that holds the name in the collection's entries, such as `queue`.
+"""
 
 
 def queue_outside_path(slug: str, path: str, content: object) -> str:
@@ -37,8 +40,10 @@ def queue_outside_path(slug: str, path: str, content: object) -> str:
 def locate(slug: str, path: str, queue: str) -> tuple[str, str, str] | None:
     """Work out from a not-found error where to look for a similar name. Return None for any other error.
 
-    The result is the collection's path, the name field of its entries, and the missing name: for example
-    `("/v1/queues", "queue", "jbos")`. `queue` names the missing queue if `path` does not.
+    The result has three parts: the API path that lists the existing resources, the field that holds a resource's name,
+    and the name that was not found. An example is `("/v1/queues", "queue", "jbos")`.
+
+    Pass `queue` if a queue was not found and its name is not part of `path`.
     """
     parts = path.partition("?")[0].split("/")
     if queue:

@@ -39,10 +39,10 @@ class _GuardedStream:
 
 
 def run_guarded(command: Callable[[], int]) -> int:
-    """Run a command with write errors recorded instead of raised, and return its exit code.
+    """Run a command, and return its exit code. Errors in writing to standard output or error do not interrupt it.
 
-    If standard output could not be written, the command fails at the end. A closed pipe is no failure, because a reader
-    such as `head` closes it on purpose.
+    If standard output could not be written, the failure is reported after the command has finished. A closed pipe does
+    not count as a failure, because a reader such as `head` closes the pipe on purpose.
     """
     # A stream is None if the process was started with that descriptor closed.
     sys.stdout = sys.stdout and _GuardedStream(sys.stdout)

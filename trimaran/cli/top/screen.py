@@ -39,9 +39,9 @@ class View(NamedTuple):
 
 
 def draw(readings: Readings, view: View, width: int, height: int | None, stale_reason: str = "") -> list[Text]:
-    """Return the lines of the screen. If `height` is None, no line and no queue name is cut off.
+    """Return the lines of the screen. If `height` is None, return all lines, and do not shorten queue names.
 
-    A `stale_reason` says why the data is out of date, and is shown in a first, highlighted line.
+    If the data is out of date, pass the reason as `stale_reason`. The reason is highlighted in an extra first line.
     """
     lines = [line(stale_reason, "bold white on red")] if stale_reason else []
     lines.append(_nodes(readings.cluster))
