@@ -34,10 +34,12 @@ export class Client {
     }
     const { idempotencyKey, signal } = options;
     const headers = { ...traceHeaders() };
-    // Record a program as the owner, so that applying a definitions file neither deletes nor resets what this creates.
+    // This header tells the cluster that an application manages the resource, such as a queue, that the PUT creates.
+    // `trimaran apply` then neither deletes the resource nor resets its settings.
     if (method === "PUT") headers["trimaran-owner"] = "program";
     const given = (body as { wait_ms?: unknown } | undefined)?.wait_ms ?? /[?&]wait_ms=(\d+)/.exec(path)?.[1];
-    // A receive without `wait_ms` waits as long as its queue's setting says, so allow for the longest possible wait.
+    // A receive without `wait_ms` waits for the queue's default time, which this client does not know. So the timeout
+    // must allow for the longest possible wait.
     const defaultWaitMs = path.endsWith("/receive") ? WAIT_MS_MAX : 0;
     const waitMs = Math.min(Math.abs(Number(given ?? defaultWaitMs)) || 0, WAIT_MS_MAX);
     return (await this.#shared.nodes.call<D>({ method, path, body, idempotencyKey, signal, headers, waitMs })).document;

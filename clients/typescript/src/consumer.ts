@@ -13,19 +13,34 @@ import { inConsumerSpan, outsideSpans } from "./tracing.js";
 import { abortable, jittered, sleep } from "./waiting.js";
 import type { DeliveredOut, QueueOut, ReceiveIn, ReceivedOut, SendsIn } from "./wire.js";
 
-/** The fields of every receive. The response's size is limited, because its leases run while it is transferred. */
+/**
+ * The fields of every receive request. `bytes_max` keeps the response small, because the messages' leases are already
+ * running while the response is being downloaded.
+ */
 const POLL = { wait_ms: 10_000, bytes_max: 512 * 1024, one_per_group: true };
-/** How long a receive may take beyond its `wait_ms`. The sum equals a send's default timeout on a frozen node. */
+/**
+ * How long a receive may take beyond its `wait_ms`. The two add up to 15 seconds, the default `attemptTimeoutMs`, so a
+ * consumer gives up on an unresponsive node after the same time as a sender.
+ */
 const POLL_TIMEOUT_MS = 5000;
-/** Once handlers have blocked the event loop for this long, leases are extended before the next one starts. */
+/**
+ * Once handlers have blocked the event loop for this long, the consumer extends the leases that are due before it
+ * starts the next handler.
+ */
 const TURN_MS = 20;
 const LEASE_MS = { least: 1000, usual: 30_000, most: 12 * 3_600_000 };
 const NOTE_BYTES_MAX = 64 * 1024;
-/** The size limit of a note as a JSON string. Escaping can double a note's size, and an ack may have only 128 KiB. */
+/**
+ * The size limit of a note (a handler's result, sent with the ack) after it is escaped as a JSON string. Escaping can
+ * double a note's size, and the whole ack request must fit into 128 KiB.
+ */
 const QUOTED_NOTE_BYTES_MAX = 127 * 1024;
 export const STOP_TIMEOUT_MS = 25_000;
 const OUTAGE_REPORT_INTERVAL_MS = 30_000;
-/** A stopping consumer releases messages with these timeouts: one try at each node. If all fail, the leases expire. */
+/**
+ * The timeouts with which a stopping consumer returns its messages to the queue. Each node is tried once. If all nodes
+ * fail, the messages return when their leases expire.
+ */
 const BRIEFLY = { attemptTimeoutMs: 2000, retryTimeoutMs: 0 };
 
 export type Handler<T, R> = (message: Message<T>) => R | Promise<R>;
@@ -35,7 +50,10 @@ export interface ConsumeOptions {
   concurrency?: number;
   /** How soon another consumer gets the messages if this one dies. The default is the queue's `lease_ms`. */
   leaseMs?: number;
-  /** The consumer's name in the console and in the messages' histories. A `single_active` queue needs it. */
+  /**
+   * The consumer's name, which the web console and the messages' histories show. The name is required if the queue has
+   * the setting `single_active`.
+   */
   name?: string;
   /** Called for outages, failed handlers and lost leases. The default writes to `console.error`. */
   onError?: (error: unknown, messageId?: number) => unknown;
@@ -120,8 +138,8 @@ export class PollingConsumer<T, R> implements Consumer {
       this.#settler.hasBackoff = Boolean(settings.backoff);
       leases = new Leases(leaseMs, this.#post, this.source.nodes.attemptTimeoutMs, (error) => this.#report(error));
       while (!this.#stopping.signal.aborted) {
-        // A handler's slot is free as soon as it ends, while its ack is still in flight. The second limit stops the
-        // polling if the acks fall behind.
+        // The first limit counts only running handlers, so a new handler can start while earlier acks are in flight.
+        // The second limit also counts the messages whose ack is in flight, so polling pauses if acks fall behind.
         const free = Math.min(this.#concurrency - this.#running, 2 * this.#concurrency - this.#tasks.size);
         if (free > 0) await this.#poll(leases, free);
         else await new Promise<void>((resolve) => (this.#wake = resolve)).then(() => new Promise(setImmediate));
@@ -159,7 +177,8 @@ export class PollingConsumer<T, R> implements Consumer {
       return this.#settler.release(receipts, BRIEFLY);
     }
     if (result.document.messages.length) return this.#start(leases, result);
-    // Pause after an empty response. A node that is shutting down ends each poll at once, which would be a busy loop.
+    // Pause after an empty response. A node that is shutting down answers each poll at once, so without the pause the
+    // consumer would poll in a busy loop.
     await sleep(jittered(100), this.#stopping.signal);
   }
 
@@ -168,12 +187,14 @@ export class PollingConsumer<T, R> implements Consumer {
     // An older node does not say how much of a retried poll's lease is left, so that lease is extended at once.
     const endsAt = respondedAt + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
     const leased = document.messages.map((raw) => ({ raw, lease: leases.add(raw.receipt, endsAt) }));
-    // The response with its numbers as text, for `attributeTexts`. It is parsed only if a handler reads that property.
+    // A second parse of the response, in which numbers stay text and so keep all their digits. This parse happens only
+    // when a handler first reads `message.attributeTexts`.
     let exact: { messages: { attributes: Record<string, string> }[] } | undefined;
     let turnAt = performance.now();
     for (const [position, { raw, lease }] of leased.entries()) {
-      // Let the previous handler run until it waits for I/O or a timer. Unlike `setImmediate`, `nextTick` stays in this
-      // turn of the event loop, so the acks of quick handlers still share a request.
+      // Let the previous handler run until it waits for I/O or a timer. Use `nextTick`, which stays in the current
+      // iteration of the event loop. The acks of one iteration are sent in one request, so `setImmediate` would cause a
+      // separate ack request for each handler.
       if (position) await new Promise((resolve) => process.nextTick(resolve));
       if (position && performance.now() - turnAt > TURN_MS) {
         await leases.catchUp();
@@ -225,7 +246,8 @@ export class PollingConsumer<T, R> implements Consumer {
       try {
         signal.throwIfAborted();
         const result = await this.handler(messageOf(raw, lease, sends, texts, this.source.parse));
-        // A handler may return early because of the signal, so its return no longer means that the work is done.
+        // A handler that has read `message.signal` may have returned early because the signal aborted. The work may
+        // then be unfinished, so throw instead of acking the message.
         if (lease.isWatched) signal.throwIfAborted();
         note = this.#noteOf(result, id);
       } catch (error) {
@@ -236,8 +258,9 @@ export class PollingConsumer<T, R> implements Consumer {
         this.#wake?.();
       }
       isHandled = true;
-      // Settle inside the consumer's span. An instrumented `node:http` overwrites a request's trace headers with those
-      // of the active span, and the messages of `sendWithAck` must continue this trace.
+      // Ack while the consumer's tracing span is still active. The messages that the handler gave to `sendWithAck` go
+      // out with the ack, and must belong to the same trace. Setting the trace headers by hand would not be enough,
+      // because OpenTelemetry's instrumentation of `node:http` overwrites them from the active span.
       if (sends.length) await this.#settler.commit(receipt, note, sends);
       else await this.#settler.ack(receipt, note);
     };
@@ -253,8 +276,9 @@ export class PollingConsumer<T, R> implements Consumer {
   }
 
   /**
-   * Encode a handler's result as the note of its ack. If the result cannot be stored, report that and return nothing.
-   * The message is still acked, because the handler's work is done.
+   * Encode a handler's result as a note, which is the text that the cluster stores with the ack. If the result is too
+   * large or cannot be encoded, report an error and return `undefined`. The message is then acked without a note,
+   * because the handler's work is done.
    */
   #noteOf(result: R, id: number): string | undefined {
     try {

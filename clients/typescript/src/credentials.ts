@@ -31,8 +31,8 @@ export function credentialsOf(key: Key, nodes: Caller, urls: string[]): Credenti
 }
 
 /**
- * Decode a token file, which is UTF-16 if Windows PowerShell wrote it. A token is ASCII, so in UTF-16 every second byte
- * is zero, and the position of the first zero shows the byte order.
+ * Decode a token file. The file is usually UTF-8, but Windows PowerShell writes UTF-16. A token has only ASCII
+ * characters, so in UTF-16 every second byte is zero. The position of the first zero byte shows the byte order.
  */
 function decode(content: Buffer): string {
   const zero = content.indexOf(0);
@@ -53,9 +53,12 @@ interface IssuedKey {
   expiresAt: number;
 }
 
-// The latest temporary keys of all clients in this program. A client borrows one if its own exchange fails.
-// Clients with the same token file share their keys. Clients with a token function share them only if they were given
-// the same `key` object, because one function may return the tokens of different users.
+// The latest temporary access keys that the clients in this process have received in exchange for their tokens. If a
+// client's own exchange fails, the client falls back to a key from these maps.
+//
+// Clients that read the same token file share their temporary keys. Clients that get their token from a function share
+// temporary keys only if they were given the same `key` option object. Having the same function is not enough, because
+// one function may return the tokens of different users.
 const keysOfFiles = new Map<string, IssuedKey>();
 const keysOfFunctions = new WeakMap<TemporaryKey, Map<string, IssuedKey>>();
 
@@ -64,7 +67,10 @@ class TemporaryKeys implements Credentials {
   readonly #source: TemporaryKey;
   readonly #nodes: Caller;
   readonly #shared: Map<string, IssuedKey>;
-  /** The names of this client's entries in `#shared`. Each includes a node's URL, so clusters never share a key. */
+  /**
+   * The map keys under which this client stores its temporary key in `#shared`, one for each node. Each map key
+   * includes the node's URL, so that a temporary key from one cluster is never sent to another cluster.
+   */
   readonly #places: string[];
   #key: IssuedKey | undefined;
   #exchanging: Promise<string> | undefined;
@@ -109,8 +115,9 @@ class TemporaryKeys implements Credentials {
         }
         if (this.#key && performance.now() < this.#key.expiresAt) return this.#key.authorization;
         const isThrottled = error instanceof APIError && error.status === 429;
-        // If an earlier token has worked, the token's source is probably down for a while. A plain `Error` is retried,
-        // so a consumer keeps running. A `TrimaranError` would stop it.
+        // If an earlier exchange has succeeded, or if this one was only rate-limited, the failure is probably
+        // temporary. In that case, throw a plain `Error`, which the caller retries. A `TrimaranError` would stop a
+        // running consumer.
         if (error instanceof Unavailable || !(this.#key || isThrottled)) throw error;
         throw new Error(`cannot get a temporary key: ${(error as Error).message}`, { cause: error });
       })

@@ -79,7 +79,9 @@ export class DeadLetter extends Error {
 
 /**
  * Rebuild a `RetryLater` or `DeadLetter` that was thrown in a worker thread, and return any other error unchanged.
- * An error loses its class when it is passed between threads, but keeps its `cause`, where both classes put a marker.
+ *
+ * An error that is passed between threads loses its class, but keeps its `cause`. Both classes therefore store their
+ * name in `cause`, and this function recognizes them by that name.
  */
 export function restored(error: unknown): unknown {
   const { cause, message } = Object(error) as { cause?: { trimaran?: string; delayMs: number }; message?: string };

@@ -11,7 +11,7 @@ const IDLE_MS = 10_000;
 const PIECE_BYTES = 64 * 1024;
 const WRONG_CA = "check that the CA file has the CA that issued this certificate, or before Node.js 20.18 its root CA";
 const RENEW = "renew the certificate or that of its CA, or correct this machine's clock";
-/** The remedies for certificate errors that another CA file would not fix, by Node.js error code. */
+/** The advice to show for a certificate error, by Node.js error code. Other codes get advice about the CA file. */
 const REMEDIES: Record<string, string> = {
   CERT_HAS_EXPIRED: RENEW,
   CERT_NOT_YET_VALID: RENEW,
@@ -48,8 +48,9 @@ export class Connections {
   readonly #caRemedy: string;
 
   constructor(ca: Buffer | undefined) {
-    // `allowPartialTrustChain` lets the CA file hold an intermediate CA without its root, as curl does. It is set only
-    // together with `ca`, because on its own it makes Node.js 20 ignore NODE_EXTRA_CA_CERTS.
+    // With `allowPartialTrustChain`, the CA file may contain an intermediate CA without its root CA, which curl also
+    // allows. Set the option only together with `ca`. Without `ca`, the option makes Node.js 20 ignore
+    // NODE_EXTRA_CA_CERTS.
     const trust = ca && { ca, allowPartialTrustChain: true };
     this.#secure = new https.Agent({ keepAlive: true, timeout: IDLE_MS, ...trust });
     this.#caRemedy = ca ? WRONG_CA : "set ca or TRIMARAN_CA to the cluster's ca.crt";
@@ -70,7 +71,7 @@ export class Connections {
       });
       request.on("socket", (socket) => {
         if (isBackground) socket.unref();
-        // Bun emits no event when a socket connects, so assume that it has.
+        // The Bun runtime emits no event when a socket connects, so on Bun assume that the socket is connected.
         if (request.reusedSocket || process.versions.bun) onConnected();
         else watchConnecting(socket, onConnected);
       });

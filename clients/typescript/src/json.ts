@@ -3,8 +3,9 @@
 import { types } from "node:util";
 
 /**
- * Matches what `JSON.stringify` writes for a Set, a Map, a Promise, bytes or half a surrogate pair. Only a value whose
- * JSON matches is encoded a second time, with the slower replacer function.
+ * Matches JSON text in which `JSON.stringify` may have lost data. For example, a Set, a Map or a Promise becomes `{}`.
+ * The pattern also matches the output for byte arrays and for unpaired surrogates. If the text matches, `toJson`
+ * encodes the value again with a replacer function, which is too slow to use for every value.
  */
 const SUSPECT = /\{\}|\{"type":"Buffer"|\{"0":|\\ud[89a-f]/;
 const warned = new Set<string>();
@@ -16,13 +17,14 @@ export function opaqueKind(value: unknown): string | undefined {
 }
 
 /**
- * Encode a value as JSON. A nested Set becomes an array and a nested Map an object, as in the Python client. Any other
- * value whose content JSON would lose causes a warning.
+ * Encode a value as JSON. As in the Python client, a nested Set becomes an array, and a nested Map becomes an object. A
+ * warning is emitted for any other value that JSON cannot represent without loss.
  */
 export function toJson(root: unknown): string | undefined {
   const plain = JSON.stringify(root) as string | undefined;
   function replace(this: Record<string, unknown>, key: string, value: unknown): unknown {
-    // Do not convert a top-level Set or Map: a handler such as `({ id }) => seen.add(id)` returns it by accident.
+    // Do not convert a top-level Set or Map, because handlers return those by accident. For example, the handler `({ id
+    // }) => seen.add(id)` returns the whole Set `seen`.
     if (value !== root && types.isSet(value)) return [...value];
     if (value !== root && types.isMap(value) && [...value.keys()].every((each) => typeof each !== "object"))
       return Object.fromEntries(value as Map<string, unknown>);
@@ -42,8 +44,9 @@ export function toJson(root: unknown): string | undefined {
 }
 
 /**
- * Parse valid JSON, but return each number, boolean and null as its source text, so that large integers keep their
- * digits. The tokens are quoted before parsing, because a reviver gets the source text only from Node.js 21 on.
+ * Parse valid JSON, but return each number, boolean and null as a string with its source text. Large integers thus keep
+ * all their digits. The function puts quotes around those values before it calls `JSON.parse`. A reviver function
+ * cannot do the job, because before Node.js 21 a reviver has no access to the source text.
  */
 export function parseAsTexts(json: string): unknown {
   const quoted = (token: string) => (token.startsWith('"') ? token : `"${token}"`);

@@ -12,11 +12,12 @@ const TICK_MS = 100;
 export class Lease {
   readonly aborter = new AbortController();
   /**
-   * Set once the handler has ended. The lease is still extended until the message is settled. A failed extension is
-   * then no longer reported as a lost lease, because the message's own ack or nack may have caused it.
+   * Set once the handler has ended. The lease is still extended until the message's ack or nack has completed. During
+   * that time, a failed extension is not reported as a lost lease, because the ack or nack itself may have ended the
+   * lease.
    */
   isSettling = false;
-  /** Whether the handler has read its signal, and so may have ended early because of it. */
+  /** Whether the handler has read `message.signal`. Only such a handler can return early when the signal aborts. */
   isWatched = false;
   extendAt: number;
 
@@ -49,7 +50,7 @@ export class Leases {
     return lease;
   }
 
-  /** Let the event loop run, and wait for the extensions that are due. */
+  /** Yield to the event loop once, then extend the leases that are due, and wait for all extension requests. */
   async catchUp(): Promise<void> {
     await new Promise(setImmediate);
     this.#tick();

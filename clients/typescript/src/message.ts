@@ -6,7 +6,7 @@ import type { Lease } from "./leases.js";
 import type { SendOptions } from "./options.js";
 import type { DeliveredOut, SendsIn } from "./wire.js";
 
-/** The part of a `Queue` that `sendWithAck` needs. `send` is never called: it only supplies the body's type. */
+/** The part of a `Queue` that `sendWithAck` needs. `send` is listed only so that TypeScript can infer `T`. */
 interface Destination<T> {
   readonly name: string;
   send(body: T, options?: SendOptions): Promise<number>;
@@ -20,8 +20,9 @@ export interface Message<T = unknown> {
   readonly text: string;
   readonly attributes: Attributes;
   /**
-   * The attributes as text. Integers above 2^53 keep their digits here. Every received message has this property. It is
-   * optional only so that a test can build a `Message` without it.
+   * The attributes, with each value as a string. Unlike in `attributes`, integers above 2^53 keep all their digits.
+   * Every received message has this property. The property is optional only so that a test can build a `Message`
+   * without it.
    */
   readonly attributeTexts?: Readonly<Record<string, string>>;
   /** The number of this delivery, starting at 1. */
@@ -29,8 +30,8 @@ export interface Message<T = unknown> {
   /** The message as the HTTP API returned it, with its group, key, routing key and times. */
   readonly raw: Readonly<DeliveredOut>;
   /**
-   * Aborts when the lease is lost, or when `stop` runs out of time. If the handler has read this property and the
-   * signal aborts, the message is not acked, because the handler may have returned early.
+   * Aborts when the message's lease is lost, or when the timeout of `consumer.stop()` expires. If the handler has read
+   * this property and the signal aborts, the message is not acked, because the handler may have returned early.
    */
   readonly signal: AbortSignal;
   /** Send a message if and only if this one is acked. */

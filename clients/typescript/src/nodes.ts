@@ -9,11 +9,12 @@ import { APIError, type Outcome, TrimaranError, Unavailable } from "./errors.js"
 import { Connections, type Response, Untrusted } from "./http.js";
 import { Semaphore, abortable, jittered, linked, sleep, withTimeout } from "./waiting.js";
 
-/** The limit on concurrent requests. Further ones wait, so that a burst of sends cannot use up the file descriptors. */
+/** The limit on concurrent requests. It keeps a burst of sends from using up the file descriptors. */
 const REQUESTS_MAX = 64;
 /**
- * A request counts towards `REQUESTS_MAX` once for every this many bytes of its body. Fewer large requests then run at
- * once, so each gets enough of a slow link to finish.
+ * A large request counts as several requests towards `REQUESTS_MAX`: one for each `WEIGHT_BYTES` of its body. For
+ * example, a body of 320 KiB counts as ten requests. Fewer large requests therefore run at once, so that on a slow
+ * network each gets enough bandwidth to finish.
  */
 const WEIGHT_BYTES = 32 * 1024;
 const PAUSE_MS = { first: 100, longest: 2000 };
@@ -47,7 +48,7 @@ export class Nodes implements Caller {
   readonly #urls: string[];
   readonly #credentials: Credentials | undefined;
   readonly #requests = new Semaphore(REQUESTS_MAX);
-  /** The latest failure of each node, by URL. It is cleared whenever any node responds with a status below 500. */
+  /** The latest failure of each node, by URL. All entries are removed when any node returns a status below 500. */
   #outage: Record<string, string> = {};
   readonly attemptTimeoutMs: number;
   readonly #retryTimeoutMs: number;
@@ -66,7 +67,7 @@ export class Nodes implements Caller {
     return call.isExchange ? retry(new AbortController().signal) : this.track(call.signal, retry);
   }
 
-  /** Run `work` as a call in flight, which `close` waits for or aborts. */
+  /** Run `work`, and register it as a call in flight, so that `close` waits for it and can abort it. */
   track<T>(parent: AbortSignal | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const controller = new AbortController();
     const result = linked(controller, parent, () => work(controller.signal));
@@ -82,7 +83,8 @@ export class Nodes implements Caller {
       timer = setTimeout(abortAll); // The application may react with further calls.
     };
     let timer = setTimeout(abortAll, timeoutMs);
-    // The application may start a call as soon as the previous one ends. Wait for an immediate to see that call too.
+    // The application may start a new call as soon as its previous call ends. `setImmediate` gives the application time
+    // to do so before the loop checks for calls again.
     while (this.#calls.size) await Promise.allSettled(this.#calls.values()).then(() => setImmediate());
     clearTimeout(timer);
     this.#connections.closeIdle();
@@ -103,8 +105,9 @@ export class Nodes implements Caller {
     const deadline = calledAt + (call.waitMs ?? 0) + (call.retryTimeoutMs ?? this.#retryTimeoutMs);
     const attempt = () => this.#attempt<T>(call, progress);
     const inTurn = (hasWaited: boolean) => {
-      // If all nodes are failing, and this call has waited behind others until after its deadline, fail it without an
-      // attempt. Otherwise the waiting calls would time out one after another, and the last would be very late.
+      // Fail this call without an attempt if all nodes are failing and the call's deadline has passed while it waited
+      // behind other calls. Without this rule, each waiting call would run into its own attempt timeout in turn, and
+      // the last call would fail long after its deadline.
       const isLate = performance.now() > deadline && this.#urls.every((url) => url in this.#outage);
       if (isLate && (hasWaited || call.queuedAt)) throw new Unavailable(progress.outcome, { ...this.#outage });
       return attempt();
@@ -112,8 +115,8 @@ export class Nodes implements Caller {
     for (let pauseMs = PAUSE_MS.first; ; pauseMs = Math.min(2 * pauseMs, PAUSE_MS.longest)) {
       Object.assign(progress, { untried: new Set(this.#urls), untrusted: 0, throttled: undefined });
       while (progress.untried.size && !progress.throttled) {
-        // A call that may have taken effect goes to the front of the waiting calls. Its retry must reach the cluster
-        // while that still remembers the idempotency key.
+        // If an earlier attempt may have taken effect, the retry goes ahead of all waiting calls. The cluster remembers
+        // an idempotency key only for a limited time, and a later retry could take effect a second time.
         const isNext = progress.outcome === "unknown";
         const result = await (call.isUrgent ? attempt() : this.#requests.run(call.signal, weight, isNext, inTurn));
         if (result) return result;
@@ -142,14 +145,15 @@ export class Nodes implements Caller {
         const key = isBackground ? undefined : this.#credentials?.current();
         if (key) headers.authorization = typeof key === "string" ? key : await abortable(key, signal);
         const exchange = { method, headers, body, signal, isBackground, onConnected, onProgress };
-        // `abortable` is needed for Bun, whose requests emit no error when their signal aborts.
+        // `abortable` is needed on the Bun runtime, where a request emits no error when its signal aborts.
         return abortable(this.#connections.exchange(new URL(url + call.path), exchange), signal);
       });
     } catch (error) {
-      // An `APIError` here means that the exchange of the token for a temporary key was refused.
+      // An `APIError` here means that the cluster refused to exchange the OIDC token for a temporary access key.
       if (error instanceof APIError) throw new APIError(error.status, error.problem, outcome);
-      // The caller has aborted while the response was outstanding, so prefer another node from now on. Otherwise a
-      // caller whose deadline is shorter than the attempt's timeout would try the same frozen node every time.
+      // If the caller aborted while this node's response was due, prefer another node from now on. A caller whose own
+      // deadline is shorter than the attempt's timeout always aborts before the attempt can fail. Without this step,
+      // such a caller would try the same unresponsive node every time.
       if (call.signal?.aborted && performance.now() - startedAt > (call.waitMs ?? 0)) this.#demote(url);
       if (call.signal?.aborted || (error instanceof TrimaranError && !(error instanceof Unavailable))) throw error;
       if (error instanceof DOMException && progress.timeoutMs < this.attemptTimeoutMs)
@@ -191,8 +195,8 @@ export class Nodes implements Caller {
 
 function encode({ method, path, body, headers: extra, idempotencyKey }: Call): Pick<Progress, "body" | "headers"> {
   const headers: Record<string, string> = { "user-agent": "trimaran-typescript", ...extra };
-  // Name this process for the list of live consumers. Deno is left out, because it would prompt for the permission to
-  // read the host name.
+  // Identify this process, so that `trimaran consumers live` can list it. Skip the header on Deno, where reading the
+  // host name would prompt the user for a permission.
   if (/\/(receive|extend)$/.test(path) && !("Deno" in globalThis)) {
     headers["trimaran-process"] = `${process.pid}@${encodeURI(hostname())}`;
   }

@@ -3,9 +3,9 @@
 import type { MessageOptions } from "./codec.js";
 
 export interface CallOptions {
-  /** Makes your own retries safe: for ten minutes, a repetition with the same key has no effect. */
+  /** Makes your own retries safe. If you repeat a call with the same key within ten minutes, it takes effect once. */
   idempotencyKey?: string;
-  /** Aborts the call, which may still take effect. */
+  /** Aborts the call. An aborted call may still take effect in the cluster. */
   signal?: AbortSignal;
 }
 
@@ -16,6 +16,9 @@ export interface PublishOptions extends SendOptions {
 }
 
 export interface RequestOptions extends SendOptions {
-  /** How long to wait for the reply. The default is 30,000. It is also the default of `ttlMs`. */
+  /**
+   * How long to wait for the reply. The default is 30,000. Unless you give `ttlMs`, the message also expires after this
+   * time.
+   */
   timeoutMs?: number;
 }

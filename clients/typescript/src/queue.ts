@@ -11,8 +11,8 @@ import type { EndOut } from "./wire.js";
 
 const STEP_MS = { least: 500, most: 15_000 };
 /**
- * The most calls of `request` that wait for their reply with a long poll, each of which holds a connection. Further
- * calls check for their reply at growing intervals.
+ * The maximum number of `request` calls that may wait for their reply with a long poll. The number is limited because
+ * each long poll occupies a connection. Any further calls check for their reply with short polls, at growing intervals.
  */
 const LONG_POLLS_MAX = 128;
 
@@ -53,11 +53,15 @@ export class Queue<T = unknown, R = unknown> {
     return this.#shared.sender.send(`${this.#path}/messages`, encodeMessage(body, options), options);
   }
 
-  /** Send a message, and return its handler's result. Rejects with `NoReply` if it was sent but got no reply. */
+  /**
+   * Send a message, and return the result of the handler that processes the message. Rejects with `NoReply` if the
+   * message was sent but no reply arrived.
+   */
   async request(body: T, options: RequestOptions = {}): Promise<R> {
     const timeoutMs = checkInteger("timeoutMs", options.timeoutMs ?? 30_000, 1, 2 ** 31 - 1);
     const message = encodeMessage(body, { ...options, ttlMs: options.ttlMs ?? timeoutMs });
-    // Limit each attempt and each long poll to a part of the timeout, so that a frozen node leaves time to try another.
+    // Limit each attempt and each long poll to a fraction of the total timeout. If one node does not respond, there is
+    // then still time to try another node.
     const stepMs = Math.min(Math.max(Math.ceil(timeoutMs / 6), STEP_MS.least), STEP_MS.most);
     let id = 0;
     try {

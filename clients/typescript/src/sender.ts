@@ -18,14 +18,17 @@ const BATCH_MAX = { messages: 256, size: 1024 * 1024 };
 interface Send {
   call: Call & { body: MessageIn; signal: AbortSignal };
   size: number;
-  /** The caller's async context. A send that has waited runs in it, so that OpenTelemetry finds the caller's span. */
+  /**
+   * The async context of the code that called `send`. The request is made later in this context, so that OpenTelemetry
+   * finds the caller's span.
+   */
   scope: AsyncResource;
   resolve: (id: number) => void;
   reject: (error: unknown) => void;
 }
 
 export class Sender {
-  /** The waiting sends of each group that has a request in flight, by path and group. */
+  /** For each message group with a request in flight, the sends that wait. The key is the path and the group. */
   readonly #groups = new Map<string, Send[]>();
 
   constructor(private readonly nodes: Nodes) {}
@@ -47,7 +50,10 @@ export class Sender {
     });
   }
 
-  /** Send a group's messages in batches until none is waiting. A refused batch is tried again in halves. */
+  /**
+   * Send a message group's waiting messages in batches, until no message is left. If the cluster refuses a batch and
+   * `mayPassInParts` allows a retry, the messages are sent again in batches of half the size.
+   */
   async #drain(name: string, waiting: Send[]): Promise<void> {
     this.#groups.set(name, waiting);
     for (let most = BATCH_MAX.messages; waiting.length;) {
@@ -70,10 +76,11 @@ export class Sender {
   }
 
   /**
-   * Remove the next batch from `waiting`, and return its sends that have not been aborted.
+   * Remove the next batch from `waiting`, and return those sends of the batch that have not been aborted.
    *
-   * A batch is retried until the timeout of its last send. So it takes no send that was queued much later than its
-   * first, which would otherwise be retried far beyond its own timeout.
+   * A batch is retried until the retry timeout of its newest send expires, so the oldest send is retried for longer
+   * than its own timeout. To limit that extra time, the sends of a batch must have been queued within
+   * `attemptTimeoutMs` of each other.
    */
   #take(waiting: Send[], most: number): Send[] {
     const latest = (waiting[0]?.call.queuedAt ?? 0) + this.nodes.attemptTimeoutMs;
@@ -92,7 +99,8 @@ export class Sender {
       if (!batch.some(isWanted)) unwanted.abort();
     };
     for (const { call } of batch) call.signal.onabort = abortIfAllAborted;
-    // The request has no single trace, so each message carries its caller's trace headers as attributes.
+    // The messages of a batch may belong to different traces, but a request has only one set of trace headers. So each
+    // message carries its own caller's trace headers as attributes.
     const messages = batch.map(({ call: { body, headers } }) =>
       body.attributes?.traceparent ? body : { ...body, attributes: { ...body.attributes, ...headers } },
     );
@@ -107,12 +115,13 @@ export class Sender {
 const isWanted = ({ call }: Send) => !call.signal.aborted;
 
 /**
- * If a full queue has refused a message, remove the waiting sends that are at least as large, and return them. The
- * queue would refuse them too, one request at a time.
+ * If `error` says that the queue is full, remove and return the waiting sends that are at least as large as the refused
+ * message. The caller fails those sends at once. The queue would refuse them too, and each refusal would cost a
+ * request.
  */
 function takeTooLarge(waiting: Send[], [refused]: Send[], error: unknown): Send[] {
   const isFull = error instanceof APIError && error.status === 507 && error.outcome === "not_done";
-  // This does not apply to a topic, whose next message may go to other queues.
+  // Remove nothing for a topic, because the topic may route the next message to other queues, which are not full.
   if (!isFull || !refused?.call.path.startsWith("/v1/queues/")) return [];
   const taken: Send[] = [];
   for (const send of waiting.splice(0)) {
@@ -123,10 +132,11 @@ function takeTooLarge(waiting: Send[], [refused]: Send[], error: unknown): Send[
 }
 
 /**
- * Whether it is safe and useful to send a refused batch again in parts: its size or one message may be the cause.
+ * Whether a refused batch should be sent again in smaller parts. Smaller parts can succeed if the cause of the refusal
+ * was the batch's size or one bad message.
  *
- * It is safe only if no attempt has stored the batch. Status 400 or 413 shows that even after an attempt with an
- * unknown outcome, because that attempt was just as invalid.
+ * Sending again is safe only if no earlier attempt has stored the batch. The outcome `not_done` guarantees that. So
+ * does the status 400 or 413: the batch is invalid, so an earlier attempt whose response was lost was refused too.
  */
 function mayPassInParts(error: unknown): boolean {
   if (!(error instanceof APIError) || [401, 403, 404].includes(error.status)) return false;

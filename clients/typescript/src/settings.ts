@@ -17,7 +17,7 @@ export interface ClientOptions {
   key?: Key;
   /** The path of the CA certificate to trust for HTTPS. The default is `TRIMARAN_CA`. */
   ca?: string;
-  /** How long an attempt at one node may last while no data moves. The default is 15,000. */
+  /** How long a request to one node may go without sending or receiving any data. The default is 15,000. */
   attemptTimeoutMs?: number;
   /** How long a failing request is retried. The default is 30,000. */
   retryTimeoutMs?: number;

@@ -9,11 +9,13 @@ import { traceHeaders } from "./tracing.js";
 import type { NackIn, ResultsOut, SendsIn } from "./wire.js";
 
 const REASON_BYTES_MAX = 1000;
-/** A traceback has at most 8 errors of 2,000 bytes each, which fits the nodes' limit. */
+/**
+ * The limits of a nack's traceback: an error and its causes. 8 stacks of 2,000 bytes fit the size that nodes accept.
+ */
 const TRACEBACK = { errorsMax: 8, bytesEach: 2000 };
 /**
- * The delay before a failed message is redelivered, if its queue has no backoff. Without it, a handler that always
- * fails would get its message hundreds of times a second.
+ * The delay before a failed message is redelivered, if its queue has no backoff. Without this delay, a handler that
+ * always fails would get the same message hundreds of times a second.
  */
 const RETRY_DELAY_MS = 1000;
 
@@ -39,7 +41,8 @@ export class Settler {
       result = this.post({ route: "/ack", body: { receipts: [receipt], notes: { [receipt]: note } } });
     }
     const { document, isRepeat } = await result;
-    // After a retry, a stale receipt is no error: the earlier attempt, whose response was lost, may have acked it.
+    // If this ack was retried, a rejected receipt is not an error. An earlier attempt, whose response was lost, may
+    // already have acked the message.
     if (document.results[position]?.status !== "acked" && !isRepeat) throw lostBeforeAck();
   }
 
@@ -91,8 +94,8 @@ function lostBeforeAck(): LeaseLost {
 }
 
 /**
- * Return the stacks of an error and its causes. This avoids `util.inspect`, which would add the errors' properties.
- * Those often hold credentials.
+ * Return the stack traces of an error and its causes. `util.inspect` is not used, because it would also print each
+ * error's properties, which often hold credentials.
  */
 function tracebackOf(error: unknown): string {
   const errors = new Set(error instanceof Error ? [error] : []);
@@ -112,8 +115,8 @@ function tracebackOf(error: unknown): string {
 }
 
 /**
- * Return the reason for a nack. Older nodes refuse a reason that is too long or is not valid Unicode, so it is cut, and
- * encoded as UTF-8, which replaces any half of a surrogate pair.
+ * Return the reason for a nack. Older nodes refuse a reason that is too long or is not valid Unicode. The text is
+ * therefore truncated. It is also converted to UTF-8 and back, which replaces any unpaired surrogate.
  */
 function reasonOf(error: unknown): string {
   const text = error instanceof DeadLetter ? error.message : error instanceof Error ? String(error) : inspect(error);

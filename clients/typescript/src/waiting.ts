@@ -41,7 +41,10 @@ export async function linked<T>(controller: AbortController, parent: AbortSignal
   }
 }
 
-/** Run `work` with a signal that aborts `ms` after the start or the latest `restart`, or when `parent` does. */
+/**
+ * Run `work` with a signal that aborts after `ms` milliseconds, or when `parent` aborts. `work` can call `restart` to
+ * start the timeout again.
+ */
 export function withTimeout<T>(
   ms: number,
   { parent, isBackground }: { parent?: AbortSignal; isBackground?: boolean },
@@ -56,13 +59,16 @@ export function withTimeout<T>(
   return linked(controller, parent, () => work(controller.signal, restart)).finally(() => clearTimeout(timer));
 }
 
-/** Starts tasks while the total weight of the running ones is below a limit. The others wait in order. */
+/**
+ * Limits concurrency. Each task has a weight, and a task may start while the total weight of the running tasks is below
+ * the limit. Tasks that cannot start yet wait in the order of their arrival.
+ */
 export class Semaphore {
   readonly #waiting: (() => void)[] = [];
 
   constructor(private free: number) {}
 
-  /** Run `work` once there is capacity. With `isNext`, it goes to the front of the waiting tasks. */
+  /** Run `work` once there is capacity. If `isNext` is true, `work` goes ahead of all waiting tasks. */
   async run<T>(signal: AbortSignal, weight: number, isNext: boolean, work: (hasWaited: boolean) => Promise<T>) {
     const mustWait = this.free <= 0;
     const turn = new Promise((resolve) => {
@@ -75,7 +81,8 @@ export class Semaphore {
       if (mustWait) await abortable(turn, signal);
       return await work(mustWait);
     } finally {
-      // A task that was aborted while it waited is still in the list. When its turn comes, it frees its weight at once.
+      // Give back the task's weight, but only after `turn` has taken that weight from `free`. A task that was aborted
+      // while waiting stays in `#waiting`, so such a task takes and gives back its weight when its turn comes.
       void turn.then(() => {
         this.free += weight;
         while (this.free > 0 && this.#waiting.length) this.#waiting.shift()?.();
