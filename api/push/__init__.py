@@ -1,1 +1,4 @@
-"""HTTP push: the pusher, which posts the messages of queues that have a target, and the endpoints that it may call."""
+"""HTTP push: posts the messages of a queue to a URL, which the queue's push target names.
+
+The process that sends these requests is called the pusher.
+"""

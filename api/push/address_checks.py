@@ -1,4 +1,4 @@
-"""Applies --push-allow and the refusal of the cluster's own ports to the addresses of a request."""
+"""Checks that the address of a push request is covered by --push-allow, and is not a port of the cluster itself."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from trimaran.api.push.own_ports import RESOLVE_TIMEOUT_S, OwnPorts
 from trimaran.client.transport.resolver import Resolver
 
 CACHE_S = 10.0
-"""How long the addresses of a name are used, as in aiohttp."""
+"""How long the result of a DNS lookup is cached. aiohttp's own DNS cache uses the same duration."""
 
 
 class AddressChecks:
-    """The checks of one node."""
+    """Decides whether this node may send a push request to an IP address or a URL."""
 
     def __init__(self, allowed: AllowList, own_ports: OwnPorts) -> None:
         self._allowed = allowed
@@ -27,7 +27,10 @@ class AddressChecks:
         self._expires_s = 0.0
 
     def check(self, host: str, port: int, scheme: str) -> Refusal | None:
-        """Return the reason why an IP address may not be called, or None. Raises `ValueError` for a name."""
+        """Return the reason why the IP address `host` may not be called, or None if it may.
+
+        Raises `ValueError` if `host` is a host name instead of an IP address.
+        """
         address = ip_address(host)
         refusal = self._allowed.check(address, is_https=scheme == "https")
         return Refusal.OWN_PORT if refusal is None and self._own_ports.includes(address, port) else refusal
@@ -40,9 +43,11 @@ class AddressChecks:
             return self._allowed.check_scheme(is_https=url.scheme == "https")
 
     async def check_for_proxy(self, url: URL) -> Refusal | None:
-        """Check every address of the host, because the proxy may choose any of them.
+        """Return the reason why `url` may not be called through a proxy, or None if it may.
 
-        Nodes behind a proxy often cannot resolve public names, so such a name is treated as a public address.
+        Every address of the URL's host is checked, because the proxy may connect to any of these addresses. A node
+        behind a proxy often cannot resolve public host names. A name that does not resolve is therefore treated as a
+        public address.
         """
         if time.monotonic() >= self._expires_s:
             self._lookups = {}

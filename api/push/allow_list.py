@@ -19,16 +19,22 @@ def _networks(text: str) -> Networks:
 
 _LOOPBACK = _networks("127.0.0.0/8 ::1")
 _METADATA_SERVICES = _networks("100.100.100.200 168.63.129.16 192.0.0.192 fd00:ec2::/32 fd20:ce::254")
-"""The credential services of clouds that are not link-local."""
+"""The addresses at which cloud providers serve a machine's credentials, except the link-local addresses."""
 _NEVER = (*_networks("0.0.0.0/8 169.254.0.0/16 224.0.0.0/4 255.255.255.255 fe80::/10 ff00::/8"), *_METADATA_SERVICES)
 _SPECIAL_PURPOSE = _networks("192.0.0.0/24 192.88.99.0/24 2001::/23 3fff::/20")
-"""Ranges that some versions of Python consider global. They include Teredo."""
+"""Address ranges that are not public, although `is_global` is true for them in some versions of Python.
+
+The range of Teredo tunnels is part of 2001::/23.
+"""
 _ENDING_IN_IPV4 = _networks("::/96 ::ffff:0:0/96 ::ffff:0:0:0/96 64:ff9b::/96")
 _GLOBAL_UNICAST_V6 = ip_network("2000::/3")
 
 
 class Refusal(Enum):
-    """The reason why an address may not be called. It omits the address, which would disclose internal DNS records."""
+    """The reason why an address may not be called.
+
+    The texts do not name the address, because that would disclose internal DNS records to users.
+    """
 
     OFF = "push is off, because the node has no --push-allow"
     NOT_LISTED = "the address is not in the node's --push-allow"
@@ -39,7 +45,7 @@ class Refusal(Enum):
 
 
 class AllowList(NamedTuple):
-    """The addresses that the operator has allowed. By default, there are none."""
+    """The addresses that the operator has allowed push requests to reach. By default, no address is allowed."""
 
     public: bool = False
     ranges: Networks = ()
@@ -75,7 +81,10 @@ class AllowList(NamedTuple):
 
 
 def unwrap(address: IpAddress) -> IpAddress:
-    """Return the IPv4 address that a mapped, NAT64 or 6to4 address leads to, or else the address itself."""
+    """Return the IPv4 address that is embedded in an IPv4-mapped, NAT64 or 6to4 address.
+
+    Any other address is returned unchanged.
+    """
     if isinstance(address, IPv4Address) or _is_in(address, _LOOPBACK):
         return address
     return IPv4Address(address.packed[-4:]) if _is_in(address, _ENDING_IN_IPV4) else address.sixtofour or address

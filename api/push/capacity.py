@@ -1,10 +1,12 @@
-"""Shares a pusher's requests and memory between its targets.
+"""Divides two limits of a node among its push targets: the number of requests in flight, and their memory.
 
-Half of each limit is reserved for targets that have nothing in flight. Slow endpoints can therefore take at most the
-other half, plus one request each. Targets that must wait are served in turn.
+Half of each limit is reserved for targets that have no request in flight. Slow endpoints can therefore occupy at most
+the other half, plus one request per endpoint. Targets that must wait for capacity are served in the order of their
+arrival.
 
-A receive reserves memory for the largest message until it returns. That limits how many receives run at once, but not
-the number of requests that a target gets when its turn comes.
+A target fetches messages from its queue with a receive operation. The size of the result is not known in advance, so
+each receive reserves enough memory for the largest possible message. This reservation limits how many receives run at
+once. It does not limit how many small messages one receive may fetch.
 """
 
 from __future__ import annotations
@@ -20,15 +22,15 @@ from trimaran.storage.settings import LIMITS
 REQUESTS_MAX = 2000
 BYTES_MAX = 64 * 1024 * 1024
 RECEIVE_BYTES = LIMITS["body_bytes_max"][1] + PROPERTIES_BYTES_MAX
-"""The size limit of a receive, which is the size of the largest message."""
+"""The maximum number of bytes that one receive operation returns. It equals the size of the largest message."""
 COPIES = 2
-"""A message in flight is in memory as it is stored, and as the body of its request."""
+"""A message in flight is in memory twice: once in its stored form, and once as the body of the HTTP request."""
 RESERVED_BYTES = COPIES * RECEIVE_BYTES
-"""Reserved for each receive until its size is known."""
+"""The memory that is reserved for a receive operation until the size of the received messages is known."""
 
 
 class Share:
-    """The capacity that one target holds."""
+    """Counts the requests that one push target has reserved or has in flight."""
 
     def __init__(self) -> None:
         self.requests = 0
@@ -51,12 +53,18 @@ class Capacity:
         self._turns = itertools.count()
         self._idle: OrderedDict[Share, _Waiter] = OrderedDict()
         self._busy: OrderedDict[Share, _Waiter] = OrderedDict()
-        """The waiting targets without and with requests in flight."""
+        """The targets that wait for capacity. Targets in `_busy` have requests in flight. Targets in `_idle` don't."""
         self._first_receives: set[Share] = set()
-        """The targets that had nothing in flight when their current receive began. They use the reserved half."""
+        """The targets that had no request in flight when their current receive began.
+
+        The memory for these receives counts against the half of the limit that is reserved for idle targets.
+        """
 
     async def reserve(self, share: Share, wanted: int) -> int:
-        """Reserve a receive and from 1 to `wanted` requests, and return their number. Then call `end_receive`."""
+        """Wait for capacity, and reserve the memory for one receive and between 1 and `wanted` requests.
+
+        Return the number of reserved requests. The caller must pass this number to `end_receive` after the receive.
+        """
         granted: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         (self._busy if share.requests else self._idle)[share] = _Waiter(next(self._turns), wanted, granted)
         self._grant()
@@ -70,12 +78,12 @@ class Capacity:
             raise
 
     def end_receive(self, share: Share, requests: int) -> None:
-        """Free a reservation, after `add` has counted the messages that were received."""
+        """Free the capacity that `reserve` has reserved. Count the received messages with `add` before calling this."""
         self._first_receives.discard(share)
         self.release(share, requests, RESERVED_BYTES)
 
     def add(self, share: Share, requests: int, size: int) -> None:
-        """Count requests and bytes without waiting."""
+        """Count requests and bytes as in use at once, even if that exceeds the limits."""
         share.requests += requests
         self.requests += requests
         self.bytes += size

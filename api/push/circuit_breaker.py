@@ -1,13 +1,13 @@
 """The circuit breaker of one push target: it spaces requests out while the endpoint is down.
 
-`TRANSITIONS` lists every change of state. `outage_detector.py` decides which event a failure is.
+`TRANSITIONS` lists every change of state. `outage_detector.py` chooses the `Event` for each failed request.
 
-The breaker differs from the usual one in two ways:
+The breaker differs from a textbook circuit breaker in two ways:
 
-- A run of bad messages fails just like an endpoint that is down. The state `SUSPECT` covers the time until the two can
-  be told apart.
-- A request may run for half an hour, so a half-open breaker does not wait for the result of its probe. It sends more
-  probes, at shorter and shorter intervals.
+- A series of bad messages, which the endpoint always fails to handle, looks like an endpoint that is down. The breaker
+  stays in the additional state `SUSPECT` until the cause of the failures is known.
+- A half-open breaker does not wait for the result of a probe (a request that tests the endpoint), because a request may
+  run for half an hour. The breaker sends further probes at shorter and shorter intervals.
 
 The breaker reads no clock. Its callers pass the time, in monotonic seconds.
 """
@@ -19,17 +19,24 @@ from collections.abc import MutableSet
 from enum import Enum, auto
 
 BACKOFF_S_MIN = 0.1
-"""The shortest time between two probes. It keeps a backlog from flooding an endpoint that is restarting."""
+"""The shortest time between two probes, which are the requests that test whether an endpoint has recovered.
+
+This minimum keeps a queue's backlog from flooding an endpoint that is restarting.
+"""
 BACKOFF_S_MAX = 4.0
 """The longest backoff. It bounds the time for which the recovery of an endpoint goes unnoticed."""
 RESPONDING_BACKOFF_RATIO = 1 / 1000
-"""The backoff as a fraction of the outage's duration, if the endpoint responds with errors.
+"""The backoff as a fraction of the outage's duration so far, for an endpoint that responds with errors.
 
-The errors may still come from a long run of bad messages. The good messages behind that run wait for one backoff per
-bad message, so this backoff grows slowly.
+For example, the backoff is 1 second after an outage of 1,000 seconds. The fraction is small because the endpoint may be
+healthy, and the errors may come from a long series of bad messages. Each bad message then delays the good messages
+behind it by one backoff.
 """
 NODE_PROBES_PER_S_MAX = 100
-"""The limit on the probes of all of a node's targets together. It keeps many dead endpoints from loading the node."""
+"""The maximum number of probe requests per second, for all push targets of a node together.
+
+This limit keeps a large number of dead endpoints from overloading the node.
+"""
 
 
 class State(Enum):
@@ -38,13 +45,19 @@ class State(Enum):
     CLOSED = auto()
     """The endpoint works. The breaker delays no request."""
     SUSPECT = auto()
-    """All requests fail, but the messages may be the cause. The breaker still delays no request."""
+    """Requests keep failing, but bad messages may be the cause instead of the endpoint. No request is delayed."""
     OPEN = auto()
     """The endpoint is down. No request starts until the backoff has passed."""
     HALF_OPEN = auto()
-    """A probe has started, and no request has failed since. A probe is an ordinary request for the next message."""
+    """The breaker has let a request through to test the endpoint, and no request has failed since.
+
+    Such a request is called a probe. It is an ordinary request that delivers the queue's next message.
+    """
     DISABLED = auto()
-    """The endpoint is gone. No request starts. Resuming the target replaces its breaker."""
+    """The endpoint has responded with 410 Gone, so no request starts.
+
+    A breaker never leaves this state. When a user resumes the target, the target gets a new breaker.
+    """
 
 
 class Event(Enum):
@@ -80,16 +93,16 @@ TRANSITIONS: dict[tuple[State, Event], State] = {
     (State.HALF_OPEN, Event.ENDPOINT_DOWN): State.OPEN,
     (State.HALF_OPEN, Event.GONE): State.DISABLED,
 }
-"""The next state for a state and an event. Any other event leaves the state as it is."""
+"""Maps the current state and an event to the next state. For a pair that is not listed, the state does not change."""
 
 _OUTAGE_STATES = (State.SUSPECT, State.OPEN, State.HALF_OPEN)
 
 
 class CircuitBreaker:
-    """Holds the state, and the time at which the next probe may start."""
+    """The circuit breaker of one push target. It decides when a request may start while the endpoint is down."""
 
     def __init__(self, state: State, now_s: float, outages: MutableSet[CircuitBreaker]) -> None:
-        """`outages` is shared by all breakers of a node. Each breaker is a member while it is in an outage."""
+        """`outages` is a set that all breakers of a node share. A breaker adds itself for the duration of an outage."""
         self.state = State.CLOSED
         self._outages = outages
         self._outage_began_s = now_s
@@ -100,17 +113,17 @@ class CircuitBreaker:
 
     @property
     def is_in_outage(self) -> bool:
-        """Whether all requests fail, whatever the cause."""
+        """Whether requests keep failing, either because the endpoint is down or because the messages are bad."""
         return self.state in _OUTAGE_STATES
 
     @property
     def is_tripped(self) -> bool:
-        """Whether the breaker lets only probes through."""
+        """Whether the breaker is open or half-open, so that it lets only occasional requests test the endpoint."""
         return self.state in (State.OPEN, State.HALF_OPEN)
 
     @property
     def interval_s(self) -> float:
-        """The time that the breaker demands between two requests; 0 if it demands none."""
+        """The minimum time between the starts of two requests, or 0 if the breaker does not delay requests."""
         return self._probe_interval_s if self.is_tripped else 0.0
 
     @property
@@ -125,17 +138,21 @@ class CircuitBreaker:
         return now_s - self._outage_began_s if self.is_in_outage else 0.0
 
     def record_start(self, now_s: float) -> None:
-        """Record the start of a request. Each probe halves the interval between the later ones."""
+        """Record the start of a request.
+
+        While the breaker is half-open, each start halves the interval between the requests that follow.
+        """
         self._handle(Event.START, now_s)
         if self.state is State.HALF_OPEN:
             self._next_probe_s = max(self._next_probe_s, now_s) + self._probe_interval_s
             self._probe_interval_s = max(self._probe_interval_s / 2, BACKOFF_S_MIN)
 
     def record_result(self, event: Event, now_s: float, *, is_retry: bool = False, is_reachable: bool = True) -> None:
-        """Record the end of a request. If it leaves the breaker open, the backoff begins again.
+        """Record the end of a request. If the breaker is open afterwards, begin a new backoff.
 
-        A failed retry is the exception, and begins no backoff. Its message has a delay of its own, and a few bad
-        messages would otherwise use up all probes.
+        No new backoff begins if the failed request was a retry (`is_retry`), because the retried message already gets
+        its own delay. If retries began backoffs, a few bad messages could take every request that the open breaker
+        allows, and no other message would be tried.
         """
         self._handle(event, now_s)
         if self.state is State.OPEN:
@@ -145,7 +162,8 @@ class CircuitBreaker:
             self._next_probe_s = self._backoff_end_s
 
     def _backoff_s(self, now_s: float, *, is_reachable: bool) -> float:
-        # For an unreachable endpoint, the backoff equals the outage's duration, so it doubles with each probe.
+        # For an unreachable endpoint, the backoff equals the duration of the outage so far. Waiting that long doubles
+        # the duration of the outage, so each backoff is twice as long as the previous backoff.
         backoff_s = self.outage_s(now_s)
         if is_reachable:
             backoff_s *= RESPONDING_BACKOFF_RATIO

@@ -1,7 +1,11 @@
-"""Connections that read a bounded number of bytes besides a response's body, and that tell whether they were stale.
+"""HTTP client connections that limit how many bytes an endpoint may send in addition to a response's body.
 
-aiohttp bounds the headers of one response, but not the number of interim or surplus responses, or the framing of a
-body. An endpoint could otherwise keep the pusher's CPU busy, and fill its memory, until the timeout.
+aiohttp limits the size of the headers of one response. It does not limit the number of interim (1xx) responses, the
+number of unrequested responses, or the size of the chunk headers in a body. Without a limit on these, an endpoint could
+keep the pusher's CPU busy and fill its memory until the request times out.
+
+Each connection also reports whether it may have been stale, which means that the endpoint had closed the connection
+before the connection was reused.
 """
 
 from __future__ import annotations
@@ -21,11 +25,14 @@ from aiohttp.http import HttpProcessingError
 
 READ_BYTES_MAX = 32 * 1024
 FRAMING_FACTOR = 16
-"""Each byte of a body allows this many on the connection. A chunk of one byte takes six."""
+"""For each byte of a response's body, the connection may read this number of additional bytes.
+
+The margin covers chunked encoding, in which a chunk with one byte of data takes six bytes on the connection.
+"""
 
 
 class BoundedHandler(ResponseHandler):
-    """The protocol of one connection."""
+    """The asyncio protocol of one connection. It aborts the connection if the endpoint sends too many bytes."""
 
     _requests = _bytes_read = 0
 
@@ -35,40 +42,46 @@ class BoundedHandler(ResponseHandler):
         return self._requests > 1 and not self._bytes_read
 
     def set_response_params(self, **parameters: Any) -> None:
-        """Begin a request. This runs in the task that sends it."""
+        """Reset the byte count for a new request. aiohttp calls this method in the task that sends the request."""
         self._requests += 1
         self._bytes_read = 0
         CURRENT_HANDLER.set(self)
         super().set_response_params(**parameters)
 
     def data_received(self, data: bytes) -> None:
-        """Parse as much as is allowed, and close the connection if there is more."""
-        if not data:  # aiohttp continues with the bytes that it has kept while the reader was behind
+        """Parse the received bytes up to the connection's limit. Abort the connection if more bytes have arrived."""
+        # aiohttp passes empty data to resume parsing the bytes that it buffered while the body's reader was too slow.
+        if not data:
             super().data_received(data)
         while data and (allowed := self._allowed_bytes()) > 0:
-            # Parse a head separately. aiohttp discards a response if the same call fails to parse surplus bytes, such
-            # as the body of a 204.
+            # Pass a response's headers to the parser separately from the bytes after them. Those bytes may be invalid,
+            # such as a body after a 204. If one call contained both, aiohttp would discard the valid response because
+            # of the invalid bytes.
             head, end, _ = data[:allowed].partition(b"\r\n\r\n")
             size = allowed if self._is_in_body() else len(head) + len(end)
             super().data_received(data[:size])
             self._bytes_read += min(size, len(data))
             data = data[size:]
         if data and self.transport is not None:
-            # The error fails only an incomplete response. One that has been parsed is still returned.
+            # This error affects only a response that is incomplete. A completely parsed response is still returned.
             self.set_exception(HttpProcessingError())
             self.transport.abort()
 
     def set_exception(self, *error: Any) -> None:
-        """Fail the body too. aiohttp lets its reader wait until the timeout if the chunks are malformed."""
+        """Fail the request, and also fail the stream of the response's body if that body is incomplete.
+
+        When the chunks of a body are malformed, aiohttp itself leaves the body's reader waiting until the timeout.
+        """
         if self._payload is not None and self._is_in_body():
             self._payload.set_exception(aiohttp.ClientPayloadError())
         super().set_exception(*error)
 
     def close(self) -> None:
-        """Close the connection. Reset it if the request has unsent bytes and no response has begun.
+        """Close the connection. Use a TCP reset if part of the request is unsent and no response has begun.
 
-        After a normal close, the kernel would keep sending those bytes, and they could arrive after a later request.
-        A request that was sent completely is not reset, because the endpoint may still be writing its response.
+        After a normal close, the kernel would keep sending the rest of the request. The abandoned request could then
+        reach the endpoint after a later request. If the request was sent completely, the connection is closed normally,
+        because the endpoint may still be writing its response.
         """
         if self.transport and not self._bytes_read and (opened := self.transport.get_extra_info("socket")):
             with suppress(ImportError, OSError, ValueError):

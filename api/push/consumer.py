@@ -1,7 +1,10 @@
 """The consumer of one queue that has a push target: decides when to lease messages, and how many.
 
-It waits with a receive that leases nothing, then reserves capacity, and only then takes messages. Its receives name the
-target's version, so nothing is leased for a target that has been changed or deleted.
+The consumer works in three steps. First, it waits for messages with a long poll that leases no message. Second, it
+reserves a share of the node's requests and memory (`Capacity`). Third, it leases messages with another receive.
+
+That last receive carries the version of the target. The cluster refuses the receive if the target has been changed or
+deleted in the meantime.
 """
 
 from __future__ import annotations
@@ -26,13 +29,20 @@ from trimaran.storage.operations.receive import Receive, Received, ReceivedWithO
 from trimaran.storage.operations.refusals import Refused
 
 NAME = "push"
-"""The consumer's name. It is the same on every node, so a single-active queue follows the leader at once."""
+"""The consumer name that the pusher uses in its receives.
+
+A single-active queue delivers to only one consumer name at a time. Every node uses the same name, so that the pusher of
+a new leader gets messages from such a queue at once.
+"""
 WAIT_MS = 300_000
 RETRY_S = (0.05, 5.0)
 """The first and the longest pause after a receive that has failed or found nothing."""
 REPORT_INTERVAL_S = 1.0
 PREFETCH_RECEIVES = 16
-"""The consumer leases ahead as many messages as the endpoint handles while this many receives are committed."""
+"""Sizes the prefetch: the consumer leases enough extra messages to keep the endpoint busy for this many receives.
+
+For example, if a receive takes 2 ms, the consumer prefetches the messages that the endpoint handles in 32 ms.
+"""
 PREFETCH_S_MAX = 0.1
 PREFETCH_MAX = 200
 
@@ -54,13 +64,14 @@ class Consumer:
         self._leasing = asyncio.Lock()
         """Held during a receive that leases messages, so that `run` does not cancel the receive.
 
-        The process might exit before it has released the messages of a cancelled receive.
+        A cancelled receive may still lease messages. If the process exited before releasing those messages, they would
+        be unavailable until their leases expired.
         """
         self._is_stopped = False
         self._is_reporting = False
 
     async def run(self) -> None:
-        """Deliver until `stop`, and then wait until the requests in flight have been settled."""
+        """Deliver messages until `stop` is called. Then wait until the messages in flight are acked or nacked."""
         async with self._tasks:
             while not self._is_stopped:
                 self._changed.clear()
@@ -83,7 +94,7 @@ class Consumer:
         self._changed.set()
 
     def abort_requests(self) -> None:
-        """Close the requests in flight, and return their messages."""
+        """Abort the HTTP requests in flight, and return their messages to the queue."""
         self._jobs.abort()
 
     def _on_job_end(self) -> None:
@@ -111,17 +122,18 @@ class Consumer:
         """Return the number of messages to lease now."""
         concurrency = target.record.settings.concurrency
         free = concurrency - self._jobs.held(target)
-        # Lease nothing ahead while requests are spaced out. The same holds if messages have only one attempt, because a
-        # crash uses an attempt of every leased message.
+        # Do not prefetch while flow control spaces the requests out. Do not prefetch either if the queue allows only
+        # one attempt per message: a crash uses an attempt of every leased message, even if the message was never sent.
         if target.flow.interval_s or target.info.attempts_max == 1:
             allowed = target.flow.allowed(time.monotonic())
             if allowed and target.flow.limiter.is_limiting:
-                # New messages may wait behind many retries that will be postponed. Lease more, to reach them sooner.
+                # The queue may hold many retries ahead of its new messages, and the retry budget returns most retries
+                # to the queue unsent. Lease extra messages, to reach the new messages sooner.
                 allowed += self._jobs.postponed // 4
             return max(0, min(free, allowed))
         ahead_s = min(PREFETCH_RECEIVES * self._receive_s, PREFETCH_S_MAX)
         ahead = min(int(ahead_s / self._jobs.request_s) * concurrency, PREFETCH_MAX)
-        # Wait until half of the messages that were leased ahead have started, so that fewer receives are needed.
+        # Lease again only after half of the prefetched messages have been sent, so that fewer receives are needed.
         if free + ahead <= ahead // 2 or not target.flow.allowed(time.monotonic()):
             return 0
         return free + ahead
@@ -130,7 +142,8 @@ class Consumer:
         while True:
             wait_s = target.flow.next_start_s - time.monotonic()
             if wanted := self._wanted(target):
-                self._report_soon()  # a pause may have ended, which changes the target's health
+                # A pause that the endpoint requested may have ended. That changes the target's reported health.
+                self._report_soon()
                 return wanted
             self._job_ended.clear()
             with suppress(TimeoutError):
@@ -142,7 +155,7 @@ class Consumer:
         return (await self._submit(wait))[0].backlog
 
     async def _drain(self, target: Target, destination: Destination) -> bool:
-        """Take messages while there are more than are wanted. Return whether there were any."""
+        """Keep leasing messages until a receive returns fewer than requested. Return whether any message was leased."""
         has_taken = False
         ids = await self._context.message_ids()
         while True:
@@ -160,7 +173,7 @@ class Consumer:
                 return has_taken
 
     async def _take(self, target: Target, destination: Destination, count: int, ids: MessageIds) -> int:
-        """Lease up to `count` messages, make them jobs, and return their number."""
+        """Lease up to `count` messages, and create a `Job` for each message. Return the number of leased messages."""
         record = target.record
         lease_ms = LEASE_MS + (record.settings.timeout_ms if target.is_fifo else 0)
         receive = Receive(
@@ -176,8 +189,8 @@ class Consumer:
         places = [(delivery, position) for delivery in received.deliveries for position in range(delivery.count)]
         jobs: list[Job] = []
         for (delivery, position), stored in zip(places, messages_in(block, len(places)), strict=True):
-            # Copy the message, so that a slow request does not keep the whole frame in memory, which also holds the
-            # messages of other targets.
+            # `stored` is a slice of a network frame, which may also hold the messages of other targets. Copy the
+            # message, so that a slow request does not keep that whole frame in memory.
             copy = StoredMessage(memoryview(bytes(stored.data)), stored.body_bytes)
             origin = origins.get(delivery.message_id)
             uuid = ids.of_origin(origin, position) if origin else ids.of_delivery(record.queue, delivery, position)

@@ -1,4 +1,7 @@
-"""The confidential part of a push target: its validation, and its encryption with the seal key."""
+"""Validates and encrypts the confidential part of a push target: the URL, the headers and the signing secrets.
+
+The encryption uses the seal key, with which the nodes encrypt the secrets that the cluster stores.
+"""
 
 from __future__ import annotations
 
@@ -30,15 +33,18 @@ _RESERVED_HEADER = re.compile(
 
 
 class SnsDetails(msgspec.Struct, frozen=True):
-    """The facts of an SNS subscription that its records do not have."""
+    """The settings of an SNS subscription that are stored with its endpoint, because no other record holds them."""
 
     topic_arn: str
-    """With the subscriber's region and account."""
+    """The topic's ARN, with the region and the account that the subscriber used."""
     base_url: str
-    """The URL at which the subscriber reached the cluster. --public-url takes precedence."""
+    """The URL at which the subscriber reached the cluster. If --public-url is set, that URL is used instead."""
     delivery_policy: str = ""
     retry_delays_s: list[int] = []
-    """The delay before each retry, by the effective policy. If empty, the queue's backoff applies."""
+    """The delay before each retry, computed from the SNS delivery policy that applies to the subscription.
+
+    If the list is empty, the queue's backoff applies.
+    """
     may_unsubscribe: bool = False
     """Whether the endpoint can unsubscribe by visiting the `UnsubscribeURL`."""
 
@@ -48,10 +54,10 @@ class Endpoint(msgspec.Struct, frozen=True, omit_defaults=True):
 
     url: str
     secret: str
-    """Signs the requests or, in an SNS subscription, the confirmation tokens."""
+    """The secret that signs the requests. For an SNS subscription, the secret signs the confirmation tokens instead."""
     headers: dict[str, str] = {}
     old_secrets: list[tuple[str, int]] = []
-    """Replaced secrets, each with the Unix time in milliseconds until which it signs too."""
+    """Earlier secrets that still sign requests in addition to `secret`, each with its expiry in Unix milliseconds."""
     sns: SnsDetails | None = None
 
     def __repr__(self) -> str:
@@ -65,7 +71,10 @@ class Endpoint(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def masked_url(self) -> str:
-        """The URL with its password replaced, as SNS shows it. A user without a password is a token, and secret."""
+        """The URL with its password replaced by asterisks, as SNS shows it.
+
+        If the URL has a user name but no password, the user name is masked, because it is probably a secret token.
+        """
         return _CREDENTIALS.sub(rf"\1\2{MASK}@", self.url)
 
 
@@ -84,9 +93,10 @@ def open_endpoint(seal_file: SealFile, target: PushTarget) -> Endpoint | None:
 
 
 def parse_url(text: str) -> URL:
-    """Parse an endpoint's URL. Raises `ValueError`, whose message does not quote it.
+    """Parse an endpoint's URL. Raises `ValueError` with a message that does not quote the URL.
 
-    The ASCII characters of the path and the query are sent exactly as given, because they may carry a signature.
+    The ASCII characters of the path and the query are kept exactly as given, because the URL may contain a signature
+    that a change of encoding would invalidate.
     """
     if len(text) > URL_CHARACTERS_MAX:
         raise ValueError(f"it has more than {URL_CHARACTERS_MAX} characters")

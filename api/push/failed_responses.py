@@ -1,4 +1,7 @@
-"""The start of a message's latest failed response. It is the message's note, encrypted with the seal key."""
+"""Keeps an excerpt of the latest error response that an endpoint has sent for a message.
+
+The excerpt is encrypted with the cluster's seal key, and is stored as the note that is attached to the message.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ PREFIX = "push response, encrypted: "
 
 
 class FailedResponse(msgspec.Struct, frozen=True):
-    """It is stored as encrypted JSON, so never rename a field."""
+    """An excerpt of an endpoint's error response. It is stored as encrypted JSON, so never rename a field."""
 
     at_ms: int
     status: int
@@ -22,7 +25,10 @@ class FailedResponse(msgspec.Struct, frozen=True):
 
 
 def seal_response(seal_file: SealFile, queue: str, message_id: int, result: Result) -> str:
-    """Return the note for a result; empty if it has no excerpt, or if the seal key is missing."""
+    """Encrypt the response excerpt in `result`, and return it as the text of a note for the message.
+
+    Return an empty string if the result has no excerpt, or if this node has no seal key to encrypt with.
+    """
     if not result.excerpt:
         return ""
     response = FailedResponse(time.time_ns() // 1_000_000, result.status or 0, result.excerpt)
@@ -34,7 +40,11 @@ def seal_response(seal_file: SealFile, queue: str, message_id: int, result: Resu
 
 
 def open_response(seal_file: SealFile, queue: str, message_id: int, note: str) -> FailedResponse | None:
-    """Decrypt a note. Return None unless a pusher with this node's seal key has written it for this message."""
+    """Decrypt a note that `seal_response` has produced.
+
+    Return None if the note is some other text, belongs to another message, or was encrypted with a key that this node
+    lacks.
+    """
     if not note.startswith(PREFIX):
         return None
     try:

@@ -1,13 +1,15 @@
-"""Decides when a target's next request may start, and whether a failure uses an attempt of its message.
+"""Decides when a push target's next request may start, and whether a failure counts as an attempt of the message.
 
-A request starts only when all three of these allow it:
+A request starts only when all three of these mechanisms allow it:
 
 - The circuit breaker (`circuit_breaker.py`), which handles an endpoint that is down.
 - The rate limiter (`rate_limiter.py`), which handles an endpoint that is overloaded.
-- The pause that the endpoint has asked for with a Retry-After.
+- The pause that the endpoint has asked for with a Retry-After header.
 
-None of them counts the requests in flight, so a long request delays no other. `jobs.py` enforces the target's fixed
-`concurrency`. Nothing here reads a clock: callers pass the time, in monotonic seconds.
+These mechanisms do not count the requests in flight, so a long request does not delay other requests. The number of
+requests in flight is limited by the target's `concurrency` setting, which `jobs.py` enforces.
+
+This module reads no clock. Its callers pass the time, in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -25,29 +27,38 @@ from trimaran.storage.limits import PUSH_PAUSE_MS_MAX
 from trimaran.storage.records.push import Health, TargetState
 
 ATTEMPT_INTERVAL_S_MIN = 0.5
-"""The shortest time between two failures that use an attempt in an outage. It protects the backlog's attempts."""
-ATTEMPT_INTERVAL_S_MAX = 60.0
-"""The longest time between two failures that use an attempt in an outage.
+"""During an outage of the endpoint, at most one failure in this time counts as an attempt of its message.
 
-It ensures that bad messages become dead letters even if the queue has no good ones.
+Without this limit, an outage would quickly use up the attempts of all messages in the queue.
+"""
+ATTEMPT_INTERVAL_S_MAX = 60.0
+"""During an outage, the interval between the failures that count as an attempt grows up to this maximum.
+
+A queue that has only bad messages looks like an endless outage. Because some failures keep counting, those messages
+eventually run out of attempts and become dead letters.
 """
 IGNORE_RETRIES_S = 3.0
-"""How long after a successful first attempt the rate limiter ignores retries, if most retries fail.
+"""For this long after a message has succeeded at its first attempt, the rate limiter does not count retries.
 
-The retries of bad messages come in waves, which would look like overload.
+This applies only while most retries fail. The retries of messages that always fail come in waves, and the rate limiter
+would mistake such a wave of failures for overload.
 """
 SLOWED_IDLE_S = 60.0
-"""How long a target with a limited rate is still reported as slowed after its last request."""
+"""A rate-limited target is reported as slowed down until it has sent no request for this long."""
 
 _INITIAL_STATES: dict[TargetState, State] = {"probing": State.HALF_OPEN, "disabled": State.DISABLED}
-"""The state in which a breaker starts, by the target's stored state. Any other target starts closed."""
+"""Maps a target's stored state to the initial state of its circuit breaker. In other cases, a breaker starts closed."""
 
 
 class FlowControl:
-    """Passes the results of one target's requests to its breaker and its limiter, and combines their decisions."""
+    """Decides when one target's requests may start, by combining a circuit breaker and a rate limiter."""
 
     def __init__(self, health: Health, now_s: float, now_ms: int, outages: MutableSet[CircuitBreaker]) -> None:
-        """Continue from the stored health. `now_ms` is the Unix time at `now_s`. A node has one set of `outages`."""
+        """Initialize the state from `health`, which is the target's health as the cluster has stored it.
+
+        `now_s` is the current monotonic time, and `now_ms` is the current Unix time. `outages` is the node's shared set
+        of the circuit breakers that are in an outage.
+        """
         self.breaker = CircuitBreaker(_INITIAL_STATES.get(health.state, State.CLOSED), now_s, outages)
         self.limiter = RateLimiter()
         self._detector = OutageDetector()
@@ -56,11 +67,14 @@ class FlowControl:
         pause_ms = min(max(0, health.resume_ms - now_ms), PUSH_PAUSE_MS_MAX)
         self.paused_until_s = now_s + pause_ms / 1000
         self.first_attempt_succeeded_s = -math.inf
-        """When a first attempt last succeeded."""
+        """The most recent time at which a message was delivered at its first attempt."""
         self._consecutive_failures = SHORT_STREAK if health.state in ("failing", "probing") else 0
-        """Used only to report the state `failing`. Unlike the detector's counts, it includes rejected messages."""
+        """The number of failures since the last success. It only decides whether the reported state is `failing`.
+
+        Unlike the counts in `OutageDetector`, this count includes messages that the endpoint rejected, as with a 400.
+        """
         self._next_attempt_s = now_s + ATTEMPT_INTERVAL_S_MIN
-        """In an outage, the earliest time at which a failure uses an attempt."""
+        """During an outage, the earliest time at which another failure counts as an attempt of its message."""
 
     # --- admission ----------------------------------------------------------------------------------------------------
 
@@ -81,7 +95,7 @@ class FlowControl:
         return 1 if self.breaker.is_tripped else self.limiter.allowed(now_s)
 
     def is_suspended(self, now_s: float) -> bool:
-        """Whether the endpoint has asked for no requests, with a Retry-After or with 410."""
+        """Whether the endpoint has asked the pusher to stop sending, with a Retry-After header or the status 410."""
         return self.breaker.state is State.DISABLED or now_s < self.paused_until_s
 
     # --- health -------------------------------------------------------------------------------------------------------
@@ -97,7 +111,7 @@ class FlowControl:
         return "throttled" if now_s < self.paused_until_s else "active"
 
     def is_slowed(self, now_s: float) -> bool:
-        """Whether the rate limiter has found overload, and has limited a recent request."""
+        """Whether the rate is limited because of overload, and the target has recently sent a request."""
         return self.limiter.has_found_overload and now_s < self.limiter.next_start_s + SLOWED_IDLE_S
 
     # --- requests -----------------------------------------------------------------------------------------------------
@@ -108,13 +122,14 @@ class FlowControl:
         `is_likely_to_fail` means that the request is a retry, and that most recent retries have failed.
         """
         self.breaker.record_start(now_s)
-        if self.breaker.is_tripped:  # the rate of the breaker's probes says nothing about the endpoint's limit
+        # A tripped breaker lets only a few requests through, so they do not show what rate the endpoint can accept.
+        if self.breaker.is_tripped:
             self.limiter.discard_sample()
         has_first_attempts = now_s <= self.first_attempt_succeeded_s + IGNORE_RETRIES_S
         return self.limiter.record_start(now_s, is_sampled=not (is_likely_to_fail and has_first_attempts))
 
     def record_result(self, result: Result, message_id: int, now_s: float, *, is_retry: bool) -> bool:
-        """Record the result of a request, and return whether it uses an attempt of its message."""
+        """Record the result of a request, and return whether the request counts as one of the message's attempts."""
         if self.breaker.state is State.DISABLED:
             return result.kind is Kind.DELIVERED
         if result.kind is Kind.DELIVERED:
@@ -129,7 +144,8 @@ class FlowControl:
             return False
         self._consecutive_failures += 1
         if result.kind is Kind.REJECTED:
-            # The breaker ignores a rejection, because an endpoint can still validate messages while it is down.
+            # A rejection, such as a 400, is neither a failure nor a success for the breaker. An endpoint may reject
+            # invalid messages correctly even while it cannot process valid messages.
             return True
         return self._record_failure(result, message_id, now_s, is_retry=is_retry)
 
@@ -139,7 +155,8 @@ class FlowControl:
         if not is_retry:
             self.first_attempt_succeeded_s = now_s
         if not self._detector.has_succeeded:
-            # Before the first success, any Retry-After pauses the target, even if it was meant for a single message.
+            # This is the first success. Until now, every Retry-After paused the whole target, although the endpoint may
+            # have meant to delay only one message. The success shows that the endpoint works, so end the pause.
             self.paused_until_s = min(self.paused_until_s, now_s)
         self._detector.record_success(is_retry=is_retry)
         self.breaker.record_result(Event.SUCCESS, now_s)
@@ -147,14 +164,17 @@ class FlowControl:
     def _record_retry_after(self, pause_s: float, now_s: float, *, is_retry: bool) -> None:
         if not self._detector.record_retry_after(pause_s, now_s, is_retry=is_retry):
             return
-        if now_s >= self.paused_until_s:  # requests that were in flight together count as one failure
+        # If the target is already paused, this request was in flight when the pause began. Do not count it as a further
+        # failure.
+        if now_s >= self.paused_until_s:
             self._consecutive_failures += 1
         self.paused_until_s = max(self.paused_until_s, now_s + pause_s)
         self.limiter.discard_sample()
 
     def _record_failure(self, result: Result, message_id: int, now_s: float, *, is_retry: bool) -> bool:
         is_reachable = result.kind.has_reached_endpoint
-        # A request that did not reach the endpoint says as much about the endpoint as a first attempt does.
+        # The message cannot have caused the failure if the request never reached the endpoint. So treat such a request
+        # as a first attempt, whose failure counts against the endpoint.
         is_retry = is_retry and is_reachable
         was_in_outage = self.breaker.is_in_outage
         outage_s = self.breaker.outage_s(now_s)
@@ -164,7 +184,8 @@ class FlowControl:
         if not was_in_outage:
             self._next_attempt_s = now_s + ATTEMPT_INTERVAL_S_MIN
             return result.kind is not Kind.BLOCKED
-        # In an outage, only a failure that the message may have caused uses an attempt, at doubling intervals.
+        # During an outage, a failure counts as an attempt only if the message may have caused it (`Kind.FAILED`). Even
+        # these failures count only occasionally: the interval between two counted failures doubles each time.
         if result.kind is not Kind.FAILED or now_s < self._next_attempt_s:
             return False
         self._next_attempt_s = now_s + min(max(outage_s, ATTEMPT_INTERVAL_S_MIN), ATTEMPT_INTERVAL_S_MAX)

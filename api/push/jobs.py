@@ -1,8 +1,11 @@
-"""The messages that one consumer has leased: their requests, their leases, and how their results are settled.
+"""Sends the messages that one consumer has leased, extends their leases, and acks or nacks them.
 
-A job holds its slot until the response has ended or the timeout has passed. Its lease is short, and is extended
-meanwhile, so the messages of a dead node move on soon. In a FIFO queue the lease outlasts the timeout instead, because
-the endpoint may still be handling the request of a node that has died.
+A *job* is one leased message. A target has as many *slots* as its `concurrency` setting allows requests in flight. A
+job occupies a slot until the response has ended or the request has timed out.
+
+A lease is short, and is extended while the request runs. If the node dies, another node can therefore deliver the
+message soon. In a FIFO queue, the lease is instead longer than the request's timeout. The endpoint may still be
+handling a dead node's request until that timeout, and an earlier redelivery could break the order of the messages.
 """
 
 from __future__ import annotations
@@ -28,15 +31,21 @@ from trimaran.api.push.settler import Settler
 from trimaran.api.push.target import Target
 
 START_WITHIN_S = 7.0
-"""A request must start this soon after its receive was submitted, so that it ends before a FIFO lease does."""
+"""A message is sent only within this time after the submission of the receive that leased it.
+
+In a FIFO queue, leases are not extended. This limit ensures that the request times out before the lease expires.
+"""
 EXTEND_AFTER_S = 2.0
-"""The age at which a short lease is extended."""
+"""A lease is extended when this time has passed since it was taken or last extended. FIFO leases are never extended."""
 PREFETCH_WAIT_S = 1.0
-"""A message that has found no slot within this time is returned to its queue."""
+"""A prefetched message is returned to its queue if its request could not start within this time."""
 TICK_S = 1.0
 UNCONFIRMED_DELAY_MS = 60_000
 DEFERRED_MAX = 100_000
-"""The number of deferred messages that a node remembers. Its targets that are in an outage share this number."""
+"""The maximum number of deferred messages (see `deferred.py`) that a node keeps track of.
+
+The number is divided among the node's targets whose endpoints are in an outage.
+"""
 NOT_SENT = "no request was sent"
 
 
@@ -48,7 +57,7 @@ class Job(msgspec.Struct, eq=False):
     message: Message
     token: int
     leased_s: float
-    """When the message's receive, or the latest extension of its lease, was submitted."""
+    """The time at which the pusher submitted the receive that leased the message, or the latest lease extension."""
     size: int = 0
     is_retry: bool = False
     """Whether an earlier request for the message has failed."""
@@ -59,12 +68,12 @@ class Job(msgspec.Struct, eq=False):
 
     @property
     def key(self) -> tuple[str, int, str]:
-        """Equal for all deliveries of one message to one URL."""
+        """A key that is the same for all deliveries of one message to one URL."""
         return self.destination.endpoint.url, self.message.id, self.message.uuid
 
 
 class Jobs:
-    """The jobs of one queue."""
+    """Sends the leased messages of one queue to the queue's push target, and acks or nacks each message."""
 
     def __init__(
         self,
@@ -85,34 +94,41 @@ class Jobs:
         self.deferred = DeferredMessages()
         self._retries = RetryBudget()
         self.postponed = 0
-        """The number of retries that the retry budget has postponed since a first attempt was last received."""
+        """The number of retries that `RetryBudget` has sent back to the queue since a new message was last received."""
         self.request_s = PREFETCH_WAIT_S
         """An estimate of a request's duration. It rises at once after a slow request, and falls gradually."""
         self._running: dict[tuple[str, int, str], Job] = {}
         self._waiting = deque[Job]()
         self._in_flight = Counter[str]()
-        """The requests in flight for each URL. After the URL changes, requests to the old one take no slots."""
+        """The number of requests in flight for each URL.
+
+        After the target's URL has changed, requests to the old URL do not count against the target's concurrency.
+        """
         self._ticking: asyncio.Task[None] | None = None
         self._brought_forward_s = 0.0
         self._target: Target | None = None
         """The current version of the target; None once the consumer has stopped."""
 
     def held(self, target: Target) -> int:
-        """Return the number of jobs that have one of the target's slots, or wait for one."""
+        """Return the number of requests in flight to the target's URL, plus the number of jobs that wait to start."""
         return self._in_flight[target.url] + len(self._waiting)
 
     def serve(self, target: Target) -> None:
-        """Continue with a version of the target. Unless that version is in an outage, retry the deferred messages."""
+        """Switch to this version of the target, and return the messages that have not been sent yet to the queue.
+
+        If the new version is not in an outage, the messages that an earlier outage has delayed may be retried early.
+        """
         self._target = target
         self._return_waiting()
         if not target.flow.breaker.is_in_outage:
             self.deferred.allow_early_retries()
 
     def add(self, jobs: list[Job]) -> None:
-        """Start jobs, as far as there are free slots. The others wait for one."""
+        """Start as many of the jobs as the target's concurrency allows. The other jobs wait for a request to end."""
         for job in jobs:
             if (running := self._running.get(job.key)) is not None:
-                # The message's lease ended while the cluster was unavailable. Its request goes on under the new one.
+                # A request for this message is already running. Its lease expired while the cluster was unavailable, so
+                # the message was received again. Let the running request continue under the new lease.
                 running.token = job.token
                 continue
             message = job.message
@@ -127,7 +143,7 @@ class Jobs:
                 continue
             job.size = COPIES * len(job.message.stored.data)
             self._capacity.add(self.share, 1, job.size)
-            # The receive may have leased more messages than a limited rate allows to start now.
+            # If the rate is limited, the receive may have leased more messages than the rate limiter lets start now.
             flow = job.target.flow
             is_within_rate = not flow.limiter.is_limiting or flow.allowed(time.monotonic()) > 0
             if not self._waiting and self._has_slot(job) and is_within_rate:
@@ -139,19 +155,20 @@ class Jobs:
             self._ticking = self._tasks.create_task(self._keep_ticking())
 
     def stop(self) -> None:
-        """Let only the requests in flight finish."""
+        """Start no more requests, and return the unsent messages to the queue. The requests in flight continue."""
         self._target = None
         self._return_waiting()
         self._end_ticking_if_done()
 
     def abort(self) -> None:
-        """Close the requests in flight, and return their messages."""
+        """Abort the HTTP requests in flight, and return their messages to the queue."""
         for job in self._running.values():
             assert job.task is not None
             job.task.cancel()
 
     def _has_failed_before(self, message: Message) -> bool:
-        # A failure in an outage or with a Retry-After uses no attempt, so the attempt's number is not enough.
+        # The attempt number alone does not reveal every earlier failure. A failure may not have counted as an attempt
+        # if it happened during an outage, or if the response had a Retry-After header.
         return message.delivery.attempt > 1 or message.id in self.deferred or self._retries.was_throttled(message.id)
 
     # --- slots --------------------------------------------------------------------------------------------------------
@@ -205,7 +222,8 @@ class Jobs:
             deadline_s = started_s + timeout_s
             self._settle(job, await self._sender.post(job.destination, headers, body, timeout_s), started_s)
         except asyncio.CancelledError:
-            # The endpoint may still be working on the request, so a FIFO group waits until its deadline.
+            # The endpoint may still be working on the aborted request. In a FIFO queue, delay the message until the
+            # request would have timed out, so that the message's group stays in order.
             delay_ms = max(0, round(1000 * (deadline_s - time.monotonic()))) if target.is_fifo else 0
             with suppress(RuntimeError):  # the task group itself is being cancelled
                 reason = "the node stopped before the response"
@@ -221,7 +239,12 @@ class Jobs:
             self._on_end()
 
     def _is_withheld(self, job: Job) -> bool:
-        """Settle an obsolete confirmation, or a message that was sent or redriven to a pending subscription's queue."""
+        """If the job's message must not be sent to the SNS subscription, ack or nack the message and return True.
+
+        There are two cases. If the subscription is already confirmed, a request for confirmation is obsolete, and is
+        acked. If the subscription is not confirmed yet, an ordinary message is nacked with a delay. An unconfirmed
+        subscription has ordinary messages only if someone has sent or redriven them directly to its queue.
+        """
         is_pending = job.target.record.is_pending
         if is_pending == job.target.sns.is_confirmation(job.message):
             return False
@@ -249,7 +272,8 @@ class Jobs:
         if result.kind is Kind.DELIVERED:
             self._settler.ack(job.token, message.id, result.reason if target.info.keeps_history else "")
         elif target.record.is_pending and is_last:
-            # Discard a confirmation request after its last attempt, because it must not reach the dead-letter queue.
+            # The message asks the endpoint to confirm an SNS subscription, and its last attempt has failed. Ack the
+            # message, because a confirmation request must not reach the dead-letter queue.
             self._settler.ack(job.token, message.id)
         else:
             delay_ms = target.retry_delay_ms(job.token, message, result, is_retry=job.is_retry)

@@ -1,7 +1,8 @@
-"""Decides whether consecutive failures come from the endpoint or from bad messages.
+"""Decides whether consecutive failures of push requests are caused by the endpoint or by bad messages.
 
-A *streak* is the sequence of failures since the last success. A retry in a streak says little about the endpoint,
-because its message has failed before. The detector therefore relies on first attempts.
+A *streak* is the sequence of failed requests since the last successful request. A failed retry says little about the
+endpoint, because the retried message has failed before and may be bad. The detector therefore relies mainly on first
+attempts.
 
 The detector reads no clock. Its callers pass the time, in monotonic seconds.
 """
@@ -14,38 +15,49 @@ from trimaran.api.push.circuit_breaker import Event
 from trimaran.api.push.responses import Kind, Result
 
 SHORT_STREAK = 5
-"""The number of consecutive failures that begins an outage. It keeps chance failures from beginning one."""
+"""The number of consecutive failures at which an outage begins. Fewer failures in a row may be random."""
 LONG_STREAK = 100
-"""The number of consecutive failed first attempts that shows that the endpoint is at fault.
+"""When this many messages in a row fail at their first attempt, the endpoint is considered to be the cause.
 
-Shorter runs of bad messages, such as the events of one broken customer, must not slow the other messages.
+The number is high so that a shorter series of bad messages, such as the events of one broken customer, does not slow
+down the other messages.
 """
 STREAK_S_MAX = 60.0
-"""The duration after which a short streak counts as a long one. A quiet queue may never reach `LONG_STREAK`."""
-FAULT_MEMORY_S = 60.0
-"""How long the endpoint is still taken to be at fault after a long streak.
+"""After requests have failed for this long, `SHORT_STREAK` failures suffice to consider the endpoint the cause.
 
-An endpoint that keeps failing between a few successes would otherwise get `LONG_STREAK` requests each time.
+A queue with little traffic might never reach the `LONG_STREAK` failures that are normally required.
+"""
+FAULT_MEMORY_S = 60.0
+"""Once the endpoint has been identified as the cause of failures, that conclusion is kept for this long.
+
+An endpoint may succeed occasionally while it is mostly down. If each success erased the conclusion, another
+`LONG_STREAK` requests would have to fail before the circuit breaker opened again.
 """
 
 
 class OutageDetector:
-    """Counts the current streak of one target."""
+    """Counts one target's failures since its last success, and decides whether they show that the endpoint is down."""
 
     def __init__(self) -> None:
         self._streak_began_s = math.inf
         self._failed_first_attempts = 0
         self._failed_message_ids: set[int] = set()
-        """The messages of the streak that may have caused their own failures. Each counts once towards an outage."""
+        """The ids of the messages that have failed since the last success, and may have caused their own failures.
+
+        Each of these messages counts only once towards the threshold for an outage, however often it fails.
+        """
         self._unavailable_count = 0
-        """The streak's failures that say that the endpoint is unavailable. Each counts towards an outage."""
+        """The number of failures since the last success that show an unavailable endpoint, such as a 503.
+
+        Each of these failures counts towards the threshold for an outage, even if the same message fails repeatedly.
+        """
         self.has_succeeded = False
         """Whether any request has succeeded since the detector was created."""
         self._was_last_success_retry = False
         self._at_fault_until_s = -math.inf
 
     def record_success(self, *, is_retry: bool) -> None:
-        """End the streak."""
+        """Record a successful request, which resets the counts of failures."""
         self._streak_began_s = math.inf
         self._failed_first_attempts = 0
         self._failed_message_ids.clear()
@@ -56,11 +68,15 @@ class OutageDetector:
     def record_failure(
         self, result: Result, message_id: int, now_s: float, *, outage_s: float, is_retry: bool
     ) -> Event:
-        """Record a failure, and return the circuit breaker's event. `outage_s` is the duration of its outage so far."""
+        """Record a failed request, and return the event to pass to the circuit breaker.
+
+        `outage_s` is how long the circuit breaker has been in its current outage.
+        """
         if result.kind is Kind.BLOCKED:
             return Event.ENDPOINT_DOWN
         self._extend_streak(now_s, pause_s=0.0, is_retry=is_retry)
-        # A proxy also responds with 502 when a single message crashes the application behind it.
+        # A 502 does not prove that the endpoint is unavailable. A proxy also responds with 502 when a single bad
+        # message crashes the application behind the proxy.
         if result.kind is not Kind.FAILED and result.status != 502:
             self._unavailable_count += 1
         elif len(self._failed_message_ids) < SHORT_STREAK:
@@ -75,12 +91,16 @@ class OutageDetector:
         return Event.FAILURE_STREAK
 
     def record_retry_after(self, pause_s: float, now_s: float, *, is_retry: bool) -> bool:
-        """Record a refusal with a Retry-After. Return whether the pause applies to all messages of the target."""
+        """Record a 429 or 503 response that has a Retry-After header.
+
+        Return True if the whole target should pause, and False if only the refused message should wait.
+        """
         self._extend_streak(now_s, pause_s=pause_s, is_retry=is_retry)
         if self._is_endpoint_at_fault(now_s):
             return True
-        # A small backlog never makes a long streak. Pause it too if a whole Retry-After has passed without a success,
-        # unless the streak may consist of a few bad messages and their retries.
+        # A queue with few messages never reaches `LONG_STREAK` failures. So pause the whole target also when requests
+        # have kept failing for as long as the Retry-After asks to wait. The exception is when the failures may all come
+        # from a few bad messages and their retries.
         has_waited = now_s - self._streak_began_s >= pause_s
         has_good_messages = self._failed_first_attempts >= SHORT_STREAK or self._was_last_success_retry
         return has_waited and has_good_messages

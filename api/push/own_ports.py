@@ -1,4 +1,7 @@
-"""Recognises the cluster's own ports, which a push request must not reach even if --push-allow covers their address."""
+"""Recognises the ports on which the cluster's own nodes listen.
+
+A push request must not reach these ports, even if --push-allow covers the address of the node.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,15 @@ from trimaran.client.transport.resolver import Resolver
 from trimaran.cluster.client.router import ShardRouter
 
 REFRESH_S = 30.0
-"""How long the resolved addresses of the nodes are used."""
+"""How long the IP addresses of the nodes are cached before their host names are resolved again."""
 RESOLVE_TIMEOUT_S = 2.0
 
 
 class OwnPorts:
-    """Every port that any node has used, at the address of any node and at every address of this machine."""
+    """The combinations of an IP address and a port that may lead to a node of this cluster.
+
+    A combination matches if any node has ever used the port, and the address belongs to any node or to this machine.
+    """
 
     def __init__(self, router: ShardRouter) -> None:
         self._router = router
@@ -28,11 +34,15 @@ class OwnPorts:
         self._expires_s = 0.0
 
     async def refresh(self) -> None:
-        """Follow the changes of the members. A host that does not resolve keeps its previous addresses."""
+        """Update the ports and the addresses from the cluster's current members.
+
+        If the name of a host cannot be resolved, the previous addresses of that host are kept.
+        """
         shard_0 = self._router.shard_0
         members = list[Address]()
         for member in shard_0.links.members:
-            with suppress(AddressError):  # a single node has no address
+            # A node that runs without a cluster has no address to parse.
+            with suppress(AddressError):
                 members.append(Address.parse(member.address))
         self._ports.update(
             (member.port for member in members),
@@ -62,7 +72,11 @@ class OwnPorts:
 
 
 def _is_on_this_machine(address: IpAddress) -> bool:
-    """The route to a local address has that address as its source. Connecting a UDP socket sends nothing."""
+    """Whether the IP address belongs to this machine.
+
+    For a connection to a local address, the kernel chooses that same address as the source address. The check connects
+    a UDP socket to learn the source address, which sends no packet.
+    """
     if address.is_loopback:
         return True
     family = socket.AF_INET if address.version == 4 else socket.AF_INET6

@@ -30,28 +30,34 @@ _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 class Message(msgspec.Struct, frozen=True):
-    """The message at `position` of a delivery."""
+    """One received message. A `Delivery` describes several consecutive messages, and `position` selects this one."""
 
     delivery: Delivery
     position: int
     stored: StoredMessage
     uuid: str
-    """The `MessageId` that its send had in SQS. It is the same for all attempts, in all queues."""
+    """The UUID that the SQS API reports as the message's `MessageId` when the message is sent.
+
+    The UUID stays the same for all attempts, even after the message has been moved to another queue.
+    """
 
     @property
     def id(self) -> int:
-        """Its id in its queue."""
+        """The message's id in its queue."""
         return self.delivery.message_id + self.position
 
 
 Payload = tuple[dict[str, str], bytes]
 """The headers and the body of a request."""
 SnsEncoder = Callable[[str, Endpoint, Message], Payload]
-"""Builds the request for a message of the named queue. Signing takes a millisecond, so it is called in a thread."""
+"""A function that builds an SNS request from a queue's name, an endpoint and a message.
+
+The function is called in a thread, because signing the request takes about a millisecond.
+"""
 
 
 class SnsFormat(Protocol):
-    """The requests to the endpoints of SNS subscriptions. `api.aws.sns.http_payloads` implements this."""
+    """Builds the requests to the endpoints of SNS subscriptions. `api.aws.sns.http_payloads` has the implementation."""
 
     async def encoder(self) -> SnsEncoder:
         """Return an encoder that signs with the current key. Raises `ClusterError`."""
@@ -81,7 +87,7 @@ def webhook_payload(target: PushTarget, endpoint: Endpoint, message: Message) ->
 
 
 def _content_headers(properties: Properties, body: bytes) -> dict[str, str]:
-    """Return the content type, and for a CloudEvent the other headers of the binary mode."""
+    """Return the Content-Type header. For a CloudEvent, also return the `ce-` headers of its binary content mode."""
     texts = {name: value for name, value in properties.attributes.items() if isinstance(value, str)}
     given = texts.get("content-type", "")
     detected = "application/octet-stream" if properties.binary else _type_of_text(body)
@@ -94,7 +100,11 @@ def _content_headers(properties: Properties, body: bytes) -> dict[str, str]:
 
 
 def _type_of_text(body: bytes) -> str:
-    """Only objects and arrays count as JSON, because common frameworks reject a bare number or string."""
+    """Return the content type for a text body: JSON or plain text.
+
+    Only objects and arrays count as JSON, because common web frameworks reject a JSON body that is a bare number or
+    string.
+    """
     try:
         if memoryview(_check_json(body))[0] in b"{[":
             return _JSON

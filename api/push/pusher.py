@@ -1,6 +1,7 @@
 """Runs a consumer for each push target in the shards that this node leads.
 
-Leases provide the safety, so it does no harm that two nodes serve a target for a moment after a change of leader.
+After a change of leader, two nodes may serve the same target for a moment. This is harmless, because a node must lease
+a message before sending it, and only one node can hold the lease.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.shards.operations import ListPart
 
 POLL_S = 0.25
-"""The interval at which a change of the leaders or of the targets is noticed."""
+"""The interval at which the pusher checks whether a shard's leader or the push targets have changed."""
 READ_TIMEOUT_MS = 5000
 SETTLE_S = 1.0
 """How long a stopping pusher waits for the nacks of the requests that it has aborted."""
 
 
 class Pusher:
-    """The consumers of one node."""
+    """Starts and stops one `Consumer` for each push target that this node serves."""
 
     def __init__(self, context: GatewayContext, sender: Sender, sns: SnsFormat) -> None:
         self._context = context
@@ -47,17 +48,20 @@ class Pusher:
         """The current consumers, by shard and queue."""
         self._versions: dict[int, tuple[int, int, int]] = {}
         self._running: dict[asyncio.Task[None], Consumer] = {}
-        """All consumers by their tasks, including stopped ones that are still finishing their requests."""
+        """Maps each task to the consumer that it runs, including stopped consumers that have requests in flight."""
 
     async def run(self) -> None:
-        """Follow the leaders and the targets until cancelled."""
+        """Start, update and stop consumers as the shards' leaders and the push targets change. Runs until cancelled."""
         while True:
             await self._sender.own_ports.refresh()
             await asyncio.gather(*map(self._follow, self._router.clients))
             await asyncio.sleep(POLL_S)
 
     async def close(self, grace_s: float) -> None:
-        """Stop receiving, and abort the requests that do not finish within `grace_s`. Cancel `run` first."""
+        """Stop receiving messages, and abort the requests that do not finish within `grace_s`.
+
+        The caller must cancel the task that executes `run` before calling this method.
+        """
         for step, timeout_s in ((Consumer.stop, grace_s), (Consumer.abort_requests, SETTLE_S)):
             for consumer in self._running.values():
                 step(consumer)

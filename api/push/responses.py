@@ -1,4 +1,7 @@
-"""Classifies the result of a push request. A reason never quotes the URL or the response, which may hold secrets."""
+"""Classifies the result of a push request.
+
+The `reason` text of a result never quotes the URL or the response, because both may contain secrets.
+"""
 
 from __future__ import annotations
 
@@ -18,15 +21,15 @@ class Kind(Enum):
 
     DELIVERED = auto()
     REJECTED = auto()
-    """The endpoint works, and does not accept this message."""
+    """The endpoint has rejected this particular message, for example with the status 400."""
     FAILED = auto()
-    """Either the message or the endpoint may be the cause."""
+    """The request has failed, for example with a 500 or a timeout. The message or the endpoint may be the cause."""
     UNAVAILABLE = auto()
     """The endpoint, or a proxy, has responded that it cannot serve requests."""
     UNREACHABLE = auto()
     """There was no connection, so the message cannot be the cause."""
     BLOCKED = auto()
-    """This node may not or cannot send the request."""
+    """This node has not sent the request, because the address is not allowed or the target cannot be decrypted."""
     GONE = auto()
 
     @property
@@ -42,15 +45,15 @@ class Result(msgspec.Struct, frozen=True):
     reason: str
     status: int | None = None
     pause_ms: int = 0
-    """The Retry-After of a 429 or 503, which may pause the whole target."""
+    """The wait that the Retry-After header of a 429 or 503 response asks for. It may pause the whole target."""
     delay_ms: int = 0
-    """The Retry-After of any other failure, which delays only this message."""
+    """The wait that the Retry-After header asks for with any other failure status. It delays only this message."""
     excerpt: str = ""
-    """The start of a failed response's body, if the operator allows that."""
+    """The first bytes of an error response's body. It is empty unless the operator has enabled such excerpts."""
 
 
 OVERLOAD_STATUSES = (429, 503)
-"""The statuses with which an endpoint refuses a request under overload. The rate limits of nginx use 503."""
+"""The statuses with which an overloaded endpoint refuses a request. For example, nginx's rate limiter uses 503."""
 _KINDS = {
     **dict.fromkeys(range(200, 300), Kind.DELIVERED),
     **dict.fromkeys((400, 409, 413, 422), Kind.REJECTED),

@@ -1,7 +1,8 @@
-"""Keeps failing retries from taking the slots and the rate that new messages need.
+"""Keeps retries that fail from using up the concurrency and the request rate that new messages need.
 
-A queue delivers its older messages first, and those are the retries. So the pusher gives retries a budget, and
-*postpones* the ones beyond it: it returns them to the queue with a delay, without using an attempt.
+A queue delivers its oldest messages first, so retries come before new messages. The pusher therefore limits retries to
+a budget. A retry that exceeds the budget is *postponed*: the pusher returns the message to the queue with a delay.
+Postponing does not count as an attempt of the message.
 """
 
 from __future__ import annotations
@@ -12,21 +13,30 @@ from trimaran.api.push.responses import Kind, Result
 from trimaran.api.push.target import Target
 
 SLOT_SHARE = 0.5
-"""The fraction of a target's slots that failing retries may take while new messages succeed."""
+"""The fraction of a target's concurrency that failing retries may use while new messages are being delivered."""
 NEW_MESSAGES_S = 60.0
-"""How long after a successful first attempt `SLOT_SHARE` applies. Without new messages, retries may take all slots."""
+"""`SLOT_SHARE` limits retries for this long after a message was last delivered at its first attempt.
+
+After this time, the queue is assumed to have no new messages, so retries may use the target's whole concurrency.
+"""
 RATE_SHARE_MIN = 0.2
-"""The fraction of a limited rate that retries may take if all of them fail."""
+"""The fraction of a rate-limited target's request rate that retries may use if all recent retries have failed."""
 RATE_SHARE_MAX = 0.9
-"""The fraction of a limited rate that retries may take if many succeed. The rest is left for new messages."""
+"""The fraction of a rate-limited target's request rate that retries may use if many recent retries have succeeded.
+
+The rest of the rate is left for new messages.
+"""
 BURST_S = 0.1
-"""A retry may start this long before its turn, so that a short wait does not cost a nack and another receive."""
+"""A retry may start this much earlier than the retry budget allows.
+
+Postponing a retry costs a nack and another receive, which is not worthwhile for such a short wait.
+"""
 DELAY_S_MAX = 30.0
-"""The longest time for which a retry is postponed at once. The budget may have grown by then."""
+"""The longest delay of a postponed retry. A longer delay is avoided because the retry budget may grow meanwhile."""
 SUCCESS_WEIGHT = 1 / 8
-"""The weight of the latest retry in the moving average of the retries' success."""
+"""The weight of the latest retry in `RetryBudget.success_share`, the moving average of how often retries succeed."""
 THROTTLED_MAX = 20_000
-"""The number of messages for which a Retry-After is remembered. It bounds the memory."""
+"""The maximum number of messages for which the pusher remembers a response with Retry-After. This bounds the memory."""
 
 
 class RetryBudget:
@@ -40,10 +50,13 @@ class RetryBudget:
         """How long the latest failed request took; 0 after a successful retry."""
         self._next_start_s = 0.0
         self._last_turn_s = 0.0
-        """When the most recently postponed retry will return."""
+        """The time at which the queue will deliver the most recently postponed retry again."""
 
     def was_throttled(self, message_id: int) -> bool:
-        """Whether the message's last request got a Retry-After. That uses no attempt, so the queue does not show it."""
+        """Whether the message's last request got a 429 or 503 response with a Retry-After header.
+
+        Such a response does not count as an attempt, so the message's attempt number does not reveal the failure.
+        """
         return message_id in self._throttled_ids
 
     def record(self, message_id: int, result: Result, duration_s: float, *, is_retry: bool) -> None:
@@ -65,7 +78,7 @@ class RetryBudget:
             self._failure_duration_s = 0.0
 
     def take_turn(self, target: Target, slots_used: int) -> int:
-        """Give a retry the next free turn. Return the milliseconds until that turn; 0 if the retry may start now."""
+        """Schedule a retry within the budget. Return the retry's delay in milliseconds, or 0 if it may start now."""
         now_s = time.monotonic()
         interval_s = self._interval_s(target, slots_used, now_s)
         if not interval_s or self._next_start_s <= now_s + BURST_S:
@@ -76,7 +89,10 @@ class RetryBudget:
         return round(1000 * (self._last_turn_s - now_s))
 
     def _interval_s(self, target: Target, slots_used: int, now_s: float) -> float:
-        """Return the time between two retries that keeps them within their shares of the rate and of the slots."""
+        """Return the minimum time between two retries.
+
+        At this interval, retries use no more than their share of the target's request rate and of its concurrency.
+        """
         rate_share = min(RATE_SHARE_MIN + 2 * self.success_share, RATE_SHARE_MAX)
         interval_s = 1 / (rate_share * target.flow.limiter.rate_per_s)
         retry_slots = SLOT_SHARE * target.record.settings.concurrency

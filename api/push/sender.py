@@ -1,6 +1,10 @@
-"""Sends push requests. It checks the address of every connection, so neither DNS nor a URL's spelling evades that.
+"""Sends push requests.
 
-A request lasts until its response has ended, because many frameworks cancel a handler whose client has disconnected.
+The IP address of each connection is checked against --push-allow just before connecting. Neither a DNS record nor an
+unusual spelling of the URL can therefore evade the check.
+
+The sender reads each response to its end before closing the connection, because many web frameworks cancel a request
+handler when the client disconnects.
 """
 
 from __future__ import annotations
@@ -35,21 +39,45 @@ from trimaran.client.transport.resolver import Resolver
 BUFFER_BYTES = 4096
 LARGE_BODY_BYTES = 64 * 1024
 LARGE_BODY_BYTES_PER_S = 8 * 1024 * 1024
-"""The rate at which all responses together are read beyond `LARGE_BODY_BYTES` each. It bounds their CPU time."""
+"""The limit on the rate at which large response bodies are read, for all responses together.
+
+The limit bounds the CPU time that is spent on reading. The first `LARGE_BODY_BYTES` of each body are exempt.
+"""
 KEEP_ALIVE_S = 1.5
-"""Shorter than the idle timeout of common servers, so that few close a connection just as a request is sent."""
+"""How long an idle connection is kept for reuse.
+
+This is shorter than the idle timeout of common servers, so that a server rarely closes a connection just as a request
+is sent on it.
+"""
 STALE_S = 1.0
-"""A reused connection that closes this soon, without a response, was probably closed before the request arrived."""
+"""If a reused connection closes within this time without a response, the request is repeated on a new connection.
+
+The endpoint had probably closed the old connection before the request arrived.
+"""
 CONNECT_SHARE = 0.9
-"""The part of the timeout within which a connection must be made. This distinguishes it from a slow response."""
+"""The fraction of a request's timeout within which the connection must be established.
+
+The connect timeout thus expires first, so a failure to connect can be told apart from a slow response.
+"""
 TCP_KEEPALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
-"""NAT gateways and load balancers forget a silent connection, some of them after a minute."""
+"""The socket options that make TCP send keepalive packets while a request waits for a slow response.
+
+NAT gateways and load balancers drop a silent connection, in some cases after only a minute.
+"""
 
 _HEADERS = {"via": "1.1 trimaran", "accept-encoding": "identity"}
-"""With Via, a node without access keys never takes a push request for that of a local program."""
+"""The headers that are added to every push request.
+
+The Via header protects a Trimaran node that is the destination of a request. A node without access keys trusts requests
+from its own machine, but does not treat a request with a Via header as local.
+"""
 _USER_AGENT = f"trimaran/{__version__}"
 _ERROR_NUMBERS = {refusal: 10_000 + position for position, refusal in enumerate(Refusal)}
-"""aiohttp combines the errors for the addresses of a host into a new one, which keeps only their common number."""
+"""A made-up `errno` for each reason to refuse an address, so that the reason can be recovered from aiohttp's error.
+
+If connecting fails for all addresses of a host, aiohttp combines the errors into a new exception. That exception keeps
+the `errno` if all the errors had the same `errno`.
+"""
 _REFUSALS = {number: refusal for refusal, number in _ERROR_NUMBERS.items()}
 _ERRORS = (aiohttp.ClientError, HttpProcessingError, OSError, ValueError)
 
@@ -61,7 +89,9 @@ class Destination:
         url = parse_url(endpoint.url)
         self.endpoint = endpoint
         self.url = url.with_user(None)
-        own = {} if endpoint.sns else endpoint.headers  # the content type of SNS depends on the kind of request
+        # An SNS endpoint's stored headers are not sent with every request, because the content type depends on the kind
+        # of SNS request.
+        own = {} if endpoint.sns else endpoint.headers
         self.headers = _HEADERS | {name.lower(): text for name, text in own.items()}
         if url.raw_user or url.raw_password:
             credentials = base64.b64encode(f"{url.user or ''}:{url.password or ''}".encode()).decode()
@@ -69,12 +99,16 @@ class Destination:
 
 
 class Sender:
-    """An HTTP client without redirects, cookies and decompression. It ignores the proxy variables."""
+    """The HTTP client for push requests.
+
+    The client does not follow redirects, store cookies or decompress responses. It ignores environment variables such
+    as HTTPS_PROXY, and uses only the proxy that is passed to the constructor.
+    """
 
     def __init__(
         self, allowed: AllowList, own_ports: OwnPorts, proxy: Proxy | None = None, excerpt_bytes: int = 0
     ) -> None:
-        """`excerpt_bytes` is how much of a failed response's body a result has."""
+        """`excerpt_bytes` is the maximum number of bytes of an error response's body to keep in `Result.excerpt`."""
         self.own_ports = own_ports
         self._checks = AddressChecks(allowed, own_ports)
         self._proxy = proxy
@@ -93,14 +127,20 @@ class Sender:
         return self._checks.check_unresolved(url)
 
     async def post(self, destination: Destination, headers: Mapping[str, str], body: bytes, timeout_s: float) -> Result:
-        """Send one request. The destination's headers replace `headers`, whose names must be in lower case."""
+        """Send one POST request, and return its result.
+
+        The names in `headers` must be in lower case. If the destination has a header of the same name, the
+        destination's value is sent.
+        """
         began_s = time.monotonic()
         url = destination.url
         headers = {"user-agent": _USER_AGENT, **headers, **destination.headers}
         if self._proxy is not None:
             if (refusal := await self._checks.check_for_proxy(url)) is not None:
                 return Result(Kind.BLOCKED, refusal.value)
-            if url.scheme == "http":  # with HTTPS, the request's own headers reach only the endpoint
+            # With plain HTTP, the proxy reads its credentials from the request itself. With HTTPS, the request passes
+            # through a tunnel, so adding the credentials would reveal them to the endpoint.
+            if url.scheme == "http":
                 headers |= self._proxy.headers
         CURRENT_HANDLER.set(None)
         try:
@@ -134,7 +174,8 @@ class Sender:
             result = result_of(response.status, response.headers.get("Retry-After", ""), time.time())
             if self._proxy is not None and response.status == 407:
                 return _refused_by_proxy(response.status)
-            # A proxy's own error page can quote the request, with the node's credentials for that proxy.
+            # Keep no excerpt if the request carried the node's credentials for the proxy. An error page from the proxy
+            # could quote the request, including those credentials.
             is_hidden = result.kind is Kind.DELIVERED or "proxy-authorization" in headers
             is_compressed = response.headers.get("Content-Encoding", "identity") != "identity"
             excerpt_bytes = 0 if is_hidden or is_compressed else self._excerpt_bytes
@@ -146,7 +187,10 @@ class Sender:
         return replace(result, excerpt=excerpt.decode(errors="replace"))
 
     async def _read_body(self, content: aiohttp.StreamReader, excerpt_bytes: int) -> tuple[bytes, bool]:
-        """Read a body until it ends or the timeout passes. Return its start, and whether it has broken off."""
+        """Read a response's body until the body ends or the request times out.
+
+        Return the first `excerpt_bytes` of the body, and whether an error other than the timeout cut the body short.
+        """
         excerpt = b""
         try:
             while data := await content.readany():
@@ -168,7 +212,8 @@ class Sender:
         opened = socket.socket(family, kind, protocol)
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in TCP_KEEPALIVE.items():
-            if hasattr(socket, name):  # macOS lacks the first
+            # macOS has no `socket.TCP_KEEPIDLE`.
+            if hasattr(socket, name):
                 opened.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
         return opened
 
@@ -178,7 +223,8 @@ class Sender:
             limit=0,
             ssl=shared_system_context() if uses_tls else True,
             **({"keepalive_timeout": KEEP_ALIVE_S} if reuses else {"force_close": True}),
-            # With asyncio's shared pool of threads, a few slow DNS lookups would delay all others.
+            # The default resolver uses asyncio's shared thread pool, in which a few slow DNS lookups would delay all
+            # other lookups.
             resolver=Resolver(),
             socket_factory=partial(self._open_socket, scheme),
         )
@@ -232,4 +278,7 @@ def _result_of_error(error: Exception, timeout_s: float) -> Result:
 
 
 SENDER = web.AppKey("push_sender", Sender)
-"""A gateway checks the URLs of new targets, and sends trial requests."""
+"""The key under which a gateway's web application stores its `Sender`.
+
+The gateway uses the sender to check the URLs of new push targets, and to send test requests to endpoints.
+"""

@@ -1,4 +1,7 @@
-"""Submits the acks, nacks and extensions of one target. The next request waits for none of them."""
+"""Submits the acks, nacks and lease extensions of one push target to the cluster.
+
+These operations run in the background, so they do not delay the next push request.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +19,13 @@ from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Na
 LEASE_MS = 10_000
 """The length of a lease. In a FIFO queue, a lease lasts this long plus the request's timeout."""
 RETRY_S = 0.25
-"""Pause between the attempts of a settlement while the cluster is unavailable."""
+"""The pause before an ack or a nack is submitted again while the cluster is unavailable."""
 
 _T = TypeVar("_T")
 
 
 class Settler:
-    """Submits each nack alone, and everything else in batches."""
+    """Submits each nack as a separate operation. Acks and lease extensions are submitted in batches."""
 
     def __init__(self, context: GatewayContext, queue: str, tasks: asyncio.TaskGroup) -> None:
         self._context = context
@@ -44,7 +47,11 @@ class Settler:
     def nack(
         self, token: int, message_id: int, delay_ms: int, reason: str, *, is_attempt: bool, note: str = ""
     ) -> None:
-        """Return a message to its queue. A nack cannot store a note, so an extension stores it first."""
+        """Return a message to its queue.
+
+        A `Nack` operation cannot store a note on the message. If there is a note, an `Extend` operation stores the note
+        before the `Nack` is submitted.
+        """
         claims = [Claim(token, message_id, 1)]
         noting = [Extend(self._queue, claims, LEASE_MS, notes={message_id: note})] if note else []
         nack = Nack(self._queue, claims, delay_ms, reason, unseen=not is_attempt)
@@ -56,7 +63,10 @@ class Settler:
         return all(await asyncio.gather(*map(self._submit, operations)))
 
     async def retry_now(self, message_ids: list[int]) -> bool:
-        """End the delays of messages, if the cluster's level allows that. Return whether it has responded."""
+        """End the retry delays of these messages. Return False if the cluster did not respond.
+
+        If the cluster's feature level is too low for `RetryNow`, do nothing and return True.
+        """
         batches = _batches(message_ids) if self._context.level >= RETRY_NOW_LEVEL else ()
         operations = [RetryNow(self._queue, [(each, 1) for each in batch]) for batch in batches]
         return all(await asyncio.gather(*map(self._submit, operations)))
@@ -92,7 +102,7 @@ def _batches(items: Sequence[_T]) -> Iterator[Sequence[_T]]:
 
 
 def _claims(leases: Sequence[tuple[int, int]]) -> list[Claim]:
-    """Join the consecutive messages of one lease."""
+    """Turn (message id, lease token) pairs into claims. Consecutive ids with the same token share one claim."""
     claims: list[Claim] = []
     for message_id, token in leases:
         if claims and (last := claims[-1]).token == token and last.message_id + last.count == message_id:

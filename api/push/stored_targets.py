@@ -7,17 +7,21 @@ from collections.abc import Awaitable, Callable
 from trimaran.storage.operations.push.queries import PushTargetInfo, PushTargetList
 
 CHANGE_ATTEMPTS = 20
-"""Attempts to change a target. An attempt fails only if a concurrent change succeeds."""
+"""The maximum number of attempts to change a target. An attempt is repeated only if a concurrent change came first."""
 UNREADABLE = "the target was encrypted with another seal key"
 SLOWED = "slowed down: the endpoint responds 429 or 503 at a higher rate"
-"""The stored reason of an active target whose rate is limited. Nodes recognize a slowed target by this exact text.
+"""The text that is stored as the `reason` in the health of an active target whose request rate is limited.
 
-It is a reason rather than a new field, so that nodes of every release show it. Never change it.
+Nodes recognize a slowed target by comparing with this exact text, so never change the text. The existing `reason` field
+is used instead of a new field, so that nodes of older releases also show the slowdown.
 """
 
 
 async def all_pages(read_after: Callable[[str], Awaitable[PushTargetList]]) -> list[PushTargetInfo]:
-    """Return all targets of a list. `read_after` reads the page after a queue's name."""
+    """Read all pages of a list of push targets, and return the targets.
+
+    `read_after(name)` must return the page that begins after the queue called `name`.
+    """
     found: list[PushTargetInfo] = []
     while page := (await read_after(found[-1].target.queue if found else "")).targets:
         found += page

@@ -24,22 +24,29 @@ from trimaran.storage.rules.dead_letters import backoff_ms
 from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff, QueueSettings
 
 DEFAULT_BACKOFF = Backoff(base_ms=5 * SECOND_MS, max_ms=60 * MINUTE_MS)
-"""The backoff for a queue that has none. A failed message would otherwise be retried immediately."""
+"""The default for a queue that has no backoff setting. Without a backoff, failed messages would be retried at once."""
 THROTTLED_DELAY_MS_MAX = 10 * SECOND_MS
-"""The longest delay of a message whose Retry-After has paused the whole target.
+"""The cap on a message's own delay when the Retry-After for its first attempt has paused the whole target.
 
-The delay protects the endpoint if the pusher dies before it has stored the pause. It is short because resuming the
-target ends only the pause, and not the delays of messages.
+The message is delayed in addition to the pause, because the pusher may die before it has stored the pause in the
+cluster. The delay then keeps the next pusher from sending the message again at once.
+
+The delay is short because a user may resume the target. Resuming ends the target's pause, but does not end the delays
+of messages.
 """
 
 
 class Target:
-    """One version of a target. A change creates a new object, which late results of the old version do not affect."""
+    """One version of a push target.
+
+    Each change of the target creates a new `Target` object. The results of requests that are still in flight go to the
+    old object, so they do not affect the new version.
+    """
 
     def __init__(
         self, context: GatewayContext, sns: SnsFormat, info: PushTargetInfo, outages: MutableSet[CircuitBreaker]
     ) -> None:
-        """`outages` has the circuit breakers of all the node's targets that are in an outage."""
+        """`outages` is the node's shared set of the circuit breakers that are currently in an outage."""
         self._context = context
         self.sns = sns
         self.info = info
@@ -47,7 +54,7 @@ class Target:
         self.outages = outages
         self.flow = FlowControl(info.target.health, time.monotonic(), time.time_ns() // 1_000_000, outages)
         self.is_fifo: bool | None = None
-        """None until `prepare` has succeeded."""
+        """Whether the target's queue is a FIFO queue. It is None until `prepare` has succeeded."""
         self._reported = (info.target.health.state, info.target.health.reason, self.flow.paused_until_s)
         self._destination: Destination | None = None
         self._sns_encoder: SnsEncoder | None = None
@@ -58,7 +65,10 @@ class Target:
         return "" if self._destination is None else self._destination.endpoint.url
 
     def open(self) -> Destination | None:
-        """Return the destination. If the seal key cannot decrypt it, record a failure and return None."""
+        """Decrypt the target's endpoint, and return it as a `Destination`.
+
+        If this node's seal key cannot decrypt the endpoint, record a failure in the target's health and return None.
+        """
         if self._destination is None:
             endpoint = open_endpoint(self._context.seal_file, self.record)
             if endpoint is None:
@@ -73,7 +83,10 @@ class Target:
         self.flow.record_result(result, 0, time.monotonic(), is_retry=False)
 
     async def prepare(self, destination: Destination) -> None:
-        """Get the queue's kind and the current key of SNS, before messages are leased. Raises `ClusterError`."""
+        """Find out whether the queue is FIFO and, for an SNS subscription, load the current signing key.
+
+        Call this before leasing messages. Raises `ClusterError`.
+        """
         if self.is_fifo is None:
             query = GetQueue(self.record.queue)
             queue = (await self._context.router.submit(query, timeout_ms=self._context.timeout_ms)).outcome
@@ -90,7 +103,11 @@ class Target:
         return await asyncio.to_thread(self._sns_encoder, self.record.queue, destination.endpoint, message)
 
     def retry_delay_ms(self, token: int, message: Message, result: Result, *, is_retry: bool) -> int:
-        """Return the delay after a failure. A nack's delay replaces the queue's backoff, so it must include that."""
+        """Return how long a message should wait after a failed request.
+
+        A delay that is given in a nack replaces the queue's backoff. This method therefore computes the backoff itself,
+        and returns at least that much.
+        """
         attempt = message.delivery.attempt
         sns = self._destination.endpoint.sns if self._destination else None
         if sns is not None and sns.retry_delays_s:
@@ -100,17 +117,18 @@ class Target:
             delay_ms = backoff_ms(settings, attempt, token, message.id)
         pause_ms = result.pause_ms
         if pause_ms and self.flow.is_suspended(time.monotonic()):
-            # A retry returns just after the target's pause, so that other messages are tried first.
+            # The whole target is paused. If this request was already a retry, delay its message until one second after
+            # the pause ends, so that other messages are tried first.
             pause_ms = pause_ms + SECOND_MS if is_retry else min(pause_ms, THROTTLED_DELAY_MS_MAX)
         return max(delay_ms, result.delay_ms, pause_ms)
 
     @property
     def is_report_due(self) -> bool:
-        """Whether the health differs from the stored one."""
+        """Whether the target's current health differs from the health that was last stored in the cluster."""
         return self._health() != self._reported
 
     async def report(self) -> None:
-        """Store the health. Raises `ClusterError`."""
+        """Store the target's current health in the cluster. Raises `ClusterError`."""
         health = self._health()
         state, reason, paused_until_s = health
         pause_ms = max(0, int(1000 * (paused_until_s - time.monotonic())))

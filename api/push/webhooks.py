@@ -34,7 +34,10 @@ def _key_of(secret: str) -> bytes:
 
 
 def signature_headers(endpoint: Endpoint, webhook_id: str, body: bytes) -> dict[str, str]:
-    """Return the three headers of a request that is sent now, with a signature for each valid secret."""
+    """Return the Standard Webhooks headers for a request that is sent now: the id, the timestamp and the signatures.
+
+    There is one signature for the current secret, and one for each earlier secret that has not expired.
+    """
     now_s = time.time()
     timestamp = str(int(now_s))
     signed = f"{webhook_id}.{timestamp}.".encode() + body
