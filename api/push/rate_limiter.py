@@ -1,13 +1,15 @@
-"""The adaptive rate limiter of one push target: it finds the rate that an overloaded endpoint accepts.
+"""The adaptive rate limiter of one push target: it finds the request rate that an overloaded endpoint accepts.
 
-The limiter works like the congestion control of TCP, with a refusal (429 or 503) in the place of a lost packet. It
-counts requests in samples of about a second (`rate_samples.py`). After a sample that shows overload, it decreases the
-rate to what the endpoint has accepted. After any other sample, it increases the rate by a growing factor.
+The limiter works like the congestion control of TCP, with a refusal (429 or 503) in the place of a lost packet. The
+limiter counts accepted and refused requests in *samples* of about a second (`rate_samples.py`). After a sample that
+shows overload, the limiter decreases the rate to the rate that the endpoint has accepted. After any other sample, the
+limiter increases the rate by a factor that grows from sample to sample.
 
-An endpoint may also refuse certain messages at any rate, for example those of one customer. A lower rate would then
-only delay the others. So the limiter checks a decrease with a *rate probe*: one sample at a rate so low that the
-endpoint cannot be overloaded. The share of that sample that is accepted becomes the *baseline*. From then on, only a
-share below the baseline shows overload.
+An endpoint may also refuse certain *bad messages* however low the rate is, for example the messages of one customer. A
+lower rate would not help, and would only delay the other messages. To tell bad messages from overload, the limiter runs
+a *rate probe*: one sample at a rate so low that the endpoint cannot be overloaded. The fraction of the requests that
+the endpoint accepts during the probe becomes the *baseline*. A later sample shows overload only if its fraction of
+accepted requests (its *accepted share*) is below the baseline.
 
 | Mode       | The sample shows                | Next mode  | Next rate                     |
 |------------|---------------------------------|------------|-------------------------------|
@@ -19,8 +21,9 @@ share below the baseline shows overload.
 | limited    | no overload                     | limited    | times the next of `INCREASES` |
 | limited    | no overload, after `INCREASES`  | unlimited  |                               |
 
-A used-up quota can refuse a whole backlog before a sample ends. So, while the rate is unlimited, consecutive refusals
-also cause a short linear backoff.
+An endpoint whose quota is used up can refuse a queue's whole backlog before the first sample ends. To prevent this
+while the rate is unlimited, consecutive refusals cause a short pause between requests. The pause grows linearly with
+the number of refusals.
 
 The limiter reads no clock. Its callers pass the time, in monotonic seconds.
 """
@@ -35,69 +38,114 @@ from trimaran.api.push.rate_samples import PendingRequests, Request, Sample
 from trimaran.storage.limits import PUSH_CONCURRENCY_MAX
 
 RATE_PER_S_MIN = 2.0
-"""The lowest rate. It keeps a wrong decrease from stalling the target."""
+"""The lowest rate that the limiter sets. Even if the limiter lowers the rate by mistake, deliveries do not stall."""
 INCREASES = (1.1, 1.2, 1.4, 1.8, 2.6)
-"""The factors by which consecutive samples without overload raise the rate.
+"""The factors by which the rate is raised, one after each consecutive sample of requests that shows no overload.
 
-The first ones are small, so that a limit that still exists refuses few requests. The later ones are large, so that a
-limit that has been lifted stops slowing the target within seconds.
+The first factors are small, so that few requests are refused if the endpoint still has its rate limit. The later
+factors are large, so that the target is back at full speed within seconds if the endpoint's limit has been lifted.
 """
 BURST_S = 0.02
-"""Starts that were missed within this time may be made up for at once. A fast target then needs fewer receives."""
+"""If the target has fallen behind its allowed rate by up to this time, it may catch up with a burst of requests.
+
+One receive can fetch the messages for a whole burst, so a target with a high rate needs fewer receives.
+"""
 
 SAMPLE_S = 1.0
-"""The least duration of a full sample. Many quotas are renewed each second, and a sample must see a whole period."""
+"""The minimum duration of a sample of requests, unless severe overload ends the sample early.
+
+Many endpoints have a quota of requests per second, and a sample must cover a whole second to measure such a quota.
+"""
 SAMPLE_ACCEPTED = 10
-"""The least number of accepted requests in a full sample. It keeps chance from deciding at low rates."""
+"""The minimum number of accepted requests in a sample, unless severe overload ends the sample early.
+
+At a low rate, one second has so few requests that a random refusal would decide the result.
+"""
 SEVERE_OVERLOAD = 0.4
-"""A sample ends early if its accepted share is below this fraction of the baseline. That saves many refusals."""
+"""A sample ends early if its share of accepted requests is below this fraction of the normal share.
+
+For example, if the endpoint normally accepts all requests, a sample ends early when less than 40% are accepted. The
+limiter then lowers the rate sooner, so fewer requests are refused.
+"""
 SEVERE_ACCEPTED = 3
-"""The least number of accepted requests in a sample that ends early. Fewer would not give a usable rate."""
+"""The minimum number of accepted requests in a sample that ends early. Fewer are not enough to estimate a rate."""
 MANY_REFUSALS = 30
-"""The least number of refusals in a sample that ends early, or starts a probe without a limit. Fewer may be chance."""
+"""The minimum number of refusals that a sample needs in order to end early. Fewer refusals may be random.
+
+While the rate is unlimited, a sample also needs this many refusals before the limiter tries a lower rate.
+"""
 QUOTA_RUN = 6
-"""The number of consecutive accepted requests that suggests a quota, if most of a sample is refused."""
+"""If an endpoint refuses most requests but accepts this many in a row, it probably has a quota per second."""
 IDLE_S = 1.0
-"""A longer time between two requests is idle time. Samples leave it out, because it would lower the accepted rate."""
+"""A gap between two requests that is longer than this counts as idle time.
+
+Idle time is left out of a sample's duration, because it would make the endpoint's accepted rate look too low.
+"""
 
 UNLIMITED_TOLERANCE = 0.8
-"""Without a limit, an accepted share below this fraction of the baseline shows overload.
+"""The threshold for overload while the rate is unlimited, as a fraction of the normal share of accepted requests.
 
-The margin keeps occasional refusals from slowing the target.
+For example, an endpoint that normally accepts all requests is overloaded if it accepts less than 80% of them. The wide
+margin keeps occasional refusals from slowing the target down.
 """
 LIMITED_TOLERANCE = 0.95
-"""With a limit, an accepted share below this fraction of the baseline shows overload.
+"""The threshold for overload while the rate is limited, as a fraction of the normal share of accepted requests.
 
-The margin is small, because refusals near a known limit most likely come from that limit.
+The margin is small because the target is already sending at about the highest rate that the endpoint accepts. At that
+rate, overload is the most likely cause of a refusal.
 """
 NOISE_DEVIATIONS = 2.0
-"""A further margin for both tolerances, in standard deviations of the accepted share.
+"""Lowers the thresholds for overload by this number of standard deviations of a sample's share of accepted requests.
 
-It keeps a sample that happens to contain many bad messages from looking like overload.
+An endpoint may refuse certain messages at any rate. This margin keeps a sample that happens to contain many such
+messages from looking like overload.
 """
 
 PROBE_RATE_RATIO = 0.95
-"""The rate of a probe as a fraction of the accepted rate. The margin keeps overload out of the baseline."""
+"""The rate of a rate probe, as a fraction of the rate that the endpoint accepted just before the probe.
+
+A probe measures how many requests the endpoint refuses without overload, so it must stay below the endpoint's limit.
+"""
 PROBE_WAIT_S = 1.0
-"""How long a rate probe ignores refusals before its first accepted request. A used-up quota refuses at any rate."""
+"""At its start, a rate probe ignores refusals for up to this time, until the endpoint accepts a request.
+
+The requests before the probe may have used up the endpoint's quota. The endpoint then refuses all requests, however low
+the rate is, until the quota is renewed.
+"""
 PROBE_GAIN = 0.2
-"""The least rise of the accepted share that confirms overload. A smaller rise may be chance."""
+"""Overload is confirmed if lowering the rate raises the share of accepted requests by at least this amount.
+
+An example is a rise from 0.5 to 0.7. A smaller rise may be random.
+"""
 BASELINE_LIFETIME_S = 60.0
-"""How long a baseline is used. An outdated one would hide overload after the bad messages have gone."""
+"""How long the limiter uses a measured baseline, which is the share of requests that are accepted without overload.
+
+Messages that the endpoint always refuses make the baseline low. Once those messages are gone, the low baseline would
+hide real overload.
+"""
 
 BACKOFF_AFTER_REFUSALS = 5
-"""The number of consecutive refusals at which the backoff begins. It keeps a few bad messages from causing one."""
+"""The number of consecutive refusals after which the limiter begins to pause between requests.
+
+The threshold keeps a few messages that the endpoint always refuses from causing pauses.
+"""
 BACKOFF_STEP_S = 0.0005
-"""The backoff that each consecutive refusal adds. It keeps a used-up quota from refusing the whole backlog."""
+"""Each consecutive refusal lengthens the pause between requests by this time.
+
+Without the pause, an endpoint whose quota is used up could refuse the queue's whole backlog within moments.
+"""
 BACKOFF_S_MAX = 0.015
-"""The longest backoff. It keeps a run of bad messages from holding up the good ones behind it."""
+"""The longest pause between requests that consecutive refusals cause.
+
+The pause is short, so that a series of messages that are always refused does not hold up the messages behind it.
+"""
 
 
 class _Probe(msgspec.Struct):
-    """A rate probe in progress."""
+    """A rate probe in progress: a trial at a lower rate, which shows whether overload is the cause of the refusals."""
 
     trigger: Sample
-    """The sample whose overload the probe checks."""
+    """The sample that seemed to show overload, and so started this probe."""
     previous_rate_per_s: float
     began_s: float
 
@@ -125,7 +173,7 @@ class RateLimiter:
 
     @property
     def is_limiting(self) -> bool:
-        """Whether the rate is limited, if only for a rate probe."""
+        """Whether the rate is limited. This includes a temporary limit that only tests for overload."""
         return self.rate_per_s < math.inf
 
     @property
@@ -135,7 +183,7 @@ class RateLimiter:
 
     @property
     def interval_s(self) -> float:
-        """The time that the limiter demands between two starts; 0 if it demands none."""
+        """The minimum time between the starts of two requests, or 0 if the limiter does not delay requests."""
         return 1 / self.rate_per_s if self.is_limiting else self._backoff_s
 
     def allowed(self, now_s: float) -> int:
@@ -148,7 +196,10 @@ class RateLimiter:
         return 1 + int(missed_s / self.interval_s)
 
     def record_start(self, now_s: float, *, is_sampled: bool = True) -> Request:
-        """Record the start of a request, and adjust the rate to the earlier ones. Then call `record_end`."""
+        """Record the start of a request, and adjust the rate according to the results of earlier requests.
+
+        When the request ends, the caller must pass the returned object to `record_end`.
+        """
         while (decided := self._pending.pop_decided(now_s)) is not None:
             self._count(decided, now_s)
 
@@ -176,11 +227,12 @@ class RateLimiter:
             return
         self._consecutive_refusals += 1
         if self._consecutive_refusals >= BACKOFF_AFTER_REFUSALS:
-            # A low baseline means many bad messages. Runs of refusals are then normal, so the backoff is shorter.
+            # The baseline is the share of requests that the endpoint accepts without overload. If that share is low,
+            # several refusals in a row are normal, so the backoff is shortened in proportion.
             self._backoff_s = self._baseline * min(self._consecutive_refusals * BACKOFF_STEP_S, BACKOFF_S_MAX)
 
     def discard_sample(self) -> None:
-        """Begin a new sample with the next request."""
+        """Discard the requests that have been counted so far, so that a new sample begins with the next request."""
         self._sample = Sample()
         self._pending.clear()
 
@@ -197,13 +249,15 @@ class RateLimiter:
             self._count_while_unlimited(request, now_s)
 
     def _count_while_unlimited(self, request: Request, now_s: float) -> None:
-        # A sample that starts a probe reaches from one run of refusals to the beginning of a later run. It thus covers
-        # whole periods of a quota. A single run of refusals, as during a restart of the endpoint, starts no probe.
+        # An endpoint with a quota alternates between runs of accepted requests and runs of refusals. To measure whole
+        # cycles, a sample begins at a refusal, and can start a rate probe only where a later run of refusals begins. A
+        # single run of refusals, as during a restart of the endpoint, therefore starts no probe.
         sample = self._sample
         if not sample.size:
             if not request.is_refused:
                 return
-            # Requests that started before this refusal arrived may have used the endpoint's allowance for bursts.
+            # Do not count the requests that started before this first refusal was seen. The endpoint may have accepted
+            # them as a one-time burst, so they would overstate the rate that it can sustain.
             self._pending.clear()
         begins_run = request.is_refused and not sample.ends_with_refusal
         sample.add(request)
@@ -212,8 +266,8 @@ class RateLimiter:
         if not self._shows_overload(sample, UNLIMITED_TOLERANCE):
             self.discard_sample()
         elif begins_run and sample.refused >= MANY_REFUSALS:
-            # Requests that start together reach the endpoint in any order. Count the rest of them, because the endpoint
-            # may have accepted some that started after the refused one.
+            # Requests that start together reach the endpoint in any order, so the endpoint may have accepted requests
+            # that started after this refused request. Add those later requests to the sample too.
             while (later := self._pending.pop_decided(now_s)) is not None:
                 sample.add(later)
             self._begin_probe(sample, now_s)
@@ -225,14 +279,18 @@ class RateLimiter:
             return
         sample.add(request)
         if sample.size >= SAMPLE_ACCEPTED and sample.accepted_share < trigger.accepted_share + PROBE_GAIN:
-            # The messages cause the refusals, so both samples measure the baseline. Near a known limit, the trigger may
-            # also contain overload, which must not lower the baseline.
+            # The lower rate did not help, so the refusals are caused by the messages and not by overload. Both the
+            # probe's sample and `trigger` therefore measure the baseline, which is the share that is accepted without
+            # overload. But if the rate was already limited before the probe, `trigger` may include some refusals from
+            # overload. These refusals must not lower the baseline.
             baseline = (sample.accepted + trigger.accepted) / (sample.size + trigger.size)
             if self.has_found_overload:
                 baseline = max(baseline, sample.accepted_share)
             self._end_probe(baseline, probe.previous_rate_per_s, now_s)
         elif sample.accepted > max(SAMPLE_ACCEPTED, trigger.accepted):
-            # A probe needs more accepted requests than its trigger had, so it cannot fit between two runs of bad ones.
+            # The lower rate has helped, which confirms overload. This conclusion requires more accepted requests than
+            # `trigger` had. A shorter probe might just have fallen between two runs of messages that the endpoint
+            # always refuses.
             self._increases = 0
             self._has_just_decreased = False
             self._end_probe(sample.accepted_share, trigger.accepted_per_s / sample.accepted_share, now_s)
@@ -272,7 +330,8 @@ class RateLimiter:
     def _decrease(self, sample: Sample) -> None:
         self._increases = 0
         self._has_just_decreased = True
-        # Bad messages also use up the endpoint's limit, so the limit is higher than the accepted rate.
+        # Messages that the endpoint always refuses also count against the endpoint's rate limit. That limit is
+        # therefore higher than the rate of accepted requests, and dividing by the baseline corrects for this.
         self._set_rate(sample.accepted_per_s / self._baseline)
 
     def _begin_probe(self, trigger: Sample, now_s: float) -> None:
@@ -292,10 +351,12 @@ class RateLimiter:
 
 def _probe_rate_per_s(trigger: Sample) -> float:
     """Return a rate at which the endpoint is not overloaded, given a sample that shows overload."""
-    # A sample with n accepted requests may span only n - 1 of the intervals between them. Assume the lower rate.
+    # The n accepted requests of a sample may span only n - 1 intervals, which makes the measured rate too high. Scale
+    # the rate by (n - 1) / n to be safe.
     rate_per_s = trigger.accepted_per_s * (trigger.accepted - 1) / trigger.accepted
-    # A quota per second accepts its requests in one run. If the sample covers only a part of that second, its accepted
-    # rate is far too high. The length of the run is then the quota.
+    # An endpoint with a quota per second accepts requests in one run, and then refuses all requests for the rest of the
+    # second. If the sample covers only part of that second, the measured rate is far too high. The number of requests
+    # in the longest accepted run is a better estimate of the quota.
     if trigger.accepted_share < SEVERE_OVERLOAD and trigger.longest_accepted_run >= QUOTA_RUN:
         rate_per_s = min(rate_per_s, trigger.longest_accepted_run)
     return PROBE_RATE_RATIO * rate_per_s

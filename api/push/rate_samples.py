@@ -11,18 +11,27 @@ from collections import deque
 import msgspec
 
 DURATION_S_MIN = 0.01
-"""The least duration that a sample is taken to have. It keeps a single burst from suggesting a huge rate."""
+"""The minimum duration that is used to compute a sample's rate. Without it, one burst would suggest a huge rate."""
 REFUSAL_LATENCY_MARGIN = 1.5
-"""A request counts as accepted once it has run this many times as long as recent refusals took.
+"""A running request counts as accepted once it has run this many times as long as the endpoint needs to refuse one.
 
-The limiter would otherwise wait for the response to a request that runs for minutes.
+Without this rule, the rate limiter would have to wait for the response to a request that runs for minutes.
 """
 REFUSAL_WAIT_S_MIN = 0.01
-"""The least time before a running request counts as accepted. It keeps a busy machine from hiding fast refusals."""
+"""The minimum time that a request must run without a response before it counts as accepted.
+
+A busy machine may read a fast refusal late. Without this minimum, the refused request would count as accepted.
+"""
 REFUSAL_LATENCY_DECAY = 0.95
-"""Each refusal shrinks the remembered latency by this factor, so that one slow refusal is soon forgotten."""
+"""The limiter remembers the longest time that the endpoint has recently needed to refuse a request.
+
+Each new refusal multiplies the remembered time by this factor, so that one slow refusal is soon forgotten.
+"""
 PENDING_MAX = 10_000
-"""The number of requests that may wait to be counted. It bounds the memory if refusals are very slow."""
+"""The maximum number of requests that wait to be counted as accepted or refused.
+
+The limit bounds the memory if the endpoint takes very long to refuse requests.
+"""
 
 
 class Request(msgspec.Struct):
@@ -36,7 +45,7 @@ class Request(msgspec.Struct):
 
 
 class Sample(msgspec.Struct):
-    """The counts of some consecutive requests."""
+    """Counts how many requests in a series of consecutive requests the endpoint has accepted and refused."""
 
     accepted: int = 0
     refused: int = 0
@@ -75,10 +84,10 @@ class Sample(msgspec.Struct):
 
 
 class PendingRequests:
-    """The requests that have not been counted yet, in the order of their starts.
+    """The requests that have not been counted in a `Sample` yet, in the order in which they started.
 
-    An endpoint usually refuses a request much faster than it handles one. A sample that followed the order of the
-    responses would therefore contain too many refusals.
+    Requests are counted in this order because an endpoint usually refuses a request much faster than it handles a
+    request. If requests were counted in the order of their responses, a sample would contain too many refusals.
     """
 
     def __init__(self) -> None:
@@ -98,7 +107,10 @@ class PendingRequests:
         self._refusal_latency_s = max(latency_s, REFUSAL_LATENCY_DECAY * self._refusal_latency_s)
 
     def pop_decided(self, now_s: float) -> Request | None:
-        """Remove and return the oldest request, if it has ended or has run for too long to be refused."""
+        """Remove and return the oldest request if it is known whether the endpoint has accepted it. Else return None.
+
+        A request that is still running counts as accepted once it has run longer than a refusal takes.
+        """
         if not self._requests:
             return None
         oldest = self._requests[0]
