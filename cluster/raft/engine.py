@@ -235,13 +235,11 @@ class Engine:
     def tick(self, status: HostStatus) -> None:
         """Do the work that is due: campaign, commit, apply and compact entries, and transfer snapshots.
 
-        The engine uses `status` until the next call. Errors from `Host.apply` propagate to the caller.
+        Errors from `Host.apply` propagate to the caller.
         """
         core = self.core
         leader_role = self.leader_role
-        leader_role.damaged_replicas = status.damaged_replicas
-        leader_role.full_replicas = status.full_replicas
-        self._timeouts.election_delay_s = status.election_delay_s
+        self.set_host_status(status)
 
         self.enrollment.flush()
         leader_role.hand_over_if_slow()
@@ -261,6 +259,12 @@ class Engine:
             self.snapshot_receiver.step(core.current_term, self.log.commit_index, now_s)
         refusal = f"the store of {self.name} is damaged" if self.name in status.damaged_replicas else ""
         self._snapshot_sender.step(core.current_term, refusal, now_s)
+
+    def set_host_status(self, status: HostStatus) -> None:
+        """Use `status` for elections and for handovers of leadership, until the next status is set."""
+        self.leader_role.damaged_replicas = status.damaged_replicas
+        self.leader_role.full_replicas = status.full_replicas
+        self._timeouts.election_delay_s = status.election_delay_s
 
     def _compact(self, status: HostStatus) -> None:
         is_low_on_space = status.is_low_on_space

@@ -148,6 +148,9 @@ class Replica:
         parts.scrub.after_commit(parts.clock.now_ms(), now_s)
         parts.health.after_tick(now_s, parts.scrub.damage)
         parts.backups.step(is_damaged=parts.health.cause is not None)
+        # This tick may have cleared a backlog or found damage, which changes how soon this replica should campaign. The
+        # engine needs the new status now, because the leader may fail before the next call of `Engine.tick`.
+        self.engine.set_host_status(parts.host_status())
 
     def _poll_clock_and_disk(self, now_s: float) -> None:
         parts = self.parts

@@ -8,8 +8,8 @@ This file enforces the rule for all of `cluster.replica.replica`, in two parts:
 
 1. The store accepts writes only between `begin` and `commit`, and a running replica calls these methods only through
    `with transaction:`. So whenever no transaction is open, everything that the replica has written is durable.
-2. Every message to another replica goes through `Transaction.send`. While a transaction is open, the message is held
-   until the commit has succeeded. If the transaction fails, the message is never sent.
+2. Every message from a `Replica` to another replica goes through `Transaction.send`. While a transaction is open, the
+   message is held until the commit has succeeded. If the transaction fails, the message is never sent.
 
 Two kinds of output do not depend on the writes of the open transaction, and so are sent without waiting for the sync:
 

@@ -266,6 +266,23 @@ def test_replica_in_a_bad_condition_campaigns_later(cluster, leader, follower, m
     assert delay_s <= election_wait_s(cluster, follower, leader) <= delay_s + cluster.tuning.jitter_s
 
 
+def test_replica_that_has_just_cleared_its_backlog_campaigns_without_delay(cluster, leader, follower):
+    follower.engine.log.is_indexing = True
+    follower.tick()
+    assert not follower.engine.log.has_backlog
+    follower.disconnected(leader.name)
+    follower.tick()
+    assert follower.engine.elections.next_s - cluster.now_s <= cluster.tuning.jitter_s
+
+
+def test_replica_whose_scrub_has_just_found_damage_lets_the_others_campaign_first(cluster, leader, follower):
+    follower.parts.scrub.damage = "bad"
+    follower.tick()
+    follower.disconnected(leader.name)
+    follower.tick()
+    assert follower.engine.elections.next_s - cluster.now_s > cluster.tuning.jitter_s
+
+
 @pytest.mark.parametrize("condition", ["damaged", "full"])
 @pytest.mark.parametrize("position", [0, 1])
 def test_handover_avoids_a_follower_in_a_bad_condition(cluster, leader, condition, position):
