@@ -6,13 +6,13 @@ rate to what the endpoint has accepted. After any other sample, it increases the
 
 An endpoint may also refuse certain messages at any rate, for example those of one customer. A lower rate would then
 only delay the others. So the limiter checks a decrease with a *rate probe*: one sample at a rate so low that the
-endpoint cannot be overloaded. The share of that sample that is accepted becomes the *baseline*. From then on, only a
-share below the baseline shows overload.
+endpoint should not be overloaded. If the accepted share does not rise, the messages cause the refusals, and that share
+becomes the *baseline*. From then on, only a share below the baseline shows overload.
 
 | Mode       | The sample shows                | Next mode  | Next rate                     |
 |------------|---------------------------------|------------|-------------------------------|
 | unlimited  | overload                        | rate probe | just below the accepted rate  |
-| rate probe | a higher accepted share         | limited    | accepted rate / baseline      |
+| rate probe | a higher accepted share         | limited    | accepted rate / that share    |
 | rate probe | no higher accepted share        | as before  | as before the probe           |
 | limited    | overload                        | limited    | accepted rate / baseline      |
 | limited    | overload right after a decrease | rate probe | just below the accepted rate  |
@@ -51,10 +51,14 @@ SAMPLE_ACCEPTED = 10
 """The least number of accepted requests in a full sample. It keeps chance from deciding at low rates."""
 SEVERE_OVERLOAD = 0.4
 """A sample ends early if its accepted share is below this fraction of the baseline. That saves many refusals."""
-SEVERE_ACCEPTED = 3
-"""The least number of accepted requests in a sample that ends early. Fewer would not give a usable rate."""
 MANY_REFUSALS = 30
 """The least number of refusals in a sample that ends early, or starts a probe without a limit. Fewer may be chance."""
+EARLY_SIZES = ((3, MANY_REFUSALS), (2, 2 * MANY_REFUSALS))
+"""The least numbers of (accepted, refused) requests in a sample that ends early. Either pair suffices.
+
+Three accepted requests give a usable rate, and two only a rough one. The second pair is for a slow endpoint, which
+could refuse a whole backlog before it accepts a third request.
+"""
 QUOTA_RUN = 6
 """The number of consecutive accepted requests that suggests a quota, if most of a sample is refused."""
 IDLE_S = 1.0
@@ -116,6 +120,7 @@ class RateLimiter:
         self._increases = 0
         """The index of the next factor in `INCREASES`."""
         self._has_just_decreased = False
+        """Whether the last sample had refusals and led to a lower rate. Further overload then starts a rate probe."""
         self._sample = Sample()
         self._pending = PendingRequests()
         self._last_start_s = -math.inf
@@ -205,6 +210,8 @@ class RateLimiter:
                 return
             # Requests that started before this refusal arrived may have used the endpoint's allowance for bursts.
             self._pending.clear()
+            # A longer interval than the backoff is a pause before the sample. It must not lower the accepted rate.
+            request.interval_s = min(request.interval_s, BACKOFF_S_MAX)
         begins_run = request.is_refused and not sample.ends_with_refusal
         sample.add(request)
         if not self._is_complete(sample):
@@ -234,8 +241,11 @@ class RateLimiter:
         elif sample.accepted > max(SAMPLE_ACCEPTED, trigger.accepted):
             # A probe needs more accepted requests than its trigger had, so it cannot fit between two runs of bad ones.
             self._increases = 0
-            self._has_just_decreased = False
-            self._end_probe(sample.accepted_share, trigger.accepted_per_s / sample.accepted_share, now_s)
+            # This probe's own refusals may come from bad messages, or from a rate that is still too high. So they do
+            # not lower the baseline. If they continue in the next sample, a second probe finds their cause.
+            self._has_just_decreased = sample.refused > 0
+            baseline = max(self._baseline, sample.accepted_share)
+            self._end_probe(baseline, trigger.accepted_per_s / sample.accepted_share, now_s)
 
     def _count_while_limited(self, request: Request, now_s: float) -> None:
         sample = self._sample
@@ -254,8 +264,9 @@ class RateLimiter:
     def _is_complete(self, sample: Sample) -> bool:
         if sample.accepted >= SAMPLE_ACCEPTED and sample.duration_s >= SAMPLE_S:
             return True
-        is_large_enough = sample.accepted >= SEVERE_ACCEPTED and sample.refused >= MANY_REFUSALS
-        return is_large_enough and sample.accepted_share < SEVERE_OVERLOAD * self._baseline
+        if sample.accepted_share >= SEVERE_OVERLOAD * self._baseline:
+            return False
+        return any(sample.accepted >= accepted and sample.refused >= refused for accepted, refused in EARLY_SIZES)
 
     def _shows_overload(self, sample: Sample, tolerance: float) -> bool:
         standard_deviation = math.sqrt(self._baseline * (1 - self._baseline) / sample.size)

@@ -195,6 +195,25 @@ def test_quota_of_twenty_a_second_refuses_few_requests(run, refusal, phase_s):
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize(
+    ("mixture", "wait_s", "refusals"),
+    [
+        (Mixture(0, limit=("rate", 3, 429), count=120), 30, 120),
+        (Mixture(0, limit=("slots", 5, 429), handler_s=1, count=200), 26, 240),
+        (Mixture(0, limit=("rate", 12, (429, "2")), handler_s=0.3, count=250), 12, 90),
+    ],
+    ids=["three a second", "five slots", "Retry-After before the first success"],
+)
+def test_limit_of_a_slow_endpoint_is_found_with_few_refusals(run, mixture, wait_s, refusals):
+    async def story(world):
+        found_s, refused = await measure(world, mixture)
+        assert found_s < wait_s
+        assert refused <= refusals
+
+    run(story)
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("interval_s", [0.5, 7])
 @pytest.mark.parametrize("limit", [("rate", 5, 429), ("slots", 0, 500)], ids=["limited customer", "bad messages"])
 def test_new_messages_pass_retries(run, limit, interval_s):
