@@ -7,14 +7,15 @@ limiter increases the rate by a factor that grows from sample to sample.
 
 An endpoint may also refuse certain *bad messages* however low the rate is, for example the messages of one customer. A
 lower rate would not help, and would only delay the other messages. To tell bad messages from overload, the limiter runs
-a *rate probe*: one sample at a rate so low that the endpoint cannot be overloaded. The fraction of the requests that
-the endpoint accepts during the probe becomes the *baseline*. A later sample shows overload only if its fraction of
-accepted requests (its *accepted share*) is below the baseline.
+a *rate probe*: one sample at a rate so low that the endpoint should not be overloaded. The limiter then looks at the
+fraction of the probe's requests that were accepted (the *accepted share*). If the lower rate has not raised that share,
+bad messages cause the refusals, and the share becomes the *baseline*. A later sample shows overload only if its
+accepted share is below the baseline.
 
 | Mode       | The sample shows                | Next mode  | Next rate                     |
 |------------|---------------------------------|------------|-------------------------------|
 | unlimited  | overload                        | rate probe | just below the accepted rate  |
-| rate probe | a higher accepted share         | limited    | accepted rate / baseline      |
+| rate probe | a higher accepted share         | limited    | accepted rate / that share    |
 | rate probe | no higher accepted share        | as before  | as before the probe           |
 | limited    | overload                        | limited    | accepted rate / baseline      |
 | limited    | overload right after a decrease | rate probe | just below the accepted rate  |
@@ -67,12 +68,16 @@ SEVERE_OVERLOAD = 0.4
 For example, if the endpoint normally accepts all requests, a sample ends early when less than 40% are accepted. The
 limiter then lowers the rate sooner, so fewer requests are refused.
 """
-SEVERE_ACCEPTED = 3
-"""The minimum number of accepted requests in a sample that ends early. Fewer are not enough to estimate a rate."""
 MANY_REFUSALS = 30
 """The minimum number of refusals that a sample needs in order to end early. Fewer refusals may be random.
 
 While the rate is unlimited, a sample also needs this many refusals before the limiter tries a lower rate.
+"""
+EARLY_SIZES = ((3, MANY_REFUSALS), (2, 2 * MANY_REFUSALS))
+"""The minimum numbers of (accepted, refused) requests in a sample that ends early. The sample must reach either pair.
+
+Three accepted requests give a usable estimate of the endpoint's rate, and two give only a rough estimate. The second
+pair is for a slow endpoint, which could refuse a whole backlog before it accepts a third request.
 """
 QUOTA_RUN = 6
 """If an endpoint refuses most requests but accepts this many in a row, it probably has a quota per second."""
@@ -164,6 +169,7 @@ class RateLimiter:
         self._increases = 0
         """The index of the next factor in `INCREASES`."""
         self._has_just_decreased = False
+        """Whether the last sample had refusals and led to a lower rate. Further overload then starts a rate probe."""
         self._sample = Sample()
         self._pending = PendingRequests()
         self._last_start_s = -math.inf
@@ -259,6 +265,9 @@ class RateLimiter:
             # Do not count the requests that started before this first refusal was seen. The endpoint may have accepted
             # them as a one-time burst, so they would overstate the rate that it can sustain.
             self._pending.clear()
+            # The target may have paused before this request, for example because of a Retry-After header. That pause
+            # must not count towards the sample's duration, because it would make the accepted rate look too low.
+            request.interval_s = min(request.interval_s, BACKOFF_S_MAX)
         begins_run = request.is_refused and not sample.ends_with_refusal
         sample.add(request)
         if not self._is_complete(sample):
@@ -292,8 +301,11 @@ class RateLimiter:
             # `trigger` had. A shorter probe might just have fallen between two runs of messages that the endpoint
             # always refuses.
             self._increases = 0
-            self._has_just_decreased = False
-            self._end_probe(sample.accepted_share, trigger.accepted_per_s / sample.accepted_share, now_s)
+            # This probe's own refusals may come from bad messages, or from a rate that is still too high. So they do
+            # not lower the baseline. If they continue in the next sample, a second probe finds their cause.
+            self._has_just_decreased = sample.refused > 0
+            baseline = max(self._baseline, sample.accepted_share)
+            self._end_probe(baseline, trigger.accepted_per_s / sample.accepted_share, now_s)
 
     def _count_while_limited(self, request: Request, now_s: float) -> None:
         sample = self._sample
@@ -312,8 +324,9 @@ class RateLimiter:
     def _is_complete(self, sample: Sample) -> bool:
         if sample.accepted >= SAMPLE_ACCEPTED and sample.duration_s >= SAMPLE_S:
             return True
-        is_large_enough = sample.accepted >= SEVERE_ACCEPTED and sample.refused >= MANY_REFUSALS
-        return is_large_enough and sample.accepted_share < SEVERE_OVERLOAD * self._baseline
+        if sample.accepted_share >= SEVERE_OVERLOAD * self._baseline:
+            return False
+        return any(sample.accepted >= accepted and sample.refused >= refused for accepted, refused in EARLY_SIZES)
 
     def _shows_overload(self, sample: Sample, tolerance: float) -> bool:
         standard_deviation = math.sqrt(self._baseline * (1 - self._baseline) / sample.size)
