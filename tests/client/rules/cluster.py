@@ -114,7 +114,14 @@ class Cluster:
         return round(self.loop.elapsed_s, 3)
 
     def run(self, work: Awaitable[T]) -> T:
-        return self.loop.run_until_complete(work)
+        future = asyncio.ensure_future(work, loop=self.loop)
+        while True:
+            try:
+                return self.loop.run_until_complete(future)
+            except RuntimeError as error:
+                # Any coroutine of a blocking client stops this loop when it ends, also one from an earlier test.
+                if future.done() or "stopped before" not in str(error):
+                    raise
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Create a task, which runs with the next `run` or `advance`."""
