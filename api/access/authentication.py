@@ -127,9 +127,9 @@ async def _handle_change(request: web.Request, right: Right, handler: Handler) -
     try:
         return await handler(request)
     except Problem as problem:
-        # A key that may only read the resource gets this far because its request might change nothing, which is
-        # allowed. If the request is invalid, or the resource does not exist, that exception does not apply. So report
-        # that the key lacks the right to write, instead of the handler's error.
+        # If the key may only read the resource, report the missing right to write instead of the handler's error. Such
+        # a key is allowed only requests that match an existing resource exactly. These statuses show that this request
+        # is not one of those: either the request is invalid, or the resource does not exist.
         if problem.status in (400, 404, 413, 415) and not grant.allows(need):
             raise forbidden(grant, need) from None
         raise

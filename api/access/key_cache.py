@@ -153,9 +153,9 @@ class KeyCache:
             return None
         present = Grant(key)
         for need in operation.required_rights():
-            # First check the right that the operation requires. Then check the rights to read and to send. A response
-            # includes a consumer's note or a message's result only if the key has one of these two rights. So a key
-            # that has lost both must not get the response that was prepared for it.
+            # The key has lost a right in either of two cases: it no longer has `need`, or it could read or send before
+            # and now can do neither. The second case matters because the response may already contain a consumer's note
+            # or a message's result. Only a key that may read or send is allowed to see those.
             for alternatives in ([need], [need._replace(right=Right.READ), need._replace(right=Right.SEND)]):
                 if any(map(grant.allows, alternatives)) and not any(map(present.allows, alternatives)):
                     return present, alternatives[0]

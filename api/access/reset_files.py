@@ -60,8 +60,8 @@ def write_request(data: Path, request: ResetRequest) -> None:
 
 def read_request(data: Path) -> ResetRequest | None:
     """Read the pending request, if there is one. Raises `OSError` and `msgspec.MsgspecError`."""
-    # Check that the file exists before opening it. In a process that has run out of file descriptors, opening fails
-    # with another error than "not found", even if the file is missing.
+    # Check that the file exists before opening it. If the process has run out of file descriptors, opening a missing
+    # file fails with "too many open files" instead of "not found".
     if not os.path.lexists(data / REQUEST_FILE):
         return None
     try:

@@ -2,12 +2,12 @@
 
     canonical request = method \n path \n query \n headers \n names of signed headers \n SHA-256 of the body
     string to sign    = algorithm \n time \n scope \n SHA-256 of the canonical request
-    signature         = HMAC chain from the secret over date, region, service and "aws4_request", then the string
+    signature         = HMAC chain from the secret over date, region, service, "aws4_request" and the string to sign
 
 This follows AWS's "Create a signed AWS API request". `read` parses the signature from the Authorization header or from
 the query of a presigned URL. `verify` checks it with the secret of the claimed key. The body's hash is always computed
 from the received body, so an unsigned payload is never accepted. A session token is covered by the signature but
-otherwise ignored, because the id of a temporary key says everything about it.
+otherwise ignored, because a temporary key's id already contains the key's holder and expiry time.
 """
 
 from __future__ import annotations

@@ -94,9 +94,9 @@ async def read_request(request: web.Request) -> dict[str, str] | None:
     if (request.content_length or 0) > REQUEST_BYTES_MAX:
         return None
     may_be_large = request.body_exists and request.content_length is None and request.query.get("Action") != ACTION
-    # The size of a chunked body is not known in advance. Even without an Authorization header, the request may be a
-    # large one for SQS or SNS: its signature may be in the URL, or the cluster may have no access keys. In these two
-    # cases, do not read the body here, because the small size limit for STS would refuse it.
+    # Leave a chunked body unread if the request may be for SQS or SNS, because the body could exceed the small size
+    # limit for STS. Requests for SQS and SNS normally have an Authorization header, and were ruled out above. They can
+    # lack that header in two cases: the signature is in the URL, or the cluster has no access keys.
     if may_be_large and (request.query_string or not (await request.app[KEYS].current(local=True)).keys):
         return None
     body = await read_bytes(request, REQUEST_BYTES_MAX)

@@ -28,7 +28,7 @@ from trimaran.storage.rights import Right
 PAGE = 50
 """The number of messages on a page. Their bodies are read to render it."""
 SEARCH_S = 4.0
-"""The maximum time that one request scans a queue to fill a page with messages that match the filter by task."""
+"""When the list of messages is filtered by task, one request searches the queue for at most this many seconds."""
 _FILTERS = ("state", "order", "reason_type", "source", "key")
 _STATE_TABS = ("all", "ready", "leased", "delayed", "retrying", "scheduled", "dead")
 

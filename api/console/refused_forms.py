@@ -138,8 +138,8 @@ def _values_to_restore(form: _Form, refusal: Refusal) -> dict[str, str]:
     # next save revert a change that another user has made meanwhile.
     unedited = {name for name, value in typed.items() if typed.get(f"was.{name}") == value}
     omitted = unedited | {f"was.{name}" for name in unedited}
-    # Hidden fields hold the state that the user saw, such as a revision. After a conflict that state is outdated, and
-    # submitting it again would fail again.
+    # After a conflict, do not restore the hidden fields. They hold the state that the user saw, such as a revision.
+    # That state is outdated, so submitting it again would cause the same conflict.
     if refusal.problem.status in (409, 412):
         omitted |= {each.name for each in form.controls if each.kind == "hidden"}
     # The field `once` holds the form's idempotency key. After status 503, the request may have taken effect, so the
@@ -208,7 +208,7 @@ def _label(form: _Form, control: _Control) -> str:
 def _banner(problem: Problem, label: str) -> str:
     cause, remedy = explain(problem, label)
     title = f"{problem.document['title']}." if problem.status == 503 else ""
-    sentences = dict.fromkeys(filter(None, (title, cause, remedy)))  # the cause may only repeat the title
+    sentences = dict.fromkeys(filter(None, (title, cause, remedy)))  # drop the cause if it equals the title
     text = visible(" ".join(sentences))
     return f'<p class="banner critical" id="{_ERROR_ID}" role="alert">{escape(text)}</p>'
 

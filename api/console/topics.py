@@ -18,8 +18,8 @@ SHOWN_MAX = 100
 READ_ITEMS = 500
 """The number of topics or subscriptions to fetch in each API request while searching a list for a filter's text."""
 READS_MAX = 25
-"""The maximum number of API requests for one page of a filtered list. That is enough to scan all topics, unless many of
-them have large labels.
+"""The maximum number of API requests for one page of a filtered list. This number is normally enough to scan all
+topics. It may be too low if many topics have large labels, because each response then holds fewer topics.
 """
 SAMPLE_QUERY_MAX = 4000
 """The maximum URL-encoded length of a test message that is kept in the page's URL and links. Servers and proxies refuse

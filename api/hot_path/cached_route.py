@@ -39,10 +39,10 @@ class CachedRoute(ABC):
     """The value of the metric label `route` for the requests that this object serves."""
     response_headers: Mapping[str, str]
     id_header = ""
-    """The response header for a new request id, if there is one."""
+    """The name of the response header that carries a newly generated request id. If empty, responses have no id."""
     may_batch = False
     reads_headers = True
-    """Whether `part` and `serve` need the varying headers."""
+    """Whether the methods `part` and `serve` read any of the headers whose values vary between requests."""
     layout: Layout | None = None
 
     def __init__(self, request: web.Request, prefixes: list[str]) -> None:
@@ -61,7 +61,7 @@ class CachedRoute(ABC):
         self.client = request.app[CLIENT]
         names = [prefix.partition(":")[0].lower() for prefix in prefixes]
         self.length_at = names.index("content-length")
-        """The position of Content-Length among the varying values."""
+        """The index of Content-Length in the list of the headers whose values vary between requests."""
         self._names = list(map(istr, names))
         signed = http_request(request, b"")
         self._fixed = Headers((name, value) for name, value in signed.headers.items() if name.lower() not in names)

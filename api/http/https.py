@@ -134,7 +134,8 @@ class HttpsPort(Listener):
         self._certificate = certificate
         self._options = {
             "ssl_handshake_timeout": math.inf,  # `_identify` uses its own `client_timeout` instead
-            "ssl_shutdown_timeout": server.settings.body_timeout_ms / 1000,  # time to read the last response
+            # When a connection is closed, the client has this long to read the last response.
+            "ssl_shutdown_timeout": server.settings.body_timeout_ms / 1000,
         }
 
     async def _accept(self, listening: socket.socket) -> tuple[socket.socket, Any]:

@@ -31,7 +31,9 @@ _RIGHTS_ON_KIND = {
     ("manager", TOPICS): "publishes and subscribes; creates, changes and deletes",
     ("manager", SCHEDULES): "reads, creates, changes and deletes",
 }
-"""What a role allows if its pattern names one kind of resource, where the text in `ROLES` does not fit that kind."""
+"""Descriptions of what a role allows on one kind of resource. When a grant is limited to that kind, the description
+here replaces the role's general description in `ROLES`.
+"""
 _KINDS_BY_ROLE = {"producer": (QUEUES, TOPICS), "consumer": (QUEUES,), "subscriber": (TOPICS,)}
 """The kinds of resource on which each of these roles has rights. Roles that are not listed have rights on all kinds."""
 REQUIRE_ALL = "To require several claims, write one trust as 'ISSUER[CLAIM=VALUE][CLAIM=VALUE]'."

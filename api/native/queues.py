@@ -156,10 +156,10 @@ async def put_queue(request: web.Request) -> web.Response:
     is_empty = not await read_bytes(request)
     put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
     if only_new and (need := request[GRANT].missing(put)) is not None:
-        # The key may not create this queue, but normally the request is still answered if the queue exists
-        # (`api.access.declarations`). Until the upgrade to `PATTERN_KINDS_LEVEL`, answer 403 instead, which task
-        # workers ignore. If a worker were told that the queue exists, it would next PATCH the queue's settings, and a
-        # node of an older release would refuse that PATCH.
+        # The key lacks the right to create this queue. Until the upgrade to `PATTERN_KINDS_LEVEL`, always answer 403.
+        # Afterwards, the answer may be that the queue already exists (`api.access.declarations`). Before the upgrade,
+        # that answer would break task workers. A worker ignores a 403, but if it learns that the queue exists, it sends
+        # a PATCH with the queue's settings. A node of an older release would refuse that PATCH.
         if router_of(request).level_for(name) < PATTERN_KINDS_LEVEL:
             raise forbidden(request[GRANT], need)
         put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])

@@ -45,7 +45,7 @@ class StreamSubscription:
         *("_announcer", "_is_announced", "consumer", "return_after_ms"),
     )
     activity: Activity
-    """The gateway's record of this consumer. It is set just before the subscription joins a pool."""
+    """The gateway's record of this consumer. It is set just before the subscription begins to receive messages."""
 
     def __init__(
         self,

@@ -18,7 +18,7 @@ from trimaran.storage.rights import Right
 
 
 class ReleaseIn(RequestBody):
-    """Identifies the lease to end, by the time of its delivery."""
+    """Says which lease to end. A lease is identified by the time at which the message was delivered."""
 
     last_delivered: Annotated[
         Time, describe("The message's `last_delivered`. If the message was delivered again since, it is not released.")

@@ -32,15 +32,15 @@ SUMMARY_QUERIES_MAX = 20
 megabyte. Any messages that these queries do not cover are listed without a summary.
 """
 COUNT_QUERIES_MAX = 4
-"""The maximum number of queries that are made to count the messages of a queue that wait for a retry. The limit is low,
-because the console counts again each time that it refreshes a page.
+"""The maximum number of queries for counting how many of a queue's messages wait for a retry. The limit is low, because
+the console counts again each time that it refreshes a page.
 """
 
 Summary = tuple[MessageSummary, TaskSummary]
 
 
 def has_task_lists(request: web.Request, queue: str) -> bool:
-    """Whether listings of this queue can include each message's task, and whether the message waits for a retry.
+    """Whether listings of this queue can show each message's task, and can mark the messages that wait for a retry.
 
     That requires the queue's shard to have been upgraded to `TASK_LISTS_LEVEL`.
     """

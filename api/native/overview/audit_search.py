@@ -60,7 +60,7 @@ def _is_in_any(wanted: str, *texts: str) -> bool:
 
 
 class Cursor(NamedTuple):
-    """Identifies the first audit record of a page by its time, its node and a digest of its contents.
+    """Points to the first audit record of a page. It holds the record's time, node and digest.
 
     Records have no ids, and an offset would not work, because each new record shifts all others.
     """
@@ -117,9 +117,9 @@ def _sort_key(record: ChangeRecord | Cursor) -> tuple[int, str]:
 def _position_of(ordered: list[ChangeRecord], cursor: Cursor) -> int:
     """Return the position in `ordered` at which the cursor's page begins.
 
-    The record that the cursor points to may have been deleted from its node's log. A node deletes its oldest records
-    first, so that node then has no older records either. In that case, the page begins with the next record of another
-    node.
+    If the cursor's record has been deleted from its node's log, the page begins with the next record of another node.
+    No records of the cursor's node are skipped: a node deletes its oldest records first, so the older ones are gone
+    too.
     """
     same_second = [position for position, record in enumerate(ordered) if _sort_key(record) == _sort_key(cursor)]
     copies = [position for position in same_second if _digest(ordered[position]) == cursor.digest]

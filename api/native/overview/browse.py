@@ -79,7 +79,7 @@ class BrowseOut(msgspec.Struct):
 def selecting_query(
     request: web.Request, state: str, task: str | None, reason_type: str | None, source: str, *, dead_only: bool
 ) -> BrowseByState:
-    """Build the query that lists the messages which match these filters, in the request's queue. Raises `Problem`."""
+    """Build the query that searches the request's queue for the messages which match the filters. Raises `Problem`."""
     name = queue_name(request)
     check_text(reason_type or "", REASON_BYTES_MAX, "reason_type", empty=True)
     check_text(task or "", REASON_BYTES_MAX, "task", empty=True)

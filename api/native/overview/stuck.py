@@ -178,7 +178,7 @@ def _holds_replies(queue: QueueInfo) -> bool:
     A client may never read its replies, so old messages are normal in such a queue.
 
     Only a queue that is deleted automatically when unused (`delete_unused_after_ms`) can count as a reply queue. In
-    addition, either that delay must be at most a day, or the queue must be named like a Celery reply queue. A queue
+    addition, either that setting must be at most a day, or the queue must be named like a Celery reply queue. A queue
     that sets `age_warning_ms` or `lease_warning_ms` never counts as a reply queue.
     """
     settings = queue.settings
