@@ -1,4 +1,4 @@
-"""A node's audit log, which records each change that a client has made or was denied.
+"""A node's audit log, which records each change that a client has requested, even if it was refused.
 
 A record names the access key, the client's address and the result. The log is a file of JSON lines, so that any tool
 can read or ship it. The log is not part of the replicated state. It can therefore include refused requests, and it can

@@ -1,4 +1,4 @@
-"""Answers the gateways' requests for a digest of this replica's state, which is computed in the background."""
+"""Computes a digest of this replica's state in the background, when a gateway requests one."""
 
 from __future__ import annotations
 

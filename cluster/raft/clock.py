@@ -15,9 +15,9 @@ again from zero at every boot.
     uses these offsets to estimate the cluster time. The estimate includes the downtime. A jump of the wall clock before
     the restart does not distort the estimate, because the stored offsets were updated after the jump.
   * After a restart of all replicas, no replica knows the cluster time. The first leader then collects the voters'
-    estimates, and starts a new `ClockEpoch` at the highest time that a majority of them has reached. One wrong clock
-    therefore cannot advance cluster time. The leader ignores the estimate of a replica that missed the start of the
-    previous epoch, because that replica's offsets are outdated.
+    estimates, and starts a new `ClockEpoch` at the highest time that a majority of the estimates has reached. One wrong
+    clock therefore cannot advance cluster time. The leader ignores the estimate of a replica that missed the start of
+    the previous epoch, because that replica's offsets are outdated.
 
 The tests in `tests/clocks` check these rules against enumerated sequences of events.
 """
@@ -39,7 +39,10 @@ A clock that shows a longer downtime may simply be wrong. The limit is longer th
 days, which is the default time for which SQS retains messages.
 """
 SET_BACK_MS = 60_000
-"""A wall clock that loses more time than this is treated as having been set back. A reboot may cause a smaller loss."""
+"""A wall clock that falls behind by more than this amount is treated as having been set back.
+
+A smaller loss of time is tolerated, because an ordinary reboot can cause it.
+"""
 TOLERANCE_MS = 100
 """Largest error that is tolerated in the clock offsets of a stored `ClockReference`.
 
@@ -52,10 +55,10 @@ UNKNOWN_MS = 1 << 60
 class ClockEpoch(msgspec.Struct, array_like=True, frozen=True, order=True):
     """A span of time in which the cluster's clock ran without a break, because some replica always knew the time.
 
-    After all replicas have restarted, a new epoch starts from their estimates of the cluster time. The estimates may
-    miss any part of the downtime, so cluster time may fall behind real time at that moment. Clock offsets that a
-    replica stored in an earlier epoch do not reflect this lost time. A later epoch compares as greater than an earlier
-    epoch.
+    After all replicas have restarted, a new epoch starts from their estimates of the cluster time. If the estimates
+    leave out part of the downtime, cluster time falls behind real time by that part. Clock offsets from an earlier
+    epoch do not reflect this lost time, so they yield too late a cluster time. A later epoch compares as greater than
+    an earlier epoch.
     """
 
     term: int = 0
@@ -85,8 +88,8 @@ class ClockReference(ClockOffsets, frozen=True):
     behind_ms: int = 0
     """How far the wall clock may be behind the true date.
 
-    If the clock is corrected while the machine is off, its jump forward looks like additional downtime. After a reboot,
-    this amount is therefore subtracted from the downtime that the wall clock shows.
+    After a reboot, this amount is subtracted from the downtime that the wall clock shows. The clock may have been
+    corrected during the reboot, and its jump forward would otherwise count as downtime.
     """
     has_time_service: bool = False
     """Whether the wall clock has ever been synchronized, for example by NTP."""
@@ -100,8 +103,8 @@ class ClockReference(ClockOffsets, frozen=True):
         if is_synchronized:
             behind_ms = 0
         elif not is_rebooted:
-            # If the wall clock was set back, it may now be behind by that amount. If the clock was set forward, it is
-            # behind by that much less.
+            # `behind_ms` is how far the wall clock may be behind the true date. Setting the clock back by 5 s adds 5 s
+            # to `behind_ms`. Setting the clock forward by 5 s subtracts 5 s.
             step_ms = self.step_ms(earlier)
             behind_ms = max(0, earlier.behind_ms - step_ms) if abs(step_ms) > TOLERANCE_MS else earlier.behind_ms
         elif earlier.has_time_service or self.wall_offset_ms < earlier.wall_offset_ms - SET_BACK_MS:

@@ -7,8 +7,9 @@ connection to the leader breaks, or if the leader's machine is unreachable (`clu
 
 A candidate wins only if a majority of the votes arrives within a short time after it requested them. This time is
 called a *round* (`cluster.raft.voting_eligibility` explains why it is limited). A voter with a slow disk may miss the
-round, because it must sync its vote to disk before it responds. When a late vote arrives, the candidate therefore
-starts another round in the same term. This time the slow voter responds quickly, because its vote is already on disk.
+round, because it must sync its vote to disk before it responds. When a vote arrives after the round has ended, the
+candidate starts another round in the same term. This time the slow voter responds quickly, because its vote is already
+on disk.
 """
 
 from __future__ import annotations

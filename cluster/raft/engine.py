@@ -278,7 +278,7 @@ class Engine:
             self.core.advance()
 
     def synced(self, commit_s: float = 0.0) -> None:
-        """Count all writes as durable, because the store has committed them. That commit took `commit_s`.
+        """Tell the engine that the store has committed, so all writes are durable. The commit took `commit_s`.
 
         Raises `SnapshotInstalledError` if a snapshot has now replaced the store's state.
         """

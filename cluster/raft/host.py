@@ -31,7 +31,7 @@ class Host(Protocol):
         """Return the cluster time, or 0 if it is unknown. Every `AppendEntries` and `AppendResponse` carries it."""
 
     def estimate_time_ms(self) -> int:
-        """Return an estimate of the cluster time. A follower sends it to the leader until it knows the actual time."""
+        """Return an estimate of the cluster time. A follower that does not know the time sends this to the leader."""
 
     def clock_epoch(self) -> ClockEpoch | None:
         """Return the latest `ClockEpoch` that this replica knows. An epoch begins when all replicas have restarted."""

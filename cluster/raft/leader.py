@@ -239,10 +239,11 @@ class LeaderRole:
         return follower.snapshot_percent if follower is not None else None
 
     def _admit_when_safe(self, node: str, follower: Progress) -> None:
-        """Let a follower that started empty or lost data vote again, once that is safe.
+        """Send `Admit`, the permission to vote, to a follower that started empty or lost data, once that is safe.
 
-        The follower must hold every entry that it may have lost, and a majority must have confirmed this leader in the
-        meantime. `cluster.raft.voting_eligibility` states the exact conditions, as (1) and (2).
+        The follower must hold every entry that it may have lost. A majority must also have confirmed this leader after
+        the follower reported that it cannot vote. `cluster.raft.voting_eligibility` states the exact conditions, as (1)
+        and (2).
         """
         if follower.admit_index is None:
             follower.admit_index = self._journal.last_index
@@ -315,7 +316,7 @@ class LeaderRole:
             del core.match_index[name]
         for name in replication.followers.keys() & core.voters:
             # A learner that has just become a voter keeps the match index that it reached as a learner. That is safe,
-            # because a learner is promoted only if it remembers all of its acknowledgements.
+            # because a learner is promoted only if it is known to still hold every entry that it has acknowledged.
             core.match_index.setdefault(name, replication.followers[name].match_index)
             core.last_response_s.setdefault(name, self._monotonic())
         self._update_quorum_echo()
@@ -323,7 +324,7 @@ class LeaderRole:
     # --- leadership transfer ------------------------------------------------------------------------------------------
 
     def transfer(self, to: str | None = None, *, cause: Cause = "stop") -> None:
-        """Start handing the leadership over to `to`, or by default to the first follower that holds the whole log.
+        """Start a handover of the leadership. The target is `to`, or else the first follower to hold the whole log.
 
         Proposals are refused during the handover. If the handover has not succeeded after `Tuning.handover_timeout_s`,
         this replica keeps leading. The call does nothing if this replica is not the leader, is already handing over, or

@@ -195,9 +195,9 @@ class AckReminder(msgspec.Struct, array_like=True, frozen=True, tag=14):
 class SnapshotNeeded(msgspec.Struct, array_like=True, frozen=True, tag=9):
     """Tells a follower that the entries it needs have been compacted. Response: `SnapshotProgress`.
 
-    `sources` lists the replicas that can send a snapshot, in order of preference. The index fields describe the
-    leader's log. The leader normally retains the entries that a follower needs while the follower is catching up. If
-    the leader had to discard such entries, `cause` says why. Otherwise `cause` is empty.
+    `sources` lists the replicas that can send a snapshot, in order of preference. `last_index` and `commit_index`
+    describe the leader's log. The leader normally retains the entries that a follower needs while the follower is
+    catching up. If the leader had to discard such entries, `cause` says why. Otherwise `cause` is empty.
     """
 
     urgent: ClassVar[bool] = True

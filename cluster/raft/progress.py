@@ -44,7 +44,7 @@ class Progress:
     is_deferred: bool = False
     """Whether entries are being held back for a batch, although the window allows them."""
     echo_s: float = -inf
-    """When the leader sent the latest message that this follower has responded to, on the leader's clock.
+    """The time, on the leader's clock, at which the leader sent the latest message that this follower has answered.
 
     The value is -inf while the follower is not eligible to vote.
     """

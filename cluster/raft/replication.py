@@ -72,10 +72,13 @@ class Replication:
     def next_probe(self, node: str, rejection: AppendResponse) -> int:
         """Return the index of the next entry to offer to a follower that has rejected an `AppendEntries`.
 
-        The rejection suggests the entry after the follower's commit index. But a restarted follower may hold many
-        entries beyond its commit index, so the suggestion may be far too low. If the leader has already compacted the
-        suggested entry, the follower would have to fetch a snapshot. The leader may have recorded a later index as the
-        first one that this follower needs. That index is tried first, because it may make the snapshot unnecessary.
+        Normally this is the index that the rejection suggests, which is the follower's commit index plus one. But if
+        the leader has recorded that the follower needs entries only from a higher index (`Retention.catching_up`), the
+        recorded index is tried first.
+
+        This avoids a needless snapshot. A restarted follower often holds many entries beyond its commit index, so it
+        suggests an old entry that it already has. If the leader has compacted that entry, following the suggestion
+        would force the follower to fetch a snapshot.
         """
         retained_index = self._retention.catching_up.get(node, 0)
         if rejection.next_index < retained_index <= rejection.prev_index:

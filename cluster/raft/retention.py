@@ -73,7 +73,7 @@ class Retention:
         self._connected = context.connected
         self._journal = journal
         limit_bytes = context.tuning.catch_up_log_bytes
-        # Each entry is charged one extra disk page, because an entry that is synced on its own fills at least a page.
+        # One disk page is added to each entry's size, because an entry that is synced on its own fills at least a page.
         self._limit = SizeLimit(limit_bytes, entry_overhead_bytes=PAGE_BYTES)
         self._too_far_behind = (
             f"it fell behind by more than {limit_bytes // MIB} MiB of the log. If that repeats, reduce the traffic "
@@ -99,14 +99,19 @@ class Retention:
         for name in self._connected & followers.keys():
             follower = followers[name]
             if follower.next_index >= journal.first_index:
-                # `match_index` is 0 until the follower's first response, so the log is retained until that response.
+                # Retain the entries that the follower has not acknowledged. Before the follower's first response,
+                # `match_index` is 0, so all entries are retained.
                 floors.append(follower.match_index + 1)
         if followers or not is_low_on_space:
             floors += self.catching_up.values()
         return max(min(floors), oldest_index)
 
     def _update(self, followers: Mapping[str, Progress], oldest_index: int, *, is_low_on_space: bool) -> None:
-        """On the leader, record the first index that each lagging follower needs, within the limits on disk space."""
+        """On the leader, record the first index that each lagging follower needs.
+
+        A follower is left out if the entries that it needs exceed the size limit. A disconnected follower is also left
+        out while the leader is low on disk space.
+        """
         catching_up = {}
         for name, follower in followers.items():
             if follower.is_caught_up:

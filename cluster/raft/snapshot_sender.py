@@ -176,8 +176,8 @@ class SnapshotSender:
     ) -> tuple[BodiesHeader, Callable[[int, int], bytes]] | None:
         """Return the header and a reader for the requested bodies, or None if they are not ready. Reads ahead."""
         if transfer.copy is not None and transfer.copy.ready and request.after >= transfer.copy.applied[0]:
-            # The follower already has the message bodies up to the index of the prepared copy of the state, or beyond
-            # that index. The copy is therefore released.
+            # Release the prepared copy of the state. The follower is asking for message bodies that are newer than this
+            # copy, and it cannot install a state that is older than its message bodies.
             transfer.release_snapshot()
         if request.after not in transfer.reads:
             transfer.drop_reads()

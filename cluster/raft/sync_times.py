@@ -17,7 +17,7 @@ SLOW_FOR_S = 3.0
 SLOW_MEMORY_S = 60.0
 """A slow disk stops counting as slow once it has made no commit for this long."""
 SLOWER_FACTOR = 4
-"""A leader with a slow disk hands over only to a follower whose commits are this many times faster."""
+"""A leader with a slow disk hands over only to a follower that commits this many times faster than the leader."""
 HANDOVER_BACKOFF_S = 30.0
 """Least time between two handovers of a replica because of its disk, in case the disks take turns at being slow."""
 

@@ -38,7 +38,10 @@ class Tuning:
 
     @property
     def candidacy_s(self) -> float:
-        """How long a candidate waits for the votes that it has requested. A later vote must be requested again."""
+        """How long a candidate waits for the votes that it has requested.
+
+        A vote that arrives after this time does not count, and the candidate requests the votes again.
+        """
         return 2 * self.election_retry_s
 
     handover_timeout_s: float = 1.0
@@ -63,7 +66,7 @@ class Tuning:
     """How long a follower may defer applying. A new leader first applies these entries, which delays a failover."""
 
     follower_defer_entries: int = 4
-    """A follower stops deferring, and applies its committed entries, once this number of them is waiting.
+    """A follower postpones applying committed entries, but only until this number of entries is waiting.
 
     After an acknowledgement, the follower is idle while the leader responds to the client and the client sends its next
     request. This number of entries can be applied within that idle time. Applying more entries at once would delay the
@@ -99,7 +102,8 @@ class Tuning:
     log_retention_s: float = 10.0
     """How long log entries are retained for a member that was up to date when it disconnected.
 
-    A member that is away for longer must fetch a snapshot, which is usually quicker than replaying that much log.
+    A member that is away for longer must fetch a snapshot, which is usually quicker than replaying all the entries that
+    the member has missed.
     """
 
     catch_up_log_bytes: int = 4096 * MIB

@@ -27,9 +27,9 @@ are:
 Why admission is safe. Suppose that replica W was wiped, and that leader L then admitted W in term T. Let Q be the
 majority in condition (1).
 
-First, consider the votes that W has forgotten. Their rounds had all ended by the time that Q responded to L. The claim
-is that no leader was elected in a term above T before those rounds ended. Suppose the opposite, and let M be the leader
-of the lowest such term.
+First, consider the votes that W has forgotten. The rounds in which W cast those votes had all ended by the time that Q
+responded to L. The claim is that no leader was elected in a term above T before those rounds ended. Suppose the
+opposite, and let M be the leader of the lowest such term.
 
   * All memberships in M's log come from leaders of terms up to T.
   * A membership changes by one voter at a time. A leader makes a change only after the previous change and an entry of
@@ -128,7 +128,7 @@ class VotingEligibility:
         self._uninitialized_peers: set[str] = set()
         self.initialized_peers: set[str] = set()
         """The connected peers that have announced that they belong to an existing cluster."""
-        # Whether the cluster is known to exist already. It is, once this replica or a peer has held a leader's entries.
+        # True once this replica or a peer has held a leader's entries, which proves that the cluster already exists.
         self._is_founded = store.last_index > 1 or self.is_lost
         if self._is_founded:
             self.appended()  # a snapshot may have brought this replica its first entries, without a call of `appended`

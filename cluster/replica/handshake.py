@@ -103,7 +103,8 @@ class Handshake:
     def enforced_policy(self) -> KeyPolicy:
         """Return the policy that lists the refused encryption keys. A peer whose store uses such a key is rejected.
 
-        If this replica's own store uses a refused key, the replica rejects no peer for its key, so the list is empty.
+        The returned list is empty if this replica's own store uses a refused key. Such a replica does not check which
+        keys its peers use.
         """
         policy = self._key_policy()
         return KeyPolicy(policy.version) if self._storage_key() in policy.refused else policy

@@ -16,10 +16,11 @@ from trimaran.cluster.raft.messages import Message, ResetApproved, ResetRequest
 from trimaran.cluster.replica.reset import ELECTION_DELAY_S, ResetPoll
 
 TURN_ROUNDS = 20
-"""Staggers the damaged replicas, so that they replace their states with a snapshot one at a time, in name order.
+"""Number of polling rounds between the repairs of two damaged replicas, so that only one at a time stops for a repair.
 
-A damaged replica polls its peers in rounds, to ask whether it may discard its data. Without their approval, the replica
-waits this number of rounds for each damaged replica whose name sorts before its own name.
+A damaged replica polls its peers in rounds, to ask whether it may discard its data. Damaged peers do not approve, so
+several damaged replicas take turns instead, in name order. With a value of 20, the first replica starts to fetch a
+snapshot at once, the second after 20 rounds, and the third after 40.
 """
 
 NO_SPACE = "no free space for a snapshot next to the outdated store; waiting for approval to delete that store"

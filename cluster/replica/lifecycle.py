@@ -115,8 +115,8 @@ class Lifecycle:
         if self.store is not None and self._members.restore_founders(self.replica):
             self.replica = create_replica(self._members.current, self.store, self.counters, self._damage.cause)
         if self._known.tolerance.finding and isinstance(self.replica, Replica):
-            # The replica has been tolerating damage that an earlier check reported. The report may have come from a bug
-            # in the check that an upgrade has since fixed, so the log is checked again.
+            # Check the log again, because the replica is running in spite of damage that an earlier check reported.
+            # That report may have been a false alarm, caused by a bug that an upgrade has since fixed.
             self.replica.parts.scrub.verify_log()
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -264,9 +264,9 @@ class Lifecycle:
             self._check_files()
             self._on_damage(error)
         except AssertionError as error:
-            # A state that is already known to be damaged may lack records, which makes assertions in the state machine
-            # fail. Such a failure is handled as damage instead of ending the process, because an exit would also stop
-            # the node's other replicas.
+            # If the state is already known to be damaged, handle a failed assertion as damage. Such a state may lack
+            # records that the state machine expects. Raising the error would end the process, which would also stop the
+            # node's other replicas.
             record = self._damage.record
             if record is None or record.entries or self._members.is_alone or isinstance(self.replica, RepairStub):
                 raise
@@ -471,8 +471,9 @@ class Lifecycle:
     def close(self) -> None:
         """Close the store."""
         store = self.store
-        # Closing may take a long time, because the store writes back any files that were deleted while it was open.
-        # `self.store` is cleared first, because the watchdog does not kill a stalled process that has no store.
+        # Clear `self.store` before closing the store, so that the watchdog does not kill the process during a slow
+        # close. The watchdog tolerates a stall only while there is no store. Closing is slow if the store has to write
+        # back files that were deleted while it was open.
         self.store = None
         self._pending_error = None
         if store is not None:

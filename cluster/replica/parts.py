@@ -157,7 +157,8 @@ class ReplicaParts:
     def update_staleness(self) -> None:
         """Update the estimate of how stale this replica's state is.
 
-        On a leader, the commit index counts as current at the time when a majority last confirmed the leadership.
+        Another leader may have been elected without this leader's knowledge. A leader therefore knows only that its
+        commit index was up to date when a majority last confirmed its leadership.
         """
         engine = self.engine
         if engine.core.is_leader:
@@ -245,6 +246,6 @@ class ReplicaParts:
         self.disk_space.update_peer(node, response.has_space, self.host.monotonic())
 
     def on_snapshot_rejected(self) -> None:
-        """Verify the whole store now. The store may be damaged, because a follower has rejected its snapshot."""
+        """Verify the whole store now. A follower has rejected a snapshot of this store, which suggests damage."""
         self.scrub.verify_log()
         self.scrub.request_pass()

@@ -25,8 +25,8 @@ pending. `cluster.replica_process.ticks` chooses which method to call.
 `receive_now`
     Runs as soon as a message arrives from another replica. It handles a heartbeat or an acknowledgement at once, if
     handling the message requires no write. An idle replica thus needs no tick for heartbeats. On a leader, an
-    acknowledgement leads to a short tick instead of a full tick. Without this shortcut, sending a single message to an
-    idle cluster takes 20% longer.
+    acknowledgement leads to a short tick instead of a full tick. Without this shortcut, a client's request to send one
+    message to an idle cluster takes 20% longer.
 
 None of the four methods has to decide when an outgoing message is safe to send. They write to the store only inside
 `with self._transaction`, which syncs the store before any vote or acknowledgement is sent
@@ -127,7 +127,7 @@ class Replica:
         """Do all work that is due, and make it durable. After an exception, this replica must be replaced."""
         parts = self.parts
         now_s = self._host.monotonic()
-        # If the previous tick changed an access key, it left its responses to clients unsent (see `_respond`).
+        # Send the responses that the previous tick held back because it changed an access key (see `_respond`).
         parts.outcomes.flush()
         with self._transaction:
             if now_s - self._polled_s >= POLL_S:
@@ -148,8 +148,8 @@ class Replica:
         parts.scrub.after_commit(parts.clock.now_ms(), now_s)
         parts.health.after_tick(now_s, parts.scrub.damage)
         parts.backups.step(is_damaged=parts.health.cause is not None)
-        # This tick may have cleared a backlog or found damage, which changes how soon this replica should campaign. The
-        # engine needs the new status now, because the leader may fail before the next call of `Engine.tick`.
+        # Update the engine's status now, because the leader may fail before the next tick. The status determines how
+        # soon this replica campaigns. It changes if this tick has found damage, or has applied a backlog of entries.
         self.engine.set_host_status(parts.host_status())
 
     def _poll_clock_and_disk(self, now_s: float) -> None:

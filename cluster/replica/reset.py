@@ -24,8 +24,9 @@ neither votes nor counts towards the quorum until a leader admits it again.
 Two replicas X and Y can never both reset with each other's approval. A replica approves only while it is healthy, and
 polls only once it is damaged. So if Y approved the reset of X, then Y did so before it started its own poll, and hence
 before X approved the reset of Y. By the same argument, X approved the reset of Y before Y approved the reset of X. That
-is a contradiction. So of any two replicas that reset, at least one did not rely on the other, and each had the approval
-of a healthy majority. In a cluster of three, a replica resets only if both other replicas are healthy.
+is a contradiction. So of any two replicas that reset, at least one did not rely on the other's approval. Each of the
+two had the approval of a healthy majority. In a cluster of three, a replica resets only if both other replicas are
+healthy.
 
 The whole store is discarded even if just one entry cannot be repaired. The replica cannot simply drop that entry,
 because it has acknowledged the entry, and a leader may have counted the acknowledgement to commit the entry. A replica
@@ -33,10 +34,10 @@ that has lost any of its data must therefore be treated like a replica that has 
 `cluster.raft.voting_eligibility` proves that this treatment is safe.
 
 A healthy follower also polls for a reset if it needs a snapshot, but has no free space for the snapshot next to its old
-store. The argument about X and Y only requires that a replica approves no other reset once it has started polling. This
-follower obeys that rule too. To free the space, the follower deletes its old store right after the quarantine. It
-writes no file that records damage, because there may be no space for that file. After a crash, the follower has either
-its old store or an empty store, and both cases are safe (`cluster.raft.voting_eligibility`).
+store. Like a damaged replica, this follower approves no other reset once it has started polling, so the argument about
+X and Y holds for it too. To free the space, the follower deletes its old store right after the quarantine. It writes no
+file that records damage, because there may be no space for that file. After a crash, the follower has either its old
+store or an empty store, and both cases are safe (`cluster.raft.voting_eligibility`).
 
 A replica cannot run at all if its store does not open, or if it is already marked as damaged and runs into the damage
 again. A stub (`cluster.replica.stub`) then takes the replica's place and does nothing but poll. I/O errors of the disk

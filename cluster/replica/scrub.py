@@ -169,7 +169,7 @@ class Scrub:
         """The store format at the last marker."""
         self._marked_s = -inf
         self._joined_s: dict[int, float] = {}
-        """The time at which this replica joined each unfinished scrub pass. Used only to log the pass's duration."""
+        """When this replica started its work on each unfinished scrub pass. Used only to log the pass's duration."""
         self._has_new_marker = False
         self._digesting: BackgroundRead | None = None
         self._digested_marker = (0, 0)

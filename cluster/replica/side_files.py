@@ -1,4 +1,4 @@
-"""The files next to a store, which stay readable when the store itself is not.
+"""Files that are kept next to a store, so that they can be read even when the store cannot.
 
 * `ailing.json` is the damage record. It holds the cause of the damage and lists the damaged entries. The file is
   written when damage is found, and removed when the store has been repaired or moved aside (quarantined).

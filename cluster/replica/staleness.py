@@ -40,7 +40,10 @@ class Staleness:
         self._newest: _CommitReport | None = None
 
     def milliseconds(self, now_s: float) -> int | None:
-        """Return how long ago the state was last known to be up to date, or None if it never was since the start."""
+        """Return how long ago the state was last known to be up to date.
+
+        Return None if the state has not been up to date at any time since the replica started.
+        """
         if self.since_s == -inf:
             return None
         return max(0, round(1000 * (now_s - self.since_s)))

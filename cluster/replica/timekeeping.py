@@ -25,7 +25,7 @@ from trimaran.storage.work.backup import is_cluster_paused
 REFERENCE_META = "clock"
 """The key under which the store's metadata holds the `ClockReference`."""
 ESTIMATES_S = 1.0
-"""How long a new leader waits for all voters' estimates of the cluster time, after all replicas have restarted.
+"""After a restart of all replicas: how long the new leader waits for every voter's estimate of the cluster time.
 
 After this time, the estimates of a majority are enough.
 """
@@ -167,8 +167,8 @@ class Timekeeper:
         latest_epoch = max(each.epoch or NO_EPOCH for each in estimates)
         last_entry_ms = self._last_logged_ms()
         agreed_ms = self._agree(estimates, latest_epoch, last_entry_ms, uptime_ms)
-        # A voter that has not restarted still knows the cluster time, whereas an estimate may come from a wrong wall
-        # clock. The new cluster time must therefore not be later than the time of such a voter.
+        # The new cluster time must not be later than the time of a voter that has not restarted. Such a voter still
+        # knows the cluster time, whereas an estimate may come from a wrong wall clock.
         ahead_ms = min([agreed_ms, *running_ms])
         now_ms = int(max(uptime_ms + ahead_ms, last_entry_ms))
         downtime_ms = now_ms - last_entry_ms if last_entry_ms else 0
@@ -189,8 +189,9 @@ class Timekeeper:
         if agreed_ms > -inf:
             return agreed_ms
         if clock.epoch == latest and self._reference is not None and clock.is_same_boot(self._reference):
-            # There is no majority, but this machine has not rebooted. Its own estimate is then reliable, because it is
-            # based on the machine's uptime. The lowest estimate is no later than that, and so is safe.
+            # The estimates that count are fewer than a majority, so use the lowest of them. This machine has not
+            # rebooted, so its own estimate is based on its uptime and is reliable. The lowest estimate is no later than
+            # this machine's estimate, and so cannot make cluster time jump forward.
             return min(current_ms)
         cause = "too few of the running nodes took part in the cluster's previous start"
         _warn_of_lost_time(int(uptime_ms + max(current_ms)) - last_entry_ms, cause)
@@ -251,7 +252,7 @@ class Timekeeper:
         once if a restarted replica would compute too late a cluster time from them.
 
         Offsets that yield too early a cluster time are harmless, so they are replaced at most once every `STABLE_S`.
-        This limit prevents a feedback loop on a slow disk. There, each write delays the handling of the leader's next
+        This limit prevents a feedback loop. On a slow disk, each write delays the handling of the leader's next
         timestamp, the delay changes the offsets, and the changed offsets would cause another write.
         """
         stored = self._reference

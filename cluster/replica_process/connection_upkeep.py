@@ -51,9 +51,9 @@ class ConnectionUpkeep:
         for membership in reversed(memberships.known):  # the newest address of a member is tried first
             for name, address in membership.members.items():
                 addresses.setdefault(name, []).append(address)
-        # A new replica of a data shard replays old log entries. The memberships in those entries list former members,
-        # or the members of the shard from which this shard was split. Until the replica has caught up, it therefore
-        # also connects to all peers that this node has on file for the shard (`assignment.peers`).
+        # Until a new replica of a data shard has caught up, it also connects to all peers that this node has on file
+        # for the shard (`assignment.peers`). Its own log is no guide yet: the old entries that it is replaying list
+        # former members, or the members of the shard from which this shard was split.
         is_new_data_replica = shard_of(assignment.name) != 0 and not replica.engine.voting.is_eligible
         for name, address in assignment.peers.items():
             if name in addresses or is_new_data_replica:

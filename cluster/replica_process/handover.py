@@ -11,7 +11,7 @@ from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.engine import Engine
 
 TIMEOUT_S = 1.0
-"""How long a stopping leader tries to hand over before it stops anyway, if the disks are fast."""
+"""How long a stopping leader tries to hand over before it stops anyway. Slow disks lengthen this timeout."""
 TIMEOUT_MAX_S = 5.0
 """Upper limit for the handover's timeout, which grows beyond `TIMEOUT_S` when the disks are slow."""
 SYNCS_PER_HANDOVER = 16

@@ -345,7 +345,7 @@ class ReplicaProcess:
     # --- values that the parts ask for --------------------------------------------------------------------------------
 
     def _storage_key(self) -> str:
-        """Return the id of the store's encryption key. Without an open store, return the id for a new store."""
+        """Return the id of the store's encryption key. If no store is open, use the key that a new store would get."""
         if (store := self._lifecycle.store) is not None:
             return store.key_id
         return self._keys[0].id if self._keys else ""
@@ -369,7 +369,7 @@ class ReplicaProcess:
         return shard
 
     def _capacity(self) -> tuple[int, list[int]]:
-        """Return the bytes that one more replica on this node could store, and the ports that it could listen on."""
+        """Return how many bytes an additional replica on this node could store, and the ports that it could use."""
         config = self._config
         # The reserve is disk space that a replica must leave free. It is subtracted twice: once for this replica, and
         # once for the additional replica.

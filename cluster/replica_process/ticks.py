@@ -59,7 +59,7 @@ class TickScheduler:
         self._is_scheduled = False
         """Whether the event loop already has a callback that will run a tick."""
         self._full_tick_s = -inf
-        """Monotonic time from which the next tick must be a full one."""
+        """Monotonic time at which a full tick is due. No short tick starts at or after this time."""
         self._timer: asyncio.TimerHandle | None = None
         self._paused_until_s = -inf
         self._is_stopped = False
@@ -100,7 +100,7 @@ class TickScheduler:
             asyncio.get_running_loop().call_soon(self._run_unless_paused)
 
     def _full_tick_at(self, due_s: float) -> None:
-        """Set the timer for the next full tick, replacing the previous one."""
+        """Set the timer for the next full tick, and cancel any previous timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -143,8 +143,8 @@ class TickScheduler:
             self._hooks.on_tick_failed(error)
             return
         process_due_s = self._hooks.after_full_tick(result)
-        # The hook may have called `tick_soon` to request another full tick. Setting the timer would overwrite
-        # `_full_tick_s`, and the requested tick would then run as a short tick.
+        # Do not set the timer if the hook has requested another full tick with `tick_soon`. Setting the timer would
+        # overwrite `_full_tick_s`, and the requested tick would then run as a short tick.
         if not self._is_scheduled:
             self._full_tick_at(min(self._lifecycle.next_wakeup(), process_due_s))
 
