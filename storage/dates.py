@@ -42,9 +42,9 @@ class Calendar(msgspec.Struct, array_like=True, frozen=True):
         return [0, *(offset_ms for _, offset_ms in self.steps)]
 
     def largest_step_ms(self, after_ms: int, until_ms: int) -> int:
-        """Return the size of the largest forward jump of the wall clock that landed in a time range, or 0 if none did.
+        """Return the size of the largest forward jump of the wall clock, or 0 if there was none.
 
-        The range is in wall-clock time. It excludes `after_ms`, and includes `until_ms`.
+        A jump counts only if it set the wall clock to a time after `after_ms`, and no later than `until_ms`.
         """
         steps = zip(self.steps, self.offsets_ms, strict=False)
         return max((step[1] - before for step, before in steps if after_ms < sum(step) <= until_ms), default=0)

@@ -268,8 +268,8 @@ def note_key(number: int, message_id: int) -> bytes:
 def traceback_prefix(number: int) -> bytes:
     """Return the prefix of the database keys under which the queue `number` stores the tracebacks of failures.
 
-    These keys sort directly after the keys under `note_prefix` that hold notes. The prefix itself is also a key: its
-    record holds the total size of the queue's tracebacks.
+    The traceback keys share `note_prefix` with the queue's consumer notes, and sort after all the notes. The returned
+    prefix is also a key by itself, whose record holds the total size of the queue's tracebacks.
     """
     return note_prefix(number) + b"\xff"
 

@@ -128,15 +128,15 @@ GRANTS_LEVEL = 10
 # --- level 11: release 0.5.0 ------------------------------------------------------------------------------------------
 
 ALL_OWNERS_LEVEL = 11
-"""From this level on, more resources record who manages them (`storage.records.owners`). A quota can be managed by a
-definitions file, which an operator applies with `trimaran apply`. A schedule or a push target can be managed by the
-application that declares it in its code.
+"""From this level on, the state can record who manages a quota, a schedule or a push target (`storage.records.owners`).
+A quota can be managed by a definitions file, which an operator applies with `trimaran apply`. A schedule or a push
+target can be managed by the application that declares it in its code.
 """
 PATTERN_KINDS_LEVEL = 11
 """From this level on, a name pattern in an operation may begin with a kind of resource, as in `queues/orders`.
 
-Also from this level on, an access key that may only read a resource can send a PUT or PATCH for that resource. The
-request succeeds if it would change nothing (`api.access.declarations`).
+Also from this level on, a PUT or PATCH that would change nothing needs only the right to read the resource
+(`api.access.declarations`).
 """
 PAST_RUNS_LEVEL = 11
 """From this level on, a schedule records the time ranges for which it has already sent its messages. If the wall clock
@@ -169,9 +169,9 @@ and `loss_warning`.
 APPENDED_IDS_LEVEL = 11
 """From this level on, idempotency keys and dedup ids are stored in order of arrival (`storage.work.identifiers`)."""
 NARROW_KEYS_LEVEL = 11
-"""From this level on, an access key can be restricted in two more ways. The key can require several claims of an
-identity token at once (`storage.records.Trust`). A name pattern in the key's permissions can be limited to one kind of
-resource, as in `queues/orders`.
+"""From this level on, two kinds of restriction are available for access keys. A key can accept an identity token only
+if several of the token's claims match (`storage.records.Trust`). A name pattern in a key's permissions can be limited
+to one kind of resource, as in `queues/orders`.
 """
 
 # --- level 12: release 0.6.0 ------------------------------------------------------------------------------------------

@@ -84,12 +84,11 @@ APPENDED_IDS_MAX = 8_000_000
 """
 
 APPENDED_LONG_IDS_MAX = 2_000_000
-"""A lower limit on the size of the same in-memory index, which applies to long-lived dedup ids.
+"""Once the in-memory index of idempotency keys and dedup ids has this many records, it takes no new long-lived ids.
 
-A dedup id is long-lived if it must be remembered for longer than `KEY_WINDOW_MS`. Once the index has this many records,
-new long-lived ids bypass the index, and are stored directly under their own database keys. Otherwise such ids could
-keep the index full for days. The index exists to reduce disk writes, and long-lived ids usually arrive too slowly to
-cause many writes.
+A dedup id is long-lived if it must be remembered for longer than `KEY_WINDOW_MS`. Without this limit, such ids could
+keep the index full for days. An id that is left out of the index is stored under its own database key, which costs more
+disk writes than an indexed id does. That cost is acceptable, because long-lived ids usually arrive slowly.
 """
 
 KEY_BYTES = 100
@@ -520,11 +519,10 @@ ACCESS_SEALED_BYTES_MAX = 256
 """Maximum size of a sealed secret: several times the size that gateways produce."""
 
 HAND_BACK_MS_MAX = 60 * 1000
-"""A consumer can hand a message back unprocessed, with a delay. Up to this delay, the message keeps its age.
+"""The longest delay with which a consumer can hand a message back unprocessed without resetting the message's age.
 
-A worker uses a short delay to hand back a task that the worker cannot run. Such a task must keep ageing, so that it is
-eventually reported as overdue. A delay above this limit counts as rescheduling the message on purpose, and so restarts
-the message's age.
+A worker that cannot run a task hands the task back with a short delay. Such a task must keep ageing, so that it is
+eventually reported as overdue. A delay above this limit counts as rescheduling the message on purpose.
 """
 
 PUSH_TIMEOUT_MS_MIN = 100

@@ -91,8 +91,8 @@ def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
 def before_kinds(patterns: Sequence[str]) -> list[str]:
     """Remove the prefix `queues/` from each pattern, because a shard below level 11 does not understand such prefixes.
 
-    A pattern without the prefix matches slightly more queues. It also matches the internal queue of an SNS subscription
-    if the name of the subscription's topic matches.
+    Removing the prefix widens a pattern slightly. Unlike `queues/a*`, the pattern `a*` also matches the internal queues
+    of the SNS subscriptions of a topic whose name begins with `a`.
     """
     return [pattern.removeprefix(f"{QUEUES}/") for pattern in patterns]
 

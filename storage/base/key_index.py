@@ -37,7 +37,8 @@ _SLOT = struct.Struct("<i8s")
 class KeyIndex:
     """Maps a record's lookup key to its *stored key*, which is the key that the record has in the database.
 
-    A stored key consists of the prefix `APPENDED`, an eight-byte sequence number, and the lookup key.
+    The *lookup key* is built from an idempotency key or a dedup id. A stored key consists of the prefix `APPENDED`, an
+    eight-byte sequence number, and the lookup key.
     """
 
     def __init__(self) -> None:

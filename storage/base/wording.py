@@ -1,4 +1,4 @@
-"""Grammar for messages that people read. It is in the lowest layer, so that every layer can use it."""
+"""Singular and plural forms for text that people read. This module is in the lowest layer, so any layer can use it."""
 
 
 def counted(count: int, singular: str, plural: str = "") -> str:

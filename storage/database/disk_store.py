@@ -73,9 +73,10 @@ SEGMENT_BYTES_MIN = 512 * 1024
 """Minimum segment size, which applies to stores with a small size limit."""
 
 EMPTY_FRAME_S = 0.05
-"""When the log has been idle for this many seconds, an empty frame (a write without entries) is appended to it. A frame
-is written only after the previous frame was synced. Finding the empty frame therefore tells crash recovery that the
-last real write was durable.
+"""When the log has been idle for this many seconds, the store appends an empty frame (a write without entries).
+
+The empty frame proves to crash recovery that the write before it was durable, because the store writes a frame only
+after it has synced the previous frame.
 """
 
 HOUSEKEEPING_S = 1.0
@@ -110,8 +111,9 @@ class DiskStore(Store):
     `on_migration(old, new)` is called before a store of an older format is migrated. `on_migration_progress(done_bytes,
     all_bytes)` is called periodically during the migration. `on_checkpoint(seconds)` is called after each checkpoint.
 
-    Opening raises `StorageFailure` or `UnusableError`. After an `UnusableError`, the data is unchanged. Its subclasses
-    include `DirectoryInUseError`, `NewerFormatError`, `OlderFormatError`, `StorageKeyError` and `WrongIdentityError`.
+    Opening raises `StorageFailure` or `UnusableError`. If `UnusableError` is raised, the data is unchanged. Subclasses
+    of that error include `DirectoryInUseError`, `NewerFormatError`, `OlderFormatError`, `StorageKeyError` and
+    `WrongIdentityError`.
     """
 
     def __init__(
@@ -399,8 +401,8 @@ class DiskStore(Store):
             log.sync()
             if self._held:
                 self._held.check([f"{self._log_path}/{log.newest_name}"])
-            # If a new segment file vanishes in a power cut, recovery can notice that only from the log-end marker or
-            # from a checkpoint. So sync the marker after the first write to a segment, unless a checkpoint is due.
+            # Sync the marker after the first write to a new segment file, so that recovery notices if a power cut loses
+            # the whole file. Skip the sync if a checkpoint is due, because a checkpoint also records the log's end.
             self._end_marker.record(
                 log.frame, sync=log.frame == log.first_frame and now_s < self._checkpoint_policy.due_s
             )
@@ -417,7 +419,7 @@ class DiskStore(Store):
             self._housekeeping_due_s = now_s + HOUSEKEEPING_S
 
     def _postpone_checkpoint(self, changes: int, now_s: float) -> bool:
-        """Try to postpone a checkpoint that has few changes, while log entries keep arriving. Return True on success.
+        """Postpone the due checkpoint if it has few changes and the log is busy. Return whether it was postponed.
 
         Each checkpoint records on disk where the log ends, so that recovery can detect a truncated log. When the
         checkpoint is postponed, the log-end marker file is synced in the background to record the log's end instead.

@@ -6,8 +6,8 @@ durable frame. If recovery finds that the log ends before that frame, then the e
 The marker is written only after the frame has been synced, so the marker never names a frame that was not durable. The
 marker itself is usually not synced. After a power cut it may therefore name an earlier frame, which is harmless.
 
-A marker that is missing, damaged or not writable causes no error: recovery then works without the marker. Releases up
-to 0.3.0 do not update the marker, so running such a release also just leaves an earlier frame's number in the file.
+A marker that is missing, damaged or not writable causes no error: recovery then works without the marker. A downgrade
+to release 0.3.0 or older is harmless too. Those releases do not update the marker, so it just names an earlier frame.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class File(Protocol):
     __slots__ = ()
 
     page_bytes: int
-    """The number of data bytes that fit into one disk page. Encryption uses part of each page, and so lowers it."""
+    """The number of data bytes that fit into one disk page. With encryption, this is less than the page size."""
 
     def pread(self, size: int, position: int) -> bytes:
         """Read up to `size` bytes at `position`, possibly from the page cache."""
@@ -65,7 +65,7 @@ class Files(Protocol):
     """A folder that only the log uses."""
 
     page_bytes: int
-    """The number of data bytes that fit into one disk page. Encryption uses part of each page, and so lowers it."""
+    """The number of data bytes that fit into one disk page. With encryption, this is less than the page size."""
 
     def sizes(self) -> dict[str, int]:
         """Return the size of each file, by name."""

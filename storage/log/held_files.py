@@ -51,8 +51,9 @@ class HeldFiles:
         self.known: dict[str, os.stat_result] = {}
 
     def open_log(self, path: Path) -> Folder:
-        """Hold all files of a store open. `path` is the store's log folder. Return the `Folder` that the log
-        must use.
+        """Open and hold every file of the store whose log is in the folder `path`.
+
+        The log must access its files through the returned `Folder`, which reports the log's own changes to this object.
         """
         self._store = str(path.parent)
         found = [each for pattern in _STORE_FILE_PATTERNS for each in sorted(path.parent.glob(pattern), reverse=True)]

@@ -11,20 +11,21 @@ without being read. The scan can find these problems:
 - A frame is missing, but the state's last checkpoint covers all entries of the frame. The state has the fingerprints of
   the entries that are still needed, so those entries can be requested from other replicas too.
 - Any other frame is missing. The replica cannot tell which entries it has acknowledged, so `has_lost_data` is set.
-- The file ends at a place where a frame may have been. A crash never shortens a segment, so `has_lost_data` is set.
+- The file has been truncated, and the missing part may have held frames. A crash never shortens a segment, so this is
+  not a torn write, and `has_lost_data` is set.
 
-A frame is known to have been durable if a later frame exists. The header of a later segment, the checkpoint, and the
-log-end marker (`storage.log.end_marker`) can give the same proof. Only after a power cut can the last frames lack such
-a proof.
+To tell a lost frame from a torn write, recovery needs proof that the frame was once durable. Any later frame is such a
+proof. So is a record of the frame's number in the header of a later segment, in the checkpoint, or in the log-end
+marker (`storage.log.end_marker`). Only after a power cut can the last frames lack such a proof.
 
-After recovery, the next frame normally starts a new segment, whose header records where the previous segment ended. The
-previous segment is continued only if preallocated segment files are missing and recovery has found no problem
-(`RecoveredLog.can_append`).
+After recovery, the next frame normally starts a new segment, whose header records where the previous segment ended. But
+a new segment uses up a preallocated file, and a full disk cannot replace that file. So if the log is short of
+preallocated files and recovery has found no problem, the log continues its last segment (`RecoveredLog.can_append`).
 
-The checkpoint records whether the state came from another replica's snapshot. If the log did not contain the snapshot's
-last entry, the log restarts after that entry. Segments from before the snapshot may still hold entries with higher
-indexes, and recovery ignores those entries. For entries with lower indexes, recovery prefers the files that were
-imported with the snapshot.
+If a replica installs a snapshot whose last entry is not in its log, the log restarts after that entry. The checkpoint
+records this restart. Segments from before the restart may still hold entries that come after the snapshot's last entry,
+and recovery ignores those entries. For entries that the snapshot covers, recovery prefers the files that arrived with
+the snapshot to the old segments.
 """
 
 from __future__ import annotations

@@ -88,12 +88,12 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
     def only_moves_messages(self) -> bool:
         """Whether the operation only sends, receives or settles (for example, acks) messages.
 
-        The leader handles such operations on a fast path, which skips its periodic work.
+        Such operations take a fast path: after applying them, the leader does not recompute its scheduled work.
         """
         return False
 
     def cost(self, layout: QueueLayout) -> int:
-        """Estimate the operation's work, as a number of updates. Messages that are updated together count as one."""
+        """Estimate the work of applying the operation, roughly as the number of records that it updates."""
         return 1
 
 

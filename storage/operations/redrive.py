@@ -47,10 +47,11 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     undo: int = 0
     """If not 0, undo the moves of this task instead. `to` and `filter` are then ignored."""
     patterns: list[str] = []
-    """Name patterns (`storage.roles.admits`) that limit which queues the redrive may touch. If empty, any queue.
+    """The redrive may touch only queues that match one of these patterns (`storage.roles.admits`).
 
-    If `to` is empty, a message returns to its original queue only if that queue matches a pattern. If `undo` is set,
-    messages are taken back only from queues that match a pattern.
+    An empty list allows every queue. When messages return to their original queues (`to` is empty), the patterns apply
+    to those original queues. When a redrive is undone, the patterns apply to the queues from which messages are taken
+    back.
     """
     last_id: int | None = None
     """Only messages with ids up to this one."""

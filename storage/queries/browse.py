@@ -65,7 +65,8 @@ def count_retries(state: State, query: CountRetries) -> RetryCount | Refused:
     """Count the messages that wait for a retry, by scanning a limited number of a queue's delayed messages.
 
     A message that was nacked can be recognized without reading its body. But some task libraries retry a task by
-    sending a new, delayed message. To find those retries, the scan reads the body of every other delayed message.
+    sending a new, delayed message. To find those retries, the scan reads the body of each delayed message that was not
+    nacked.
     """
     if not (0 <= query.after_id < ID_END and 0 <= query.after_ms < ID_END):
         return Refused(MALFORMED)

@@ -64,7 +64,10 @@ def is_nacked(segment: Segment) -> bool:
 
 
 def is_retrying(segment: Segment, call: Call | None) -> bool:
-    """Whether a message waits for a retry: it was nacked, or a task library sent it to repeat a failed call."""
+    """Whether a message waits for a retry: it was nacked, or a task library sent it to repeat a failed call.
+
+    A nack does not count as a retry if the consumer used it to reschedule an unprocessed message (`is_scheduled`).
+    """
     if is_nacked(segment):
         return not is_scheduled(segment)
     return state_of(segment) == "delayed" and call is not None and call.is_retry

@@ -164,9 +164,10 @@ class _Sample:
         return [min(each, key=attrgetter("since_ms", "message_id")) for each in (running, returned) if each]
 
     def _read_retries(self) -> None:
-        """Load more of the queue's delayed messages into the cache, to find the messages that wait for a retry.
+        """Load up to `TIMERS_MAX` chunks with timers into the cache, to find the messages that wait for a retry.
 
-        The initial sample covers only the timers that are due first, and those may all belong to delayed sends.
+        At first, the cache covers only the `WINDOW` timers that are due soonest. That can miss every retry, because
+        those timers may all belong to messages that were sent with a delay.
         """
         counts = self._queue.counts
         has_had_returns = counts.delivered > counts.acked + self._queue.leased

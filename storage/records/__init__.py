@@ -20,12 +20,12 @@ types may not, because stores of older releases are decoded with them.
     v NUMBER DUE ID DEDUP -         the dedup ids in order of expiry
     G NUMBER TOKEN ID    Forward    where messages were dead-lettered to while their receipts were valid
     y NUMBER CHUNK       History    the events of a chunk's messages
-    Y NUMBER GONE CHUNK  -          a history whose messages have all been removed, by the time of the last removal
+    Y NUMBER GONE CHUNK  -          a history whose messages have all been removed; GONE is the last removal's time
     I NUMBER KEY ID      -          producer-assigned key → a removed message that has a history
     N NUMBER ID          Note       a consumer's note on a message, kept as long as the message's history
     N NUMBER 0xff ID     text       the traceback of a message's failure
     N NUMBER 0xff        u64        the total size of the queue's tracebacks
-    E NUMBER ID          u64        a restore skipped the ids from ID up to this one, which is excluded
+    E NUMBER ID          u64        the exclusive end of a range of ids, starting at ID, that a restore skipped
     C …                             workflows (`storage.records.workflows`), which also have chunks under their numbers
     j NAME               Schedule   a schedule: its plan and the results of its runs; a TrackedSchedule from level 11
     a DUE NAME           -          an alarm: the leader fires the schedule at DUE (calendar milliseconds)

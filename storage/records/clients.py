@@ -113,7 +113,7 @@ class AccessKey(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def revision(self) -> int:
-        """The number of times that the key has been edited."""
+        """The number of times that the key has been edited. It is above 0 only in the subclass `EditedAccessKey`."""
         return 0
 
     def admits(self, digest: bytes) -> bool:
@@ -154,8 +154,8 @@ class EditedAccessKey(ExtendedAccessKey, frozen=True):
     has_lost_trust: bool = False
     """Whether an edit has removed one of the key's `trusts`, or made one stricter.
 
-    The ids of some temporary keys do not say under which trust they were issued. If this flag is set, all such
-    temporary keys are invalid, because they may have been issued under the removed or changed trust.
+    Some temporary keys have an id that does not say under which trust the key was issued. If this flag is set, all such
+    keys are invalid, because any of them may have been issued under the removed or changed trust.
     """
     widened: list[tuple[bytes, int]] = []
     """Former trusts that recent edits have replaced with more permissive trusts. Temporary keys that were issued under

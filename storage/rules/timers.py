@@ -234,9 +234,8 @@ def _clean(work: UnitOfWork, timer: bytes, kind: bytes, number: int, steps_max: 
             if found is None:
                 break
             work.state.delete(found[0])
-            # A dedup id's record may be stored outside the queue's key prefixes (`storage.work.identifiers`), where
-            # this loop would miss the record. So delete the record when the loop reaches the id's entry in the queue's
-            # expiry index.
+            # When deleting a dedup id's entry in the expiry index, delete the id's own record too. This loop could miss
+            # that record, because it may be stored outside the queue's key prefixes (`storage.work.identifiers`).
             if prefix == keys.dedup_age_prefix(number):
                 identifiers.delete(work.state, keys.dedup_key(number, keys.read_dedup_age(found[0])[1]))
             steps += 1

@@ -2,8 +2,8 @@
 
 These keys and ids are usually random. If each record were stored under its own key, every insertion and every deletion
 would rewrite a different page of the database. From cluster level 11 on, a new record is therefore *appended*: its
-database key gets a prefix that sorts after the previous record. Dozens of consecutive records then share one page. An
-in-memory index (`storage.base.key_index`) maps each record's own key to the prefixed key.
+database key is prefixed with a sequence number, so that records sort in order of arrival. Dozens of consecutive records
+then share one page. An in-memory index (`storage.base.key_index`) maps each record's own key to the prefixed key.
 
 The index has a maximum size. While the index is full, new records are stored under their own keys, as they are below
 level 11. Where a record is stored never changes the outcome of an operation.
@@ -20,7 +20,11 @@ from trimaran.storage.work.unit_of_work import UnitOfWork
 
 
 def get(state: State, key: bytes) -> bytes | None:
-    """Return the record for `key`, or None. The record may be stored under a key from the index, or under `key`."""
+    """Return the record for `key`, or None.
+
+    Try the database keys that the in-memory index gives for `key` first. A record that is not in the index is stored
+    under `key` itself.
+    """
     for stored in state.key_index.candidates(key):
         if (found := state.get(stored)) is not None:
             return found
