@@ -111,7 +111,7 @@ class Transport(virtual.Transport, Aliased):
         return trimaran.__version__
 
     def establish_connection(self) -> Transport:
-        """Find a node that responds, and send later requests to that node first. They can still fail over to others."""
+        """Find a node that responds, and make it the first node that later requests try."""
         warn_about_options(self.client)
         with self.create_client(retry_timeout=0) as client:
             nodes = client.core.nodes

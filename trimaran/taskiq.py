@@ -51,8 +51,8 @@ class TrimaranBroker(AsyncBroker, Aliased):
         key: An access key, as `ID:SECRET`, or a `TemporaryKey`. Defaults to the environment variable `TRIMARAN_KEY`.
             Alternatively, set `TRIMARAN_KEY_ID` and `TRIMARAN_TOKEN_FILE` to use a `TemporaryKey`.
         ca: The path of the CA certificate to trust for HTTPS. Defaults to `TRIMARAN_CA`.
-        prefetch: How many tasks a worker fetches before it can run them. When tasks finish quickly, the worker raises
-            this number by itself. A value of 1 is never raised.
+        prefetch: How many tasks a worker fetches in advance, in addition to its running tasks. When tasks finish
+            quickly, the worker increases this number by itself. Pass 1 to keep the number fixed at 1.
         other_queues: The names of further queues that a task can select with the label `queue_name`. The result backend
             also searches these queues for results.
         **options: `namespace`, and the arguments that the brokers of taskiq-redis and taskiq-aio-pika accept. A warning

@@ -41,7 +41,7 @@ Each key is a regular expression for argument names. The first key that matches 
 
 
 def translate_arguments(urls: str | Sequence[str] | None, arguments: dict[str, Any]) -> tuple[str, str]:
-    """Return the node URLs and the prefix for queue names that a broker's arguments specify.
+    """Read a broker's arguments, and return the node URLs and the prefix for queue names.
 
     A warning is logged for each argument that Trimaran ignores. The warning omits the argument's value, which may be a
     secret.

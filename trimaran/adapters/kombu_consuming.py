@@ -28,8 +28,8 @@ from trimaran.client.prefetcher import Prefetcher
 RESULT_ACK_FACTOR = 10
 """The ack of a result of Celery's `rpc://` backend may be delayed this many times longer than the ack of a task.
 
-A task runs again if its process is killed before the ack is sent. A result has no such risk, because only one process
-ever reads the queue that holds the result.
+If a process is killed before it sends an ack, the cluster delivers the message again. A task then runs twice. A result
+is never handled twice, because the killed process was the only reader of the queue that holds the result.
 """
 SETTINGS_CHECK_INTERVAL_S = 5.0
 """How often a channel that is delaying acks reads the queue's settings again.
@@ -158,9 +158,9 @@ class ConsumingChannel(Topology):
         try:
             message = LOOP.run(self._prefetcher.get(self._queue(queue).core, self._lease(queue)))
         except NotFound:
-            # If this process has a consumer on a missing reply queue, that consumer is about to recreate the queue.
-            # Treat the queue as empty. The caller could not have recreated the queue, because `queue_declare` leaves
-            # that to the consumer.
+            # Treat a missing reply queue as empty if this process has a consumer on it. That consumer is about to
+            # recreate the queue. The queue can be missing even if the caller has just declared it, because
+            # `queue_declare` skips a reply queue that has a waiting consumer.
             if has_consumer(queue):
                 return None
             raise
@@ -219,7 +219,7 @@ class ConsumingChannel(Topology):
     def _to_kombu(self, message: AsyncMessage[str], body: str, no_ack: bool) -> Any:
         """Convert a Trimaran message to a kombu message.
 
-        If it is not in kombu's format, dead-letter it and return None.
+        If `body` is not in kombu's format, dead-letter the message and return None.
         """
         try:
             payload = loads(body)

@@ -25,7 +25,7 @@ the reply and LENGTH is the length of the whole reply.
 CLOCK_DIFFERENCE_MAX = timedelta(minutes=1)
 """The largest difference that is expected between the cluster's clock and the worker's clock.
 
-The cluster holds a task until its ETA. If the task reaches the worker earlier than this difference can explain, an
+The cluster holds a task until its ETA. If a task arrives while its ETA is still more than this far in the future, an
 operator must have rescheduled the task.
 """
 
@@ -85,7 +85,7 @@ def _due_time(eta: str) -> datetime:
 
 
 def drop_overridden_eta(headers: dict[str, Any]) -> None:
-    """Remove a task's ETA if an operator has rescheduled the task to run earlier.
+    """Remove a task's `eta` header if an operator has rescheduled the task to run earlier.
 
     If the header stayed, the Celery worker would hold the task until the original ETA.
     """

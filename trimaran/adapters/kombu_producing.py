@@ -39,8 +39,8 @@ RPC_REPLY_QUEUE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 PRIORITY_RETRY_INTERVAL_S = 5.0
 """How long `_send` remembers that a queue refuses messages with a priority.
 
-With `priority_order="lowest_first"`, the transport adds a priority to each message that has none. During this time, the
-transport adds no priority to the messages for that queue.
+With `priority_order="lowest_first"`, the transport adds a priority to each message that has none. After a queue has
+refused such a message, the transport sends messages to that queue without the added priority for this long.
 """
 
 
@@ -68,8 +68,8 @@ class ProducingChannel(Topology):
         try:
             self._send(routing_key, body, options, has_own_priority=bool(self._get_message_priority(message)))
         except NotFound:
-            # If the message is a task's result, a missing reply queue must not make the task fail. The process that
-            # enqueued the task has either exited, or is about to recreate the reply queue.
+            # If the message is a task's result, retry the send in the background. Raising would make the task fail. A
+            # retry can succeed, because the process that enqueued the task recreates its reply queue if it still runs.
             is_reply = message["properties"].get("correlation_id") and RPC_REPLY_QUEUE.fullmatch(routing_key)
             if is_reply and "task" not in message["headers"]:
                 resend_later(partial(self._queue(routing_key).core.send, body, **options))

@@ -28,8 +28,8 @@ Short pauses are enough, because a consumer recreates its deleted reply queue wi
 RESENDS_MAX = 100
 """The maximum number of results that can be waiting for a retry. Any result beyond this number is dropped.
 
-Dropping is acceptable because a reply queue is usually missing when the process that wanted the result has exited. No
-retry could deliver such a result.
+Dropping is acceptable because most of these retries would fail anyway. A missing reply queue usually means that the
+process that wanted the result has exited.
 """
 
 
@@ -61,7 +61,10 @@ def has_consumer(queue: str) -> bool:
 
 
 def is_watched(queue: str) -> bool:
-    """Whether this process would learn at once that the reply queue was deleted. If so, `queue_declare` can skip it."""
+    """Whether this process would learn at once of a deletion of the reply queue `queue`.
+
+    If so, `queue_declare` need not check that the queue exists.
+    """
     consumer = _CONSUMERS.get((os.getpid(), queue))
     return consumer is not None and consumer.is_waiting_for(queue)
 

@@ -47,7 +47,10 @@ NEWER_SETTINGS = {
 """The settings that a cluster may not know yet, newest first, with the warning for their omission."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
-"""How often a consumer checks whether its deleted queue exists again, if its access key may not create the queue."""
+"""How often a consumer checks whether someone else has recreated the consumer's deleted queue.
+
+This applies only if the consumer's own access key is not allowed to create the queue.
+"""
 DISCARD_TIMEOUT_S = 3.0
 ABANDONED_AFTER_S = 3600
 """The cluster deletes an exclusive or auto-delete queue that has been unused for this long.

@@ -108,7 +108,7 @@ def _send_hello(consumer: Any) -> dict[str, Any]:
     """Broadcast the `hello` command of a starting worker, and return the other workers' replies.
 
     This function replaces Celery's `Mingle.send_hello`, and differs in two ways. It returns as soon as every worker has
-    replied, instead of waiting for the timeout. It logs an error instead of raising the error.
+    replied, instead of waiting for the timeout. If the broadcast fails, it logs a warning instead of raising.
     """
     app = consumer.app
     replies: dict[str, Any] = {}

@@ -48,12 +48,12 @@ class AsyncClient(BaseClient, Aliased):
         retry_timeout: How long to retry a failing request before raising `Unavailable`.
         stream: Whether to use a WebSocket if the node supports it. A WebSocket is faster than HTTP requests. Defaults
             to the environment variable `TRIMARAN_STREAM`, or to true if that is not set.
-        failure_delay: How long a message waits to be redelivered after the `with` block that handles it raises an
-            exception for the first time. The delay doubles with each further failure, up to 15 seconds. Pass 0 to turn
-            the delays off. A queue with a `backoff` setting always uses that setting instead. If you omit this
-            argument, the first five failures cause no delay, and a queue with `attempts_max` gets no delays at all.
-            These default delays are also kept shorter than the `wait` of the `receive_batch` call that returned the
-            message.
+        failure_delay: How long a message waits to be redelivered after its first failure. A message fails when the
+            `with` block that handles it raises an exception. The delay doubles with each further failure, up to 15
+            seconds. Pass 0 to turn the delays off. A queue with a `backoff` setting always uses that setting instead.
+            By default, the delays begin at a message's sixth failure, with 0.1 seconds. The default delays do not apply
+            to a queue that has `attempts_max`. If a message came from `receive_batch`, its default delay is kept
+            shorter than the `wait` of that call.
 
     Raises:
         ValueError: A URL, the key or `TRIMARAN_STREAM` is malformed, or the CA file does not exist.

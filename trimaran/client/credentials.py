@@ -74,7 +74,7 @@ class TemporaryKey:
 
     @property
     def _sharing_id(self) -> str:
-        """A string that identifies these credentials. Clients for which it is equal may share temporary keys.
+        """A string that identifies these credentials. Clients that have the same string may share temporary keys.
 
         The string consists of `key_id`, followed by either the path of the token file or the id of the token function.
         """

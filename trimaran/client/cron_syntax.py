@@ -55,7 +55,7 @@ _CYCLES = (_Cycle(0, 60), _Cycle(0, 60), _Cycle(0, 24), _Cycle(1, 31), _Cycle(1,
 
 
 class ScheduleError(Exception):
-    """An invalid schedule. `field` names the invalid setting. `position` is the offset of the error in its text."""
+    """An invalid schedule. `field` names the invalid setting. `position` is the error's offset in that setting."""
 
     def __init__(self, field: str, position: int, reason: str) -> None:
         super().__init__(f"{field}, character {position}: {reason}")

@@ -56,8 +56,8 @@ class FailureDelays:
             try:
                 self._settings = (await self._nodes.request("GET", self._path)).document["settings"]
             except APIError:
-                # The settings cannot be read, so the queue may have a `backoff`. Choose no delay, because a delay in
-                # the nack would override that `backoff`.
+                # Choose no delay. Without the settings, the client cannot tell whether the queue has a `backoff`, which
+                # a delay in the nack would override.
                 return None
             self._read_s = time.monotonic()
         if self._settings.get("backoff") is not None or (is_default and self._settings.get("attempts_max")):

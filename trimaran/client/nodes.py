@@ -373,7 +373,7 @@ class _Attempts:
 
 
 def _unknown_outcome_advice(request: Request) -> str:
-    """Say what may have happened to a write whose response was lost, and how to repeat it if it is a send."""
+    """Return advice for a write whose response was lost. For a send, the advice says how to retry safely."""
     if request.method == "POST" and request.path.endswith("/messages"):
         return (
             "The message may have been stored. To repeat a send safely, give it an idempotency_key from the start, and "

@@ -33,7 +33,7 @@ def accept_company_cas(context: ssl.SSLContext) -> ssl.SSLContext:
     - Before Python 3.13, the CA file must contain the root CA. An intermediate CA alone is not enough.
     - From Python 3.13 on, certificates must have certain extensions, such as the key usage.
 
-    If the CA file contains only an intermediate CA, other certificates under the same root CA remain untrusted.
+    Trusting an intermediate CA does not make the context trust the root CA, or the root's other intermediate CAs.
     """
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT

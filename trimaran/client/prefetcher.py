@@ -76,9 +76,9 @@ class Prefetcher:
             notify: Called with None when messages arrive. Called with the error when an error stops the fetching.
             lease: The lease duration. If this machine is lost, other consumers get its messages after this time.
             name: The consumer's name. By default, a unique name is generated.
-            can_stop: Called with a message that the consumer is processing, when the connection cannot be restored in
-                time. It returns whether `message.mark_lost` would stop the processing. If so, the prefetcher releases
-                the message and calls `mark_lost`.
+            can_stop: Returns whether `message.mark_lost` can interrupt the consumer's work on the given message. If the
+                connection breaks and cannot be restored in time, the prefetcher calls `can_stop` for each unsettled
+                message. If the result is true, the prefetcher releases the message and calls `mark_lost`.
             growth_max: The largest number of messages by which `adapt_limit` may raise the prefetch limit. By default
                 there is no maximum.
         """

@@ -44,7 +44,7 @@ class HttpTransport:
 
     def __init__(self, settings: Settings) -> None:
         self._has_ca_file = bool(settings.ca_file)
-        tls: ssl.SSLContext | bool = True  # plain HTTP needs no context
+        tls: ssl.SSLContext | bool = True  # aiohttp's default. It is left in place if all URLs are plain HTTP.
         if self._has_ca_file:
             tls = settings.tls_context()
         elif any(url.lower().startswith("https:") for url in settings.urls):

@@ -163,9 +163,9 @@ class TemporaryKeys:
         try:
             return await self._exchange(http, url)
         except RetryableError:
-            # Fall back to another client's key. If there are other nodes, raise the error even when such a key exists:
-            # this node may be hanging, and the error makes the request move to the next node. `_borrow` has stored the
-            # key, so the next attempt uses it.
+            # Borrow a key from another client. If the client knows several nodes, raise the error even after borrowing
+            # a key. This node may be hanging, and the error makes the request move to the next node. That next attempt
+            # uses the borrowed key, which `_borrow` has stored.
             if (key := self._borrow()) is None or len(self._urls) > 1:
                 raise
             return key
@@ -181,9 +181,9 @@ class TemporaryKeys:
     def _borrow(self) -> IssuedKey | None:
         """Switch to the newest key that another client has obtained, and return it. Returns None if no key is valid.
 
-        `_renew_s` is set even if the key that was found has expired. A finite `_renew_s` tells `_exchange_or_borrow`
-        that the OIDC token has worked before, so that a failed exchange is retried instead of being treated as
-        permanent.
+        Even an expired key proves that the OIDC token has worked before. This method records that fact by setting
+        `_renew_s`, the time of the next renewal. Once `_renew_s` is set, `_exchange_or_borrow` treats a refused token
+        as a temporary failure.
         """
         known = program_keys.all_keys()
         candidates = [known.get((self._credentials._sharing_id, url)) for url in self._urls]

@@ -34,9 +34,8 @@ A relay process sends the outbox's rows. If that relay dies, another relay takes
 RELAY_LAG_S = 60.0
 """If a workflow was written to an outbox less than this long ago, `cancel` always waits for it to reach the cluster.
 
-When the cluster does not know a workflow, the workflow is either still in the outbox, or has finished and been
-forgotten. `cancel` normally does not wait for a workflow that is older than its queue's `history` setting, because such
-a workflow may have been forgotten. With a very short `history`, that rule alone would keep `cancel` from ever waiting.
+For an older workflow, `cancel` waits only if the workflow's age is less than its queue's `history` setting. Beyond that
+age, the cluster may have finished and forgotten the workflow, so the wait could be in vain.
 """
 RESULT_WAIT_S = 24 * 3600.0
 """An older workflow from an outbox may have finished and been forgotten, so `result` stops waiting for a relay."""

@@ -105,7 +105,7 @@ def _nodes(chain: Chain, last_use: Use) -> Iterator[dict[str, Any]]:
 def _count(chain: Chain) -> int:
     """Count the nodes that `_nodes` yields."""
     inner = [_count(member) for node in chain if isinstance(node, Group) for member in node.members]
-    header = 1 if len(chain) > 1 else 0  # A chain of several nodes begins with a "chain" node.
+    header = 1 if len(chain) > 1 else 0  # `_nodes` puts an extra "chain" node before a chain of two or more nodes.
     return header + len(chain) + sum(inner)
 
 
