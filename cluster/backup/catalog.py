@@ -117,7 +117,7 @@ class Point(msgspec.Struct, frozen=True):
     running_ms: int | None = None
     """The cluster time at the snapshot, minus `downtime_ms`. None if release 0.4.0 or older wrote the point."""
     downtime_ms: int = 0
-    """The total time before the snapshot during which all replicas were stopped.
+    """For how long, in total, all replicas had been stopped by the time the snapshot was taken.
 
     It is 0 if release 0.4.0 or older wrote the point.
     """

@@ -42,9 +42,9 @@ def _starts_series(point: Point, previous: Point, calendars: Collection[Calendar
     was_set_back = previous.at_ms - point.at_ms > SET_BACK_MS
     if was_set_back:
         return True
-    # When the wall clocks jump forward, they skip a range of dates. An older series may have points in that range. A
-    # search by date stops at the newest series that spans the date. If the current series continued across the jump, it
-    # would span the skipped range, and the search would never reach the points of the older series.
+    # A forward jump starts a new series too, but only if an older series exists. The jump skips a range of dates, and
+    # the older series may have points in that range. A search by date stops at the newest series that spans the date.
+    # If the current series continued across the jump, it would span the skipped range and hide those points.
     has_older_series = previous.ordered_from != 0
     forward_ms = max(calendar.largest_step_ms(previous.at_ms, point.at_ms) for calendar in calendars)
     return has_older_series and forward_ms > SET_BACK_MS
@@ -75,8 +75,8 @@ def oldest_kept(catalog: Catalog, numbers: list[int], keep_from_ms: int, calenda
         if point.running_ms is not None:
             return point.running_ms
         # Releases up to 0.4.0 stored only the point's date, so the running time must be estimated. A date is cluster
-        # time plus an offset, which changes when the wall clocks jump. Subtracting the smallest offset ever used gives
-        # the latest possible time, so the point is never pruned too early.
+        # time plus an offset, which changes when the wall clocks jump. Subtracting the smallest offset ever used can
+        # only overestimate the point's running time, so the point is never pruned too early.
         return point.at_ms - min(calendar.offsets_ms)
 
     return catalog.last_point(numbers, running_ms, keep_from_ms)

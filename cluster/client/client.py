@@ -268,9 +268,8 @@ class ShardClient(ControlClient):
     def _abandon(self, call: _Call) -> None:
         """Stop waiting for an operation that was cancelled or has failed.
 
-        An operation that was already sent may still take effect. A receive would then lease messages that no consumer
-        gets. The call of a receive therefore stays in flight until the outcome arrives, so that `_complete` can release
-        the messages.
+        A receive that was already sent stays in flight until its outcome arrives, unless it has an idempotency key. The
+        receive may still take effect, and lease messages that no consumer gets. `_complete` then releases the messages.
         """
         if call.is_abandoned:
             return

@@ -270,9 +270,9 @@ class ShardRouter:
 
         Return the first refusal, or the last reply if no shard refuses.
 
-        A shard split may be in progress. The new shard is a copy of its parent shard up to the *fence*, the log entry
-        at which the two shards separate. If the parent logged the fence before it was resumed, the new shard starts
-        paused. This method therefore waits for the new shard, and resumes that shard as well.
+        If a shard is being split, this method also waits for the new shard and resumes it. The new shard is a copy of
+        its parent shard up to the *fence*, the log entry at which the two shards separate. If the parent was still
+        paused at the fence, the new shard starts paused too.
         """
         deadline_s = time.monotonic() + timeout_ms / 1000
         resumed = set[int]()

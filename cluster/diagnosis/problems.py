@@ -170,9 +170,9 @@ def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[F
     reachable = sum(node.reachable for node in voters)
     needed = len(voters) // 2 + 1
     if not unreachable or (reachable < needed and shard.trouble is None):
-        # `shard.trouble` is None if this node's replica is ready, which implies that the replica has a quorum. If this
-        # gateway nevertheless reaches fewer than a majority of the nodes, the gateway is still connecting. That is not
-        # a problem to report.
+        # Report nothing if all nodes are reachable, or if this gateway is still connecting. The gateway counts as still
+        # connecting if it reaches no majority although this node's replica is ready (`shard.trouble` is None). A ready
+        # replica has a quorum, so a majority of the nodes must be running.
         return
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
     causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)

@@ -128,7 +128,7 @@ class Leadership:
         self._pending: OrderedDict[tuple[int, int], GatewayRequest] = OrderedDict()
         """Requests that are waiting for an entry, by (session, seq). A resent request replaces the earlier copy."""
         self._retry_lookups: list[_RetryLookup] = []
-        """A lookup of the idempotency key for each request that was refused while the current log entry was filled."""
+        """Lookups that have not started yet. Each checks whether a refused request is the retry of a success."""
         self._costly = CostlyRequests()
         self._layout = QueueLayout(partial(_has_per_message_cost, store), partial(spread, store))
         self._forgets: dict[int, bytes | memoryview] = {}
@@ -308,7 +308,7 @@ class Leadership:
                 request.raw = encode_item(request.session, request.seq, stripped)
 
             # Some requests must wait before they enter the log. A receive waits for messages. A publish waits until its
-            # target queues are known. A costly request waits for its turn, because queues take turns at such requests.
+            # target queues are known. A costly request waits for its queue's turn in a round-robin over the queues.
             receive = request.receive
             if receive is not None:
                 if self.receives.suspend_if_silent(request):
@@ -377,10 +377,10 @@ class Leadership:
     def _has_moved(self, queue: str) -> bool:
         """Whether the queue now belongs to another shard.
 
-        A receive for such a queue must still enter this shard's Raft log, and is refused when it is applied. The
-        gateway may have sent the receive more than once. Only a refusal through the log proves that none of these
-        attempts has taken effect in this shard. With that proof, the gateway can safely send the receive to the other
-        shard.
+        A receive for such a queue is not refused at once: it enters this shard's Raft log, and is refused when it is
+        applied. The reason is that the gateway may have sent the receive more than once. Only a refusal through the log
+        proves that none of these attempts has taken effect in this shard. With that proof, the gateway can safely send
+        the receive to the other shard.
         """
         return self._ownership is not None and not self._ownership.owns(queue)
 

@@ -199,8 +199,9 @@ class Receives:
             receive = request.receive
             assert receive is not None, "only receives wait"
             end_s = request.arrived_s + receive.wait_ms / 1000
-            # The wait of a receive with a filter is never extended beyond `WAIT_MS_MAX`. The queue's index for a filter
-            # expires unless new receives use it, so the consumer must send a new receive from time to time.
+            # A receive may wait for longer than `WAIT_MS_MAX` only if it has no filter. The queue keeps an index for
+            # each filter, and that index expires unless new receives use it. Ending the wait makes the consumer send a
+            # new receive, which keeps the index alive.
             is_long = receive.wait_ms > WAIT_MS_MAX and not receive.filter
             if is_long and end_s > now_s and last_index - request.index < QUIET_ENTRIES_MAX:
                 if receive.queue not in is_idle:

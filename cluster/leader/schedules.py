@@ -6,9 +6,9 @@ stale or repeated proposal is therefore harmless.
 A run counts as *missed* if it is overdue by more than a minute (`SCHEDULE_LATE_MS`), or if it was due while the
 schedule was paused. The schedule's `catch_up` setting decides whether missed runs are made up.
 
-When the wall clocks are set back, some dates occur twice. A run that has already happened is not repeated. When the
-clocks are later corrected, they jump forward over many fire times. Such a fire time does not count as missed if it lies
-before the schedule's start or before the schedule's latest run.
+When the wall clocks are set back, some dates occur twice, but a run that has already happened is not repeated. When the
+clocks are later corrected, they jump forward over many fire times. A fire time that is jumped over does not count as
+missed if it lies before the schedule's start or before the schedule's latest run.
 """
 
 from __future__ import annotations
@@ -178,13 +178,13 @@ def _settled_until_ms(schedule: TrackedSchedule, now_ms: int, calendar: Calendar
 def _possible_start_dates(started_ms: int, calendar: Calendar) -> list[int]:
     """Return the dates at which a schedule may really have started. `started_ms` is the cluster time of the start.
 
-    A date is cluster time plus an offset. `calendar` records each change of this offset, which happens when the wall
-    clocks jump. Suppose that the clocks are wrongly set back by a year, a schedule is created, and the clocks are
-    corrected. The schedule now seems to have missed a year of runs. The real start date is `started_ms` plus the offset
-    from before the mistake.
+    A date is cluster time plus an offset, which changes whenever the wall clocks jump. It is not known which offset was
+    correct, so the result has one date for each offset that was in use up to the start. An offset that exceeds the
+    current offset by more than `STEP_MS` is left out.
 
-    It is not known which offset was correct, so every offset that was in use up to the start gives a possible date. An
-    offset that exceeds the current offset is left out.
+    For example, the clocks are wrongly set back by a year, a schedule is created, and the clocks are corrected. The
+    schedule now seems to have missed a year of runs. Its real start date is `started_ms` plus the offset from before
+    the mistake.
     """
     # A change of the offset takes effect one millisecond after it is logged. The `+ 1` includes a change that was
     # logged in the same millisecond in which the schedule started.

@@ -72,9 +72,10 @@ class WallClocks:
         self._pending_step_ms = 0
         """How far the cluster's date must jump forward to match the wall clocks, or 0 if no jump forward is needed."""
         self._pending_since_s = inf
-        """The uptime at which the wait for the jump by `_pending_step_ms` began, or inf if no jump is pending.
+        """The uptime since which the wall clocks have been `_pending_step_ms` ahead, or inf if they are not ahead.
 
-        This value is kept across Raft terms, so that an election does not restart the wait.
+        The cluster's date jumps forward only after a wait that starts at this time. The value is kept across Raft
+        terms, so that an election does not restart the wait.
         """
         self.start_term()
 
@@ -84,7 +85,7 @@ class WallClocks:
         self._compared_s = self._clock.uptime_s()
         self._differing_since_s: dict[str, float] = {}
         self.skews_s: dict[str, int] = {}
-        """For each node whose wall clock persistently differs from the cluster's date: by how much it is ahead."""
+        """By how many seconds each node's wall clock is ahead of the cluster's date. Only lasting differences count."""
 
     def record(self, node: str, wall_ms: int, cluster_ms: int) -> None:
         """Record that `node` read `wall_ms` at a cluster time between `cluster_ms` and now.
@@ -158,9 +159,9 @@ class WallClocks:
         self._differing_since_s = {node: self._differing_since_s.get(node, now_s) for node in differing}
         lasting_s = LASTING_S
         if STEP_MS < step_ms <= 1000 * STABLE_S:
-            # If all machines were suspended for 20 s, for example, correct wall clocks are 20 s ahead of the cluster's
-            # date. The leader then waits for another 20 s before it moves the date forward. Do not report the clocks as
-            # wrong during that wait.
+            # Do not report the clocks as wrong while the leader is waiting to move the cluster's date forward. For
+            # example, after all machines were suspended for 20 s, correct wall clocks are 20 s ahead of that date. The
+            # leader then waits for another 20 s before it moves the date.
             lasting_s += step_ms / 1000
         self.skews_s = {
             node: round(ahead_ms[node] / 1000)

@@ -267,10 +267,10 @@ class Listener(ABC):
     def _allowed_stall_s(self, waiting: socket.socket) -> float:
         """Return how long a peer may delay its handshake before it is evicted for the new connection `waiting`.
 
-        The delay is measured from the last message that this side sent. A peer that sends one message and then goes
-        silent can therefore hold its slot for the full allowed time after this side's response. Many such peers in a
-        row would block the accept queue for a long time. The allowed time is therefore shortened when `waiting` has
-        already waited for longer than `_stall_s`.
+        The result is `_stall_s`, or a fraction of `_stall_s` if `waiting` has already been queued for longer than that.
+        Without this reduction, a series of peers that each send one message and then go silent would block the accept
+        queue for a long time. Each such peer would hold its slot for the full `_stall_s`, because the delay is measured
+        from this side's last response.
         """
         # This side has sent nothing on `waiting` yet, so `since_sent_s` returns the time since the peer connected.
         waited_s = since_sent_s(waiting)

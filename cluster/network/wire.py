@@ -175,7 +175,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     push_allow: str = ""
     """The node's `push_allow` setting, normalized."""
     http_port: int = 0
-    """The port on which the node serves clients. Pushers refuse to call this port."""
+    """The port on which the node serves clients. It is published so that no push delivery is sent to this port."""
     push_options: str = ""
     """The node's push settings, apart from `push_allow`, that should be equal on all nodes.
 
@@ -299,8 +299,8 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
     The list is filled only while this replica knows no leader.
 
-    The gateway of a blank node cannot connect to a node that belongs to a cluster, and the reverse is also true. A
-    gateway learns about the nodes that it cannot connect to only from this list and from `initialized_peers`.
+    Gateways need this list and `initialized_peers` to learn about the nodes that they cannot connect to. Between a
+    blank node and a node that belongs to a cluster, only the replicas can connect, not the gateways.
     """
     initialized_peers: list[str] = []
     """The connected replicas that have joined a cluster (`Hello.initialized`).
@@ -329,7 +329,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
     # Time
     clock_ms: int = 0
-    """The current cluster time if the replica is a serving leader. Always 0 if it runs release 0.3.0 or older."""
+    """The current cluster time. It is 0 if the replica is not acting as the leader, or runs release 0.3.0 or older."""
     calendar_offset_ms: int = 0
     """The number of milliseconds to add to the current cluster time to get the current date."""
     may_clock_be_behind: bool = False
@@ -572,7 +572,7 @@ class ConsumersRequest(msgspec.Struct, array_like=True, frozen=True, tag=151):
     queues: set[str]
     """The queues whose consumers are requested."""
     leases: dict[int, set[int]]
-    """The leased messages for which the sender wants to know the client: maps each lease token to its message ids."""
+    """The ids of leased messages, by lease token. The sender asks which client holds each of these messages."""
 
 
 class ConsumersReport(msgspec.Struct, array_like=True, frozen=True, tag=152):

@@ -66,7 +66,10 @@ def enable(*modules: str) -> None:
 async def start(
     argv: tuple[str, ...], prepare: Callable[[], None], descriptors: Collection[int] = (), stderr: int | None = None
 ) -> Process:
-    """Start a child with the command line `argv`. Fork this process if possible, and otherwise execute `argv`.
+    """Start a child process that runs the program with the command line `argv`.
+
+    If `enable` has imported that program, the child is normally a fork of this process that calls the program's `main`
+    function. Otherwise the child executes `argv`.
 
     The child calls `prepare` before it runs the program. The child inherits only the standard descriptors and
     `descriptors`.
@@ -125,9 +128,9 @@ class Fork:
         # The child inherits the parent's signal handlers, which would pass the child's signals to the parent's event
         # loop. The stop signals therefore stay blocked until the child has reset its handlers.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
-        # Python 3.14 records the running task per thread, not per event loop. If the child inherited this task as the
-        # running task, the child's new event loop would refuse to run any other task. So leave the task during the
-        # fork.
+        # Unregister the current task during the fork, so that the child does not inherit it as the running task. Python
+        # 3.14 records the running task per thread, not per event loop. With an inherited running task, the child's new
+        # event loop would refuse to run any task of its own.
         asyncio._leave_task(loop, task)
         try:
             self.pid = os.fork()

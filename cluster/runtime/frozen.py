@@ -6,8 +6,8 @@ as frozen if both of these conditions hold in `FROZEN_CHECKS` periodic checks:
 - The main thread has had no context switch since the first of these checks.
 - All threads of the process are asleep or stopped.
 
-A thread that is waiting for a CPU, a disk or a debugger is in neither of these two states. A process with such a thread
-is never killed.
+A thread that is waiting for a CPU, a disk or a debugger is neither asleep nor stopped. A process with such a thread is
+never killed.
 
 The limit is a number of checks, not a number of seconds. A pause of the whole machine therefore counts as only one
 check, however long the pause lasts.
@@ -47,10 +47,10 @@ async def kill_when_frozen(pid: int, name: str) -> None:
                 blocked_checks = 0
             elif activity.is_blocked():
                 blocked_checks += 1
-                # The log line is written one check before the kill. The watched process may be blocked only because it
-                # is writing to stderr, and nothing is reading that pipe. This process shares the same stderr, so it
-                # blocks on this log line too. When the pipe is read again, the watched process has one more interval to
-                # show that it is running.
+                # Log first, and kill only at the next check. This spares a process that is blocked only because it is
+                # writing to a stderr pipe that nothing reads. This process shares that pipe, so it blocks on the log
+                # line too. Once the pipe is read again, both processes continue, and the next check finds that the
+                # watched process has run.
                 if blocked_checks == FROZEN_CHECKS:
                     structlog.get_logger().critical("a process is frozen: killing it", frozen=name, pid=pid)
                 elif blocked_checks > FROZEN_CHECKS:

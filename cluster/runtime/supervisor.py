@@ -30,10 +30,10 @@ RESTART_S = (0.5, 30.0)
 """Initial and maximum delay before an optional child is restarted. It doubles unless the child ran for the maximum."""
 
 LAST_STOP_S = 1.0
-"""The extra time that a child with `stops_last` gets to exit at a shutdown.
+"""How much longer than the usual `stop_s` a child with `stops_last` may take to exit at a shutdown.
 
-The shard processes exit only after such children, so the shard processes get twice this extra time. The value is small
-because service managers commonly allow only 30 s for the whole shutdown.
+The shard processes wait for such a child before they exit, so their limit is raised by twice this value. The value is
+small because service managers commonly allow only 30 s for the whole shutdown.
 """
 _CRASHES = (
     EXIT_FAILED,
@@ -66,7 +66,7 @@ class Child:
     crash_marker: Path | None = None
     """An empty file that is created if it crashes or hangs, so that its successor can verify its data."""
     stops_last: bool = False
-    """Whether this child is told to stop only after the children in the `restarted` argument of `supervise` exit.
+    """Whether this child's SIGTERM is delayed until the children that `supervise` got as `restarted` have exited.
 
     The delay applies only to a shutdown by SIGTERM or SIGINT. The gateways of a single-node cluster set this flag, so
     that they keep serving clients while the pusher process finishes its deliveries.
@@ -91,7 +91,7 @@ async def supervise(
     optional: OptionalChildren | None = None,
     restarted: Sequence[Child] = (),
 ) -> int:
-    """Run `children` until SIGTERM or SIGINT arrives, or until one child exits. Return the node's exit code.
+    """Run `children` until one of them exits, or until SIGTERM or SIGINT arrives. Return the node's exit code.
 
     At the shutdown, `on_stopping` is called first. Then all children get SIGTERM at the same time, except those with
     `stops_last`. The children coordinate the order of their exits among themselves. For example, a shard process hands

@@ -259,8 +259,8 @@ def _children(
         msgspec.structs.replace(gateway, number=n, state_descriptor=state_descriptor) for n in range(config.gateways)
     ]
     inherited = () if state_descriptor is None else (state_descriptor,)
-    # In a cluster of one node, clients have no other node to fail over to. At a shutdown, the node must wait for the
-    # pusher process to finish its deliveries. The gateways stop last, so that they serve clients during that wait.
+    # In a cluster of one node, the gateways stop last, because clients have no other node to fail over to. The gateways
+    # then keep serving clients while the shutdown waits for the pusher process to finish its deliveries.
     child = partial(Child, descriptors=inherited, stops_last=bool(config.push_allow) and len(config.members) == 1)
     return [
         replica_child(shard),
