@@ -61,7 +61,7 @@ class Capacity:
         """
 
     async def reserve(self, share: Share, wanted: int) -> int:
-        """Wait for capacity, and reserve the memory for one receive and between 1 and `wanted` requests.
+        """Wait for capacity. Then reserve between 1 and `wanted` requests, and the memory for one receive.
 
         Return the number of reserved requests. The caller must pass this number to `end_receive` after the receive.
         """
@@ -83,7 +83,7 @@ class Capacity:
         self.release(share, requests, RESERVED_BYTES)
 
     def add(self, share: Share, requests: int, size: int) -> None:
-        """Count requests and bytes as in use at once, even if that exceeds the limits."""
+        """Add `requests` and `size` bytes to the capacity in use. Unlike `reserve`, this ignores the limits."""
         share.requests += requests
         self.requests += requests
         self.bytes += size

@@ -151,8 +151,8 @@ class CircuitBreaker:
         """Record the end of a request. If the breaker is open afterwards, begin a new backoff.
 
         No new backoff begins if the failed request was a retry (`is_retry`), because the retried message already gets
-        its own delay. If retries began backoffs, a few bad messages could take every request that the open breaker
-        allows, and no other message would be tried.
+        its own delay. If a retry began a backoff, the same bad message could be due again when that backoff ended. A
+        few bad messages could then take every request that the open breaker allows, and no other message would be sent.
         """
         self._handle(event, now_s)
         if self.state is State.OPEN:

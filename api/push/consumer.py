@@ -39,9 +39,9 @@ RETRY_S = (0.05, 5.0)
 """The first and the longest pause after a receive that has failed or found nothing."""
 REPORT_INTERVAL_S = 1.0
 PREFETCH_RECEIVES = 16
-"""Sizes the prefetch: the consumer leases enough extra messages to keep the endpoint busy for this many receives.
+"""How long the prefetched messages should keep the endpoint busy, as a multiple of the duration of one receive.
 
-For example, if a receive takes 2 ms, the consumer prefetches the messages that the endpoint handles in 32 ms.
+For example, if a receive takes 2 ms, the consumer prefetches as many messages as the endpoint handles in 32 ms.
 """
 PREFETCH_S_MAX = 0.1
 PREFETCH_MAX = 200

@@ -22,7 +22,7 @@ from trimaran.storage.limits import PUSH_PAUSE_MS_MAX
 from trimaran.storage.settings import MINUTE_MS
 
 SETTLED_S = 0.5
-"""The time that the cluster normally needs, at most, to apply a nack.
+"""The time within which the cluster normally applies a nack.
 
 The nack begins the delay of a failed message, so the pusher waits this long before it tries to end that delay early.
 """
@@ -32,9 +32,9 @@ FORWARD_MAX = 1000
 The task that ends the delays also extends the leases of the requests in flight, so each step must be short.
 """
 OVERDUE_S = 60.0
-"""The pusher forgets a deferred message that it has not received again this long after the message's delay ended.
+"""How long the pusher remembers a deferred message after the message's delay has ended.
 
-Another consumer may have taken the message.
+If the pusher has not received the message again by then, another consumer may have taken the message.
 """
 
 

@@ -38,9 +38,9 @@ A queue that has only bad messages looks like an endless outage. Because some fa
 eventually run out of attempts and become dead letters.
 """
 IGNORE_RETRIES_S = 3.0
-"""For this long after a message has succeeded at its first attempt, the rate limiter does not count retries.
+"""How long the rate limiter ignores the results of retries, after any message was delivered at its first attempt.
 
-This applies only while most retries fail. The retries of messages that always fail come in waves, and the rate limiter
+Retries are ignored only while most of them fail. Messages that always fail are retried in waves, and the rate limiter
 would mistake such a wave of failures for overload.
 """
 SLOWED_IDLE_S = 60.0
@@ -119,7 +119,7 @@ class FlowControl:
     def record_start(self, now_s: float, *, is_likely_to_fail: bool = False) -> Request:
         """Record the start of a request. Pass the returned object to `limiter.record_end`.
 
-        `is_likely_to_fail` means that the request is a retry, and that most recent retries have failed.
+        `is_likely_to_fail` means that the request is a retry, and that at least half of the recent retries failed.
         """
         self.breaker.record_start(now_s)
         # A tripped breaker lets only a few requests through, so they do not show what rate the endpoint can accept.

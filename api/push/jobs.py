@@ -31,7 +31,7 @@ from trimaran.api.push.settler import Settler
 from trimaran.api.push.target import Target
 
 START_WITHIN_S = 7.0
-"""A message is sent only within this time after the submission of the receive that leased it.
+"""The longest time from asking the cluster for a message to starting the message's HTTP request.
 
 In a FIFO queue, leases are not extended. This limit ensures that the request times out before the lease expires.
 """
@@ -114,7 +114,7 @@ class Jobs:
         return self._in_flight[target.url] + len(self._waiting)
 
     def serve(self, target: Target) -> None:
-        """Switch to this version of the target, and return the messages that have not been sent yet to the queue.
+        """Switch to this version of the target, and return the unsent messages to the queue.
 
         If the new version is not in an outage, the messages that an earlier outage has delayed may be retried early.
         """
@@ -127,8 +127,8 @@ class Jobs:
         """Start as many of the jobs as the target's concurrency allows. The other jobs wait for a request to end."""
         for job in jobs:
             if (running := self._running.get(job.key)) is not None:
-                # A request for this message is already running. Its lease expired while the cluster was unavailable, so
-                # the message was received again. Let the running request continue under the new lease.
+                # A request for this message is already running. The message was received again because its lease
+                # expired while the cluster was unavailable. Let the running request continue under the new lease.
                 running.token = job.token
                 continue
             message = job.message

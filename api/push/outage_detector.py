@@ -42,9 +42,10 @@ class OutageDetector:
         self._streak_began_s = math.inf
         self._failed_first_attempts = 0
         self._failed_message_ids: set[int] = set()
-        """The ids of the messages that have failed since the last success, and may have caused their own failures.
+        """The ids of the messages that have failed since the last success with an error such as a 500 or a timeout.
 
-        Each of these messages counts only once towards the threshold for an outage, however often it fails.
+        The message itself may cause such an error. Each message therefore counts only once towards the threshold for an
+        outage, however often it fails.
         """
         self._unavailable_count = 0
         """The number of failures since the last success that show an unavailable endpoint, such as a 503.
@@ -98,9 +99,9 @@ class OutageDetector:
         self._extend_streak(now_s, pause_s=pause_s, is_retry=is_retry)
         if self._is_endpoint_at_fault(now_s):
             return True
-        # A queue with few messages never reaches `LONG_STREAK` failures. So pause the whole target also when requests
-        # have kept failing for as long as the Retry-After asks to wait. The exception is when the failures may all come
-        # from a few bad messages and their retries.
+        # Also pause the whole target if requests have been failing for at least `pause_s`, unless a few bad messages
+        # could explain all the failures. This rule is for a queue with few messages, which never reaches the
+        # `LONG_STREAK` failures that the check above normally requires.
         has_waited = now_s - self._streak_began_s >= pause_s
         has_good_messages = self._failed_first_attempts >= SHORT_STREAK or self._was_last_success_retry
         return has_waited and has_good_messages

@@ -75,7 +75,7 @@ def _is_on_this_machine(address: IpAddress) -> bool:
     """Whether the IP address belongs to this machine.
 
     For a connection to a local address, the kernel chooses that same address as the source address. The check connects
-    a UDP socket to learn the source address, which sends no packet.
+    a UDP socket to learn the source address. Connecting a UDP socket sends no packet.
     """
     if address.is_loopback:
         return True

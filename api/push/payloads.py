@@ -36,7 +36,7 @@ class Message(msgspec.Struct, frozen=True):
     position: int
     stored: StoredMessage
     uuid: str
-    """The UUID that the SQS API reports as the message's `MessageId` when the message is sent.
+    """The message's UUID, which the SQS API returns to the producer as the `MessageId`.
 
     The UUID stays the same for all attempts, even after the message has been moved to another queue.
     """
@@ -91,7 +91,8 @@ def _content_headers(properties: Properties, body: bytes) -> dict[str, str]:
     texts = {name: value for name, value in properties.attributes.items() if isinstance(value, str)}
     given = texts.get("content-type", "")
     detected = "application/octet-stream" if properties.binary else _type_of_text(body)
-    # If the body is JSON, the attribute "content-type" may describe something else, such as a file that the body names.
+    # For a JSON body, use the message's "content-type" attribute only if it names a JSON type or the message is a
+    # CloudEvent. In other cases, the attribute probably describes something else, such as a file that the body names.
     describes_body = detected != _JSON or "json" in given.lower() or "ce-specversion" in texts
     headers = {"content-type": given if describes_body and _MEDIA_TYPE.fullmatch(given) else detected}
     if "ce-specversion" in texts:

@@ -46,9 +46,10 @@ The first factors are small, so that few requests are refused if the endpoint st
 factors are large, so that the target is back at full speed within seconds if the endpoint's limit has been lifted.
 """
 BURST_S = 0.02
-"""If the target has fallen behind its allowed rate by up to this time, it may catch up with a burst of requests.
+"""Limits the size of a burst: a target that has paused may send this many seconds' worth of requests at once.
 
-One receive can fetch the messages for a whole burst, so a target with a high rate needs fewer receives.
+For example, at an allowed rate of 1,000 requests per second, a burst has about 20 requests. One receive can fetch the
+messages for a whole burst, so a target with a high rate needs fewer receives.
 """
 
 SAMPLE_S = 1.0
@@ -135,7 +136,7 @@ BACKOFF_STEP_S = 0.0005
 Without the pause, an endpoint whose quota is used up could refuse the queue's whole backlog within moments.
 """
 BACKOFF_S_MAX = 0.015
-"""The longest pause between requests that consecutive refusals cause.
+"""After consecutive refusals, the limiter pauses between requests for at most this time.
 
 The pause is short, so that a series of messages that are always refused does not hold up the messages behind it.
 """
@@ -249,9 +250,9 @@ class RateLimiter:
             self._count_while_unlimited(request, now_s)
 
     def _count_while_unlimited(self, request: Request, now_s: float) -> None:
-        # An endpoint with a quota alternates between runs of accepted requests and runs of refusals. To measure whole
-        # cycles, a sample begins at a refusal, and can start a rate probe only where a later run of refusals begins. A
-        # single run of refusals, as during a restart of the endpoint, therefore starts no probe.
+        # Measure from the start of one run of refusals to the start of another run, before trying a lower rate. An
+        # endpoint with a quota alternates between accepting and refusing requests, so such a sample covers whole
+        # cycles. A single run of refusals, as during a restart of the endpoint, does not lower the rate.
         sample = self._sample
         if not sample.size:
             if not request.is_refused:
@@ -288,9 +289,9 @@ class RateLimiter:
                 baseline = max(baseline, sample.accepted_share)
             self._end_probe(baseline, probe.previous_rate_per_s, now_s)
         elif sample.accepted > max(SAMPLE_ACCEPTED, trigger.accepted):
-            # The lower rate has helped, which confirms overload. This conclusion requires more accepted requests than
-            # `trigger` had. A shorter probe might just have fallen between two runs of messages that the endpoint
-            # always refuses.
+            # The lower rate has helped, which confirms overload. The probe runs until it has more accepted requests
+            # than `trigger`, the sample that started the probe. A shorter probe might succeed only because it happened
+            # to contain none of the messages that the endpoint always refuses.
             self._increases = 0
             self._has_just_decreased = False
             self._end_probe(sample.accepted_share, trigger.accepted_per_s / sample.accepted_share, now_s)

@@ -13,8 +13,9 @@ import msgspec
 DURATION_S_MIN = 0.01
 """The minimum duration that is used to compute a sample's rate. Without it, one burst would suggest a huge rate."""
 REFUSAL_LATENCY_MARGIN = 1.5
-"""A running request counts as accepted once it has run this many times as long as the endpoint needs to refuse one.
+"""Multiplies the time that a refusal takes. A request that runs longer than the result counts as accepted.
 
+For example, if a refusal takes 100 ms, a request that is still running after 150 ms counts as accepted.
 Without this rule, the rate limiter would have to wait for the response to a request that runs for minutes.
 """
 REFUSAL_WAIT_S_MIN = 0.01

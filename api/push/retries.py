@@ -32,7 +32,7 @@ BURST_S = 0.1
 Postponing a retry costs a nack and another receive, which is not worthwhile for such a short wait.
 """
 DELAY_S_MAX = 30.0
-"""The longest delay of a postponed retry. A longer delay is avoided because the retry budget may grow meanwhile."""
+"""The longest delay of a postponed retry. The delay is capped because the retry budget may grow during the wait."""
 SUCCESS_WEIGHT = 1 / 8
 """The weight of the latest retry in `RetryBudget.success_share`, the moving average of how often retries succeed."""
 THROTTLED_MAX = 20_000

@@ -68,8 +68,8 @@ NAT gateways and load balancers drop a silent connection, in some cases after on
 _HEADERS = {"via": "1.1 trimaran", "accept-encoding": "identity"}
 """The headers that are added to every push request.
 
-The Via header protects a Trimaran node that is the destination of a request. A node without access keys trusts requests
-from its own machine, but does not treat a request with a Via header as local.
+A Trimaran node without access keys trusts requests from its own machine, unless they have a Via header. The header
+therefore keeps a push request from being trusted if the target's URL leads to such a node.
 """
 _USER_AGENT = f"trimaran/{__version__}"
 _ERROR_NUMBERS = {refusal: 10_000 + position for position, refusal in enumerate(Refusal)}
@@ -89,8 +89,8 @@ class Destination:
         url = parse_url(endpoint.url)
         self.endpoint = endpoint
         self.url = url.with_user(None)
-        # An SNS endpoint's stored headers are not sent with every request, because the content type depends on the kind
-        # of SNS request.
+        # Leave out the stored headers of an SNS endpoint. They hold the content type of notifications, which must not
+        # replace the content type of a request for confirmation.
         own = {} if endpoint.sns else endpoint.headers
         self.headers = _HEADERS | {name.lower(): text for name, text in own.items()}
         if url.raw_user or url.raw_password:

@@ -26,13 +26,12 @@ from trimaran.storage.settings import MINUTE_MS, SECOND_MS, Backoff, QueueSettin
 DEFAULT_BACKOFF = Backoff(base_ms=5 * SECOND_MS, max_ms=60 * MINUTE_MS)
 """The default for a queue that has no backoff setting. Without a backoff, failed messages would be retried at once."""
 THROTTLED_DELAY_MS_MAX = 10 * SECOND_MS
-"""The cap on a message's own delay when the Retry-After for its first attempt has paused the whole target.
+"""The longest time for which a Retry-After header delays a new message, if the header also pauses the whole target.
 
-The message is delayed in addition to the pause, because the pusher may die before it has stored the pause in the
-cluster. The delay then keeps the next pusher from sending the message again at once.
+The message needs a delay of its own because the pusher may die before it has stored the target's pause in the cluster.
+The next pusher would then send the message again at once.
 
-The delay is short because a user may resume the target. Resuming ends the target's pause, but does not end the delays
-of messages.
+The delay is capped because a user may end the target's pause early, which does not end the delays of messages.
 """
 
 

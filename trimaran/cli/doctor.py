@@ -23,8 +23,8 @@ def doctor(client: Client, *, strict: Strict = False) -> Result:
     trimaran doctor --json | jq -r '.problems[].code'
     ```
 
-    Exit code 1: there is a problem that is more severe than a note. Unfinished or lost work that may be intended
-    causes this exit code only with --strict.
+    The exit code is 1 if any problem has a higher severity than "note". Some warnings, such as an old lease or an
+    overdue message, report a situation that may be intended. These warnings cause exit code 1 only with --strict.
     """
     response = client.request("GET", "/v1/problems", returns=ProblemsOut)
     counted = [problem for problem in response["problems"] if strict or not problem.get("strict_only")]

@@ -233,8 +233,8 @@ def revoke(client: Client, key: Key, /, *, yes: SkipWait = False) -> Result:
     """
     path = path_of("key", key)
     is_last = False
-    # A caller who may not list the keys may not revoke a key either. Ignore a refused listing, and still send the
-    # DELETE below, so that the audit log records the attempt to revoke the key.
+    # If the node refuses to list the keys, still send the DELETE below. The node will refuse the DELETE too, but the
+    # audit log then records the attempt to revoke the key.
     with suppress(Refused):
         is_last = [each["id"] for each in client.request("GET", "/v1/keys", returns=KeysOut)["keys"]] == [key]
     if is_last:

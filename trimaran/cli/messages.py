@@ -32,7 +32,7 @@ from trimaran.cli.terminal.streams import flush_output, has_reader
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, WAIT_MS_MAX
 
 FOLLOW_POLL_MS = 1000
-"""The duration of each long poll of `receive --follow`. Between polls, the command exits if its output is closed."""
+"""The duration of each long poll of `receive --follow`. After each poll, the command checks for a closed stdout."""
 
 Queue = Annotated[str, Parameter(help="The queue.")]
 Receipts = Annotated[

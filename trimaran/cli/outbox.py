@@ -49,7 +49,7 @@ class _Opened(NamedTuple):
     """An opened outbox database.
 
     The last two fields are set only with --django. `options` is the `OPTIONS` setting of Django's task backend.
-    `others` has those other databases of the Django project whose outbox rows no worker sends to the cluster.
+    `others` lists each further database of the Django project if no worker sends its outbox rows to the cluster.
     """
 
     database: Database

@@ -50,10 +50,10 @@ def recover(
     trimaran recover --data /var/lib/trimaran --force
     ```
 
-    Without --force, the command only describes the directory. With it, and after you type the cluster's id, the node
-    becomes a single-node cluster with a new id. Writes that the others acknowledged without this node are lost. A
-    lost node that comes back is rejected. Keep its data, which may have those writes, and add it under a new name with
-    another, empty data directory.
+    Without --force, the command only describes the directory. With --force, it asks you to type the cluster's id, and
+    then turns the node into a single-node cluster with a new id. Acknowledged writes that never reached this node are
+    lost. If a lost node comes back, the new cluster rejects it. Keep that node's data directory, which may hold the
+    lost writes. Add the node again under a new name, with an empty data directory.
 
     A cluster with shards keeps its id, and only the shards that have lost their majority are recovered. --shard
     recovers a data shard. --lost recovers shard 0, and the data shards that have no replica left on another node.

@@ -17,8 +17,9 @@ from trimaran.storage.base.wording import counted
 LISTED_MAX = 10
 """The number of queues that are named before the confirmation."""
 STATES: Final = ("ready", "leased", "delayed", "dead")
-"""The states in which a message may have exceeded its queue's retention since the time to which the cluster was
-restored. `delayed` is included, because a delay may have ended since then, after which the message can expire.
+"""The message states that `resume` counts when it warns how many messages may expire in a restored cluster.
+
+`delayed` is included because a message's delay may have ended since the backup. The message can then expire too.
 """
 
 

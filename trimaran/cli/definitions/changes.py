@@ -31,7 +31,7 @@ class Change:
     disruptions: list[str] = field(default_factory=list)
     """Descriptions of the change's effects on running consumers and on other teams."""
     workflows: Workflows | None = None
-    """If this change deletes a queue: the queue's unfinished workflows. `loss` includes their waiting steps."""
+    """The unfinished workflows of the queue that this change deletes, if any. `loss` counts their waiting steps."""
 
     @property
     def warnings(self) -> list[str]:

@@ -19,9 +19,10 @@ from trimaran.cli.terminal.output import CommandError, print_stderr
 from trimaran.storage.base.wording import counted
 
 DEAD_LETTER_DEPTH_MAX = 16
-"""The maximum number of links that are followed from a queue to its dead-letter queue, and onwards from there.
+"""The maximum number of steps for which a chain of dead-letter queues is followed.
 
-The links determine the order in which queues are created. The limit is needed because the links may form a cycle.
+`apply` follows such chains to create each dead-letter queue before the queues that use it. The limit is needed because
+a chain may form a cycle.
 """
 _KINDS = ("queue", "topic", "subscription", "schedule", "push")
 _OUTDATED = {

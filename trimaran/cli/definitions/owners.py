@@ -35,9 +35,8 @@ class Owner(NamedTuple):
         """Convert an entry of the API's list."""
         file_settings = frozenset(listed["file_settings"])
         program_settings = frozenset(listed["program_settings"])
-        # A task worker may raise a queue's attempts_max, for example from 5 to 20. The worker saves the original value,
-        # 5, in this tag. `export` and `diff` show the original value, which the worker did not choose. So do not count
-        # attempts_max among the settings that the worker has set.
+        # Do not count attempts_max as an application's setting if a task worker has only raised it, say from 5 to 20.
+        # The worker saves the user's value, 5, in the tag below, and `export` and `diff` show that value instead of 20.
         if f"tags.{DEFAULT_ATTEMPTS_TAG}" in program_settings and not listed["by_program"]:
             program_settings -= {"attempts_max"}
         return cls(tuple(listed["scope"]), file_settings, listed["by_program"], program_settings)

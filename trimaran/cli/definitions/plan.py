@@ -64,12 +64,12 @@ class Plan:
             included too, provided that it is in the scope and does not exist yet. The same holds for a push target and
             its queue.
         final: The definitions of all resources as they will be after the changes.
-        extra: The resources that --prune would delete. It is empty if --prune was given.
+        extra: The resources that stay only because --prune was not given.
         foreign: The resources in the scope that the file does not define, but that --prune keeps because another file
             or a client application owns or needs them.
         shared: The resources that this file defines, but that another file owns and will continue to own.
-        unconfirmed: The resources that --prune keeps because they may be in use and the user has not confirmed.
-        warnings: An error for each value in the file that would have no effect.
+        unconfirmed: The resources that --prune keeps because they may be in use, and the user was not asked.
+        warnings: The values in the file that would have no effect, each described by an `InvalidError`.
         skipped: The subscriptions that --skip-missing leaves out, because another team has not yet created their topic
             or queue.
         not_compared: The names of the resources and credentials that could not be compared with the file, because the

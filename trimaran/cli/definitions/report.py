@@ -18,7 +18,7 @@ NAMES_SHOWN_MAX = 5
 
 
 def describe_plan(plan: Plan) -> Result:
-    """Describe the planned changes. Warnings list where the cluster will still differ from the file afterwards."""
+    """Describe the planned changes, and warn of the differences from the file that will remain after the changes."""
     warnings = [f"warning: {warning}" for warning in plan.file.located(plan.warnings)]
     warnings += [_note(label, names) for label, names in _notes(plan).items() if names]
     return Result(_document(plan), lambda: _print_as_text(plan), warnings)

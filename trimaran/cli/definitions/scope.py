@@ -64,7 +64,7 @@ class Scope:
         return self._state.owner(resource).scope in self._identities
 
     def is_of_other_file(self, resource: Resource) -> bool:
-        """Whether another definitions file owns a resource. An owner whose only name pattern is `*` is ignored."""
+        """Whether another definitions file owns a resource. A file whose scope is just `*` does not count."""
         return self._state.owner(resource).scope not in ((), ("*",), *self._identities)
 
     def is_of_program(self, resource: Resource) -> bool:

@@ -123,7 +123,7 @@ class Client:
 
         It uses the access key `key` if that is given, and otherwise the user's credentials.
         """
-        # Imported here, because --help does not need them.
+        # Imported here, so that --help does not have to load these modules.
         from trimaran.client.nodes import Nodes
         from trimaran.client.transport.attempts import JSON
 

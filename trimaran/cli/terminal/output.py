@@ -20,9 +20,9 @@ from trimaran.storage.limits import FILTER_NESTING_MAX
 UNFOLDED_NAME_MAX = 32
 """Names of up to this length in a table's first column are never wrapped onto a second line."""
 FOLDED_COLUMN_WIDTH = 9
-"""The width, including padding, that is reserved for each column after a table's first column.
+"""The width, including padding, that a table reserves for each column except the first.
 
-A name longer than `UNFOLDED_NAME_MAX` is wrapped only if the name would take space that is reserved in this way.
+The names in the first column may use the rest of the terminal's width before they are wrapped.
 """
 CA_VARIABLE = "TRIMARAN_CA"
 """The environment variable for the CA file, which `--ca` sets. See `trimaran.cli.terminal.ca`."""
