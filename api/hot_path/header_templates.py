@@ -54,8 +54,9 @@ _VARYING = re.compile(rf"\r\n((?!(?i:{FIXED_HEADERS}):)[\w-]++: |{_BEFORE_SIGNAT
 
 
 class RouteCache:
-    """A gateway's most recently learned routes, by header template.
+    """Remembers how a gateway routed its recent requests, so that a similar request needs no parsing by aiohttp.
 
+    A route is looked up by its *header template*: the request's headers without the values that vary between requests.
     Each route is valid for only one client address, because authorization depends on the address.
     """
 

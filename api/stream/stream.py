@@ -153,8 +153,8 @@ class Stream(OpenStream):
                 raise too_large(REQUEST_BODY_BYTES_MAX)
             check_existing_name(frame.queue, "queue")
             need = Need(Right.RECEIVE, frame.queue)
-            # Check the right now only if the cached grant is up to date. An outdated grant may lack a right that has
-            # since been added to the key. `_start_subscription` refreshes the grant, and checks the right in any case.
+            # Check the permission here only if the cached grant is up to date. An outdated grant may lack a permission
+            # that has since been added to the key. `_start_subscription` refreshes the grant, and always checks it.
             if caller.is_current():
                 caller.submitter.require(need)
             params = parse(bytes(frame.body), frames.SubscribeIn, self.encoding.form)

@@ -99,7 +99,7 @@ class HeldFiles:
             self._moving.remove(path)
 
     def lost(self, paths: Iterable[str] | None = None) -> dict[str, str]:
-        """Return a map from each path that another program has changed to "missing", "replaced" or "truncated"."""
+        """Return the paths that another program has changed, each with "missing", "replaced" or "truncated"."""
         changes = ((path, self._foreign_change(path)) for path in (list(self.known) if paths is None else paths))
         # The order of the two membership tests matters, because another thread may be deleting the file in `moving`.
         # That thread removes the path from `known` first, and from `_moving` afterwards. So if the path has already
