@@ -23,8 +23,9 @@ QUEUES = "queues"
 TOPICS = "topics"
 SCHEDULES = "schedules"
 KINDS = (QUEUES, TOPICS, SCHEDULES)
-"""The prefixes that limit a permission's name pattern to one kind of resource, as in `queues/orders`. They are allowed
-from cluster level 11 on.
+"""The prefixes that limit a permission's name pattern to one kind of resource, as in `queues/orders`.
+
+The prefixes require cluster level 11.
 """
 KIND_OF = {"queue": QUEUES, "push": QUEUES, "topic": TOPICS, "subscription": TOPICS, "schedule": SCHEDULES}
 """Maps each type of resource to the prefix that covers it in a permission's name pattern. For example, the pattern

@@ -30,16 +30,19 @@ CATALOGUES = {"cli.md", "errors.md", "http-api.md"}
 _CURL = re.compile(r"curl\b.*(?:-X|--request) ?(PUT|PATCH)\b(?:'[^']*'|.)*")
 _CALL = re.compile(r"""request\(\s*["'](PUT|PATCH)["'],\s*["']([^"']*)["'](?:,\s*(\{.*?\}))?,?\s*\)""", re.DOTALL)
 _CREATE = re.compile(r"""\.(queue|topic)\(("[\w.-]+")[^()]*\)\.create(\([^()]*\))""")
+_REMEDY = re.compile(r'"remedy":"[^"]*"')
+"""An error in a sample's output may recommend a PUT, which the sample does not make."""
 
 
 def steps(markdown: str) -> Iterator[Callable[[Client], object]]:
     """Yield the commands and calls, in any language, with which a page creates or configures something."""
     for block in code_blocks(markdown):
-        text = block.text.replace("\\\n", " ")
+        text = _REMEDY.sub("", block.text.replace("\\\n", " "))
         for match in _CURL.finditer(text):
             body = next((json.loads(word) for word in shlex.split(match[0]) if word.startswith("{")), None)
             path = re.search(r"/v1/[\w./-]+", match[0])[0]
-            yield partial(_request, match[1], path, body, "If-None-Match: *" in match[0])
+            if "/messages/" not in path:  # a change of one message configures nothing
+                yield partial(_request, match[1], path, body, "If-None-Match: *" in match[0])
         for method, path, body in _CALL.findall(text):
             yield partial(_request, method, path, yaml.safe_load(body), False)  # YAML reads unquoted keys too
         for kind, name, arguments in _CREATE.findall(text if block.language == "python" else ""):
