@@ -13,7 +13,7 @@ from trimaran.cluster.backup import restore, snapshot, writer
 from trimaran.cluster.backup.destination import Directory
 from trimaran.cluster.backup.writer import BackupPlan
 from trimaran.cluster.raft.tuning import Tuning
-from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.parts import ReplicaParts
 from trimaran.storage.database.lmdb_live_ranges import CheckpointLiveRanges
 from trimaran.storage.log import housekeeping
 from trimaran.storage.queries.summary import digest_of
@@ -32,18 +32,18 @@ class Oracle:
 
     def __init__(self, monkeypatch):
         self.payloads, self.digests = {}, {}
-        apply, found_shard = Replica.apply, restore._found_shard
+        apply, found_shard = ReplicaParts.apply, restore._found_shard
 
-        def recording(replica, index, term, payload):
-            apply(replica, index, term, payload)
+        def recording(parts, index, term, payload):
+            apply(parts, index, term, payload)
             if index not in self.payloads:
-                self.payloads[index], self.digests[index] = payload, digest_of(replica.parts.store)
+                self.payloads[index], self.digests[index] = payload, digest_of(parts.store)
 
         def checking(store, restoration, *more):
             self._check(store, restoration.point.shards[0].index)
             return found_shard(store, restoration, *more)
 
-        monkeypatch.setattr(Replica, "apply", recording)
+        monkeypatch.setattr(ReplicaParts, "apply", recording)
         monkeypatch.setattr(restore, "_found_shard", checking)
         self.checked = set()
 

@@ -201,13 +201,15 @@ def test_log_retention_ends_on_a_replica_that_is_no_longer_the_source(three):
     three.stop(preferred)
     process.snapshot()
     assert follow(three, process)
-    assert three.replicas[other].parts.backups.floors()
+    assert three.replicas[other].parts.backups.floors(is_low_on_space=False)
     three.start(preferred)
     three.settle()
     process.snapshot()
     assert follow(three, process)
     three.lifecycles[other].replica.parts.backups._sender.forget("0")  # a transfer expires only after ten seconds
-    assert [name for name, replica in three.replicas.items() if replica.parts.backups.floors()] == [preferred]
+    assert [
+        name for name, replica in three.replicas.items() if replica.parts.backups.floors(is_low_on_space=False)
+    ] == [preferred]
 
 
 @pytest.mark.slow
