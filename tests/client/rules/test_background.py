@@ -131,6 +131,6 @@ def test_fork_drops_only_the_sockets_of_open_streams(monkeypatch: pytest.MonkeyP
 
 
 def test_coroutine_of_a_blocking_client_does_not_interrupt_the_stepped_clock(cluster):
-    result = background.LOOP.start(asyncio.sleep(1))
+    result = background.LOOP.start(asyncio.wait([cluster.loop.timer(1)]))
     cluster.advance(2)
     assert (result.done(), cluster.now_s) == (True, 2)
