@@ -219,9 +219,13 @@ pictures: $(VENV)/ready ## Retake the screenshots of the console
 
 # Only the command line sets these two. WSL, for example, has a NAME in its environment.
 NAME = local
-ARGS =
+ARGS = $(BENCH)
 bench: $(VENV)/ready ## Run a benchmark (NAME, ARGS); `make bench NAME=` lists them
 	@$(BIN)/python -m benchmarks "$(NAME)" $(ARGS)
+
+# Aliases for existing scripts: `make bench-versus VERSUS=…` means `make bench NAME=versus ARGS=…`, and BENCH means ARGS.
+bench-%: $(VENV)/ready
+	@$(BIN)/python -m benchmarks "$*" $($(shell echo $* | tr a-z A-Z))
 
 ##@ Maintenance
 

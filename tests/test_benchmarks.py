@@ -41,3 +41,17 @@ def test_bench_installs_the_programs_and_passes_the_options_on(monkeypatch):
         [sys.executable, "-m", "tests.installer", "postgres"],
         [sys.executable, "-m", "benchmarks.outbox", "--rows", "a b"],
     ]
+
+
+@pytest.mark.parametrize(
+    ("command", "arguments"),
+    [
+        (["bench", "BENCH=--help"], '"local" --help'),
+        (["bench-versus", "VERSUS=--sync-ms 2"], '"versus" --sync-ms 2'),
+        (["bench-oidc"], '"oidc"'),
+    ],
+)
+def test_former_targets_and_variables_still_run_their_benchmark(command, arguments):
+    argv = ["make", "--dry-run", "--no-print-directory", *command]
+    output = subprocess.check_output(argv, cwd=Path(__file__).parents[1], text=True)
+    assert output.strip().endswith(f"-m benchmarks {arguments}")
