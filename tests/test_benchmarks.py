@@ -53,5 +53,5 @@ def test_bench_installs_the_programs_and_passes_the_options_on(monkeypatch):
 )
 def test_former_targets_and_variables_still_run_their_benchmark(command, arguments):
     argv = ["make", "--dry-run", "--no-print-directory", *command]
-    output = subprocess.check_output(argv, cwd=Path(__file__).parents[1], text=True)
+    output = subprocess.check_output(argv, cwd=ROOT, text=True)
     assert output.strip().endswith(f"-m benchmarks {arguments}")
