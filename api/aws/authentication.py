@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from functools import cache, partial
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from aiohttp import web
@@ -21,7 +21,7 @@ from trimaran.api.access.request_rates import Excess
 from trimaran.api.access.rights import AccessErrors, AccessKey, Grant, describe
 from trimaran.api.access.sigv4 import SignatureClaim, SignatureError
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
-from trimaran.api.aws.names import DEFAULT_LOCATION
+from trimaran.api.aws.names import Location
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.request import SETTINGS, read_bytes
 from trimaran.storage.rights import Need
@@ -96,10 +96,11 @@ def check_unsigned_get(request: web.Request, sender: Sender, action: str) -> Non
         raise common("AccessDeniedException", message)
 
 
-@cache
-def access_errors(service: str, action: str) -> AccessErrors:
-    """Return the errors for a `Submitter` that serves this action."""
-    return AccessErrors(partial(denied, service=service, action=action), partial(_throttled, service), _invalid_token)
+@lru_cache(maxsize=1024)  # bounded, because clients choose the location
+def access_errors(service: str, action: str, location: Location) -> AccessErrors:
+    """Return the errors for a `Submitter` that serves this action to a client in `location`."""
+    forbidden = partial(denied, service=service, action=action, location=location)
+    return AccessErrors(forbidden, partial(_throttled, service), _invalid_token)
 
 
 def _throttled(service: str, excess: Excess) -> AwsError:
@@ -111,14 +112,14 @@ def _invalid_token() -> AwsError:
     return common("InvalidClientTokenIdException", "The security token included in the request is invalid.")
 
 
-def denied(grant: Grant, need: Need, service: str, action: str) -> AwsError:
+def denied(grant: Grant, need: Need, service: str, action: str, location: Location) -> AwsError:
     """Return the error for an action that the access key does not allow."""
     assert grant.key is not None
     permission = f"{service}:{action.lower()}"
     grants = f". Its grants: {grant.key.summary}" if len(grant.key.grants) > 1 or "/" in grant.key.summary else ""
     return common(
         "AccessDeniedException",
-        f"User: arn:aws:iam::{DEFAULT_LOCATION.account}:user/{grant.key.id} is not authorized to perform: "
-        f"{permission} on resource: {DEFAULT_LOCATION.arn(service, need.name or '*')} because no identity-based policy "
+        f"User: arn:aws:iam::{location.account}:user/{grant.key.id} is not authorized to perform: "
+        f"{permission} on resource: {location.arn(service, need.name or '*')} because no identity-based policy "
         f"allows the {permission} action. The key lacks {describe(need)}{grants}",
     )

@@ -283,7 +283,8 @@ def call_factory(request: web.Request, grant: Grant, service: str, action: str) 
     app = request.app
     settings = app[SETTINGS]
     signature = request.headers.get("Authorization") or f"Credential={request.query.get('X-Amz-Credential', '')}"
-    errors = access_errors(service, action)
+    location = location_of(signature)
+    errors = access_errors(service, action, location)
     submitter = Submitter(app, grant, errors, process_of(request, grant))
     for_caller = partial(
         Call,
@@ -293,7 +294,7 @@ def call_factory(request: web.Request, grant: Grant, service: str, action: str) 
         subscription_names=app[SUBSCRIPTION_NAMES],
         base=base_url(request),
         pauses=not settings.sqs_without_pauses,
-        location=location_of(signature),
+        location=location,
         is_for_dotnet=_is_from_dotnet(request) and not settings.sns_certificate_url_for_dotnet,
         url_token=request.query["Token"] if grant is ANONYMOUS.grant else "",
     )

@@ -309,7 +309,7 @@ async def test_roles_allow_their_actions_on_their_queues(in_json: bool, role: st
             assert code == "AccessDenied"
             assert words == (
                 f"User: arn:aws:iam::000000000000:user/{KEY_ID} is not authorized to perform: sqs:createqueue on "
-                "resource: arn:aws:sqs:us-east-1:000000000000:mule because no identity-based policy allows the "
+                "resource: arn:aws:sqs:eu-west-1:000000000000:mule because no identity-based policy allows the "
                 "sqs:createqueue action. The key lacks the role manager on the queue mule"
             )
 
