@@ -213,7 +213,7 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.RETRY_FORBIDDEN: (
         403,
         "The access key does not cover the dead letter's source queue",
-        "Use a key that may also send to that queue.",
+        "Use a key that also has the role producer on that queue.",
     ),
     refusals.REDRIVE_NOT_FOUND: (
         404,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -300,13 +301,12 @@ async def _preview(request: web.Request, wanted: PreviewRedrive) -> web.Response
 async def retry_dead_letter(request: web.Request) -> web.Response:
     """Move one dead letter back to its source queue, with its attempts reset."""
     message_id = path_number(request, "message_id", "Use the dead letter's id in this queue.")
-    retried = (
-        await submit(request, RetryDeadLetter(queue_name(request), message_id), as_problem=_retry_problem)
-    ).outcome
+    retry = RetryDeadLetter(queue_name(request), message_id)
+    retried = (await submit(request, retry, as_problem=partial(_retry_problem, retry))).outcome
     return respond(request, RetriedOut(retried.queue, retried.message_id))
 
 
-def _retry_problem(refusal: Refused) -> Problem:
+def _retry_problem(retry: RetryDeadLetter, refusal: Refused) -> Problem:
     problem = refused(refusal)
     if refusal.detail:
         problem.document["detail"] += f" It is {refusal.detail}."
@@ -314,6 +314,8 @@ def _retry_problem(refusal: Refused) -> Problem:
         problem.document["remedy"] = "Create the source queue again, or redrive the dead letters to another queue."
     elif refusal.code == refusals.MESSAGE_NOT_FOUND:
         problem.document["remedy"] = "Use the queue that holds the dead letter now, and its id in that queue."
+    elif refusal.code == refusals.RETRY_FORBIDDEN:
+        problem.document["remedy"] += f" `trimaran message show {retry.queue} {retry.message_id}` names the queue."
     return problem
 
 

@@ -260,6 +260,16 @@ def test_access_problems_name_the_missing_right_or_the_quota():
     assert (problem.status, problem.headers, problem.document["limit"]) == (429, {"Retry-After": "3"}, 5)
 
 
+def test_access_problem_for_a_hidden_queue_also_names_the_roles_that_use_it():
+    def remedy(need):
+        return authentication.forbidden(Grant(key_with("producer:a")), need).document["remedy"]
+
+    assert "--add-grant monitor:b`" in remedy(Need(Right.LOOK, "b"))
+    assert "use producer or consumer instead of monitor" in remedy(Need(Right.LOOK, "b"))
+    assert "instead" not in remedy(Need(Right.SEND, "b"))
+    assert "instead" not in remedy(Need(Right.LOOK, "b", "schedules"))
+
+
 async def test_failed_sign_ins_are_delayed_by_address_and_by_key(node, clock, monkeypatch):
     async def delays(*attempts):
         clock.pauses.clear()

@@ -92,6 +92,8 @@ async def test_retry_needs_a_key_that_covers_the_source_queue():
         make_key(node, key := "TRIDEADDEADDEADDEAD1", "secret", "manager", "dead")
         response = await ask(node, "POST", "/v1/queues/dead/messages/2/retry", Authorization=basic(key, "secret"))
         assert (response.status, response["type"].rpartition(":")[2]) == (403, "retry-forbidden")
+        assert "the role producer" in response["remedy"]
+        assert "`trimaran message show dead 2`" in response["remedy"]
 
 
 async def test_edited_dead_letter_goes_to_its_source_queue_with_its_key_and_line_breaks(node):
