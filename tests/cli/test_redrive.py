@@ -56,6 +56,35 @@ async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
         assert "cancelled" in (await shell("list", "dead"))[1]
 
 
+async def test_redrive_says_how_many_messages_it_leaves_behind_and_why(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with gateway() as node:
+        await fail(node, "leased", "moves")
+        await node.http.post("/v1/queues/dead/receive", json={})
+        for body in ("sent directly", "so was this"):
+            await node.http.post("/v1/queues/dead/messages", json={"body": body})
+        shell = Shell(node, monkeypatch, capsys)
+        skipped = "Skipped: 2. They are not dead letters"
+
+        _, output, beside = await shell("start", "dead", "--dry-run")
+        assert output == "1 would move to trips\n1 are leased, and would stay\n"
+        assert skipped in beside
+        assert "Skipped" not in (await shell("start", "dead", "--dry-run", "--to", "trips"))[2]
+        assert "Skipped" not in (await shell("start", "dead", "--dry-run", "--source", "trips"))[2]
+
+        assert "Skipped" not in (await shell("start", "dead"))[2]  # the task still runs
+        node.client.lead()
+        code, output, beside = await shell("show", "dead", "1", "--wait")
+        assert (code, output) == (0, "task 1, redrive: done, 1 moved, 4 scanned\n")
+        assert skipped in beside
+        assert "Skipped: 1. They are leased" in beside
+
+        await shell("undo", "dead", "1")
+        node.client.lead()
+        assert "Skipped" not in (await shell("show", "dead", "2", "--wait"))[2]
+
+
 async def test_redrive_that_was_stopped_fails_with_the_reason(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

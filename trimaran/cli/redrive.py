@@ -291,6 +291,7 @@ def _filter(text: str | None, dead: dict[str, Any]) -> dict[str, Any]:
 
 def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
     destinations: dict[str, int] = {}
+    looked = 0
     held = 0
     after = 0
     while True:
@@ -299,24 +300,37 @@ def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
         )
         for name, count in response["destinations"].items():
             destinations[name] = destinations.get(name, 0) + count
+        looked += response["looked"]
         held += response["held"]
         after = response["after"]
         if response["complete"]:
             break
         print_stderr(f"scanned up to message {after:,}")
     document = {"destinations": destinations, "held": held, "last_id": after}
-    return Result(document, lambda: _print_preview(destinations, held, last_id=after))
+    is_plain = "filter" not in params and "to" not in params
+    skipped = looked - held - sum(destinations.values()) if is_plain else 0
+    return Result(document, lambda: _print_preview(queue, destinations, held, skipped, last_id=after))
 
 
-def _print_preview(destinations: dict[str, int], held: int, last_id: int) -> None:
+def _print_preview(queue: str, destinations: dict[str, int], held: int, skipped: int, last_id: int) -> None:
     for name, count in sorted(destinations.items()):
         print_line(f"{count:,} would move to {printable(name)}")
     if not destinations:
         print_line("nothing would move")
     if held:
         print_line(f"{held:,} are leased, and would stay")
+    _explain_skipped(queue, skipped)
     if destinations:
         print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {last_id}")
+
+
+def _explain_skipped(queue: str, count: int) -> None:
+    """Explain the messages that a redrive without a filter and without a destination has skipped."""
+    if count > 0:
+        print_stderr(
+            f"Skipped: {count:,}. They are not dead letters, or your key may not send to their source queue.\n"
+            f"List them with `trimaran message list {printable(queue)}`. A redrive with --to moves them too."
+        )
 
 
 def _request_task(client: Client, method: str, path: str, params: object = None, *, wait: bool) -> Result:
@@ -335,6 +349,12 @@ def _print_task(task: RedriveOut) -> None:
         cause = task["cause"]
         which = f": {printable(cause['queue'])}" if "queue" in cause else ""
         print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
+    if task["state"] != "done" or "undoes" in task:
+        return
+    if task.get("held"):
+        print_stderr(f"Skipped: {task['held']:,}. They are leased, so redrive again when their leases have ended.")
+    if not task.get("to") and not task.get("filter"):
+        _explain_skipped(task["queue"], task["looked"] - task["held"] - task["moved"])
 
 
 def _wait(client: Client, task: RedriveOut) -> RedriveOut:
