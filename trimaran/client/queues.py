@@ -98,7 +98,7 @@ class AsyncQueue(BaseQueue[T], Aliased):
             body: The body, of the queue's body type.
             idempotency_key: Identifies this send across your own retries. If you repeat the send within ten minutes,
                 with the same `idempotency_key` and the same access key, no new message is created. The call returns the
-                id of the first message.
+                id of the first message. Under very high load, the cluster remembers a key for only five minutes.
             **options: `delay`, `at`, `ttl`, `priority`, `attributes`, `group`, `key`, `unique` and `dedup_id`.
 
         Raises:
