@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import shlex
 import shutil
 from contextlib import closing
 from pathlib import Path
@@ -179,6 +180,8 @@ def test_key_is_private_never_overwritten_and_the_only_one_that_works(cli):
         ("list s3:// --plain", 1, "names no bucket"),
         ("list plain --plain --cluster d", 2, "only of c"),
         ("verify plain --plain --at 2030-01-01T00:00:00", 2, "no UTC offset"),
+        ("verify plain --plain --at 2029-12-31T23:59:59", 2, "as in the audit log, write 2029-12-31T23:59:59Z"),
+        ("verify plain --plain --at yesterday", 2, "this is not a time; write it as 2030-01-31T08:00:00Z"),
         ("restore plain --plain", 2, "give the node's --config"),
         ("restore plain --plain --data backups", 1, "backups is not empty (it contains c)"),
         ("restore plain --plain --data key", 1, "Not a directory"),
@@ -192,6 +195,18 @@ def test_key_is_private_never_overwritten_and_the_only_one_that_works(cli):
 )
 def test_bad_input_gets_a_remedy(cli, line, code, message):
     assert message in cli(line, code)
+
+
+@pytest.mark.parametrize(
+    ("http", "url"), [(None, "127.0.0.1:7700"), ("[::1]:7801", "[::1]:7801"), ("*:7801", "localhost:7801")]
+)
+def test_restore_of_a_fork_prints_a_resume_command_for_the_fork_itself(cli, monkeypatch, http, url):
+    monkeypatch.setenv("TRIMARAN_URL", "https://production.example")
+    if http:
+        monkeypatch.setenv("TRIMARAN_HTTP", http)
+        monkeypatch.setenv("TRIMARAN_PLAIN_HTTP", "true")
+    command = cli("restore plain --plain --data fork").splitlines()[-1].partition(": ")[2]
+    assert shlex.split(command) == ["trimaran", "cluster", "resume", "--url", f"http://{url}"]
 
 
 @pytest.mark.slow

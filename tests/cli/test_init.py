@@ -68,6 +68,16 @@ def test_init_options_reach_the_configuration(run):
     assert (OUT / "n2/seal.key").read_bytes() == Path("old.key").read_bytes()
 
 
+def test_init_with_a_seal_key_says_to_restore_before_the_nodes_start(run):
+    run("keys", "seal-key", "old.key")
+    output = run("init", *NODES, "--seal-key", "old.key")[1]
+    assert "Do not start the nodes yet" in output
+    assert "docs/operate/backup.md" in output
+    assert "scp trimaran-certs/n1/*" in output
+    assert "systemctl" not in output
+    assert "keys create" not in output
+
+
 def test_init_prints_commands_that_parse(run):
     output = run("init", *NODES)[1] + run("init", *NODES, "n4=::4", "--add", "n4")[1]
     lines = [shlex.split(line) for line in output.splitlines() if line.startswith("     ")]

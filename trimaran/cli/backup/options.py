@@ -109,12 +109,24 @@ def choose_point(catalogs: dict[Catalog, list[int]], at: str | None) -> tuple[Ca
     try:
         at_ms = round(1000 * parse_time(at).timestamp())
     except ValueError as error:
-        raise UsageError(f"--at {printable(at)}: {error}; write it as 2030-01-31T08:00:00Z") from None
+        raise UsageError(f"--at {printable(at)}: {error}; {_how_to_write(at)}") from None
     point = catalog.point_at(numbers, at_ms)
     if point is None:
         oldest = timestamp(catalog.point(numbers[0]).at_ms)
         raise CommandError(f"no point is as old as {printable(at)}: choose {oldest} or later")
     return catalog, point
+
+
+def _how_to_write(at: str) -> str:
+    """Return the remedy for an invalid --at.
+
+    A time without an offset is not assumed to be in UTC, because a local time would then restore the wrong point.
+    """
+    try:
+        in_utc = parse_time(f"{at.strip()}Z")
+    except ValueError:
+        return "write it as 2030-01-31T08:00:00Z"
+    return f"if it is in UTC, as in the audit log, write {in_utc.isoformat().replace('+00:00', 'Z')}"
 
 
 class ProgressLines:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import shlex
 import shutil
 import signal
 import tempfile
@@ -21,6 +22,7 @@ from trimaran.api.access import sealing
 from trimaran.api.access.seal_check import decrypts_none
 from trimaran.api.access.sealing import Sealer, SealError
 from trimaran.api.http.times import timestamp
+from trimaran.api.input.addresses import Address
 from trimaran.cli.backup.node_name import check_node_name
 from trimaran.cli.backup.options import (
     At,
@@ -158,9 +160,19 @@ def restore(
             nodes = f"node with --raft {settings.raft}"
         else:
             nodes = "node"
-        print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume")
+        # A single node is usually a fork, and its user's TRIMARAN_URL may name the original cluster.
+        url = "" if others else f" --url {shlex.quote(_local_url(settings))}"
+        print_line(f"Start the {nodes}, and end the pause with: trimaran cluster resume{url}")
 
     return Result(document, print_text)
+
+
+def _local_url(config: Config) -> str:
+    """Return the URL at which the node's own machine reaches it."""
+    address = Address.parse(config.http)
+    if address.host in ("*", "0.0.0.0", "::"):
+        address = Address("localhost", address.port)
+    return f"{'http' if config.https_cert is None else 'https'}://{address}"
 
 
 def _read_storage_keys(path: Path | None) -> list[StorageKey]:

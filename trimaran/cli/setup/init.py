@@ -81,7 +81,12 @@ def init(
             print_stderr("trimaran: storage is not encrypted, because its key in --config-dir would be inside --data")
             unencrypted = True
         create_cluster(directory, plan, days=days, seal_key=seal_key, is_encrypted=not unencrypted)
-        _print_first_steps(directory, plan)
+        _print_created(directory, plan)
+        if seal_key is None:
+            _print_first_steps(directory, plan)
+        else:
+            _print_restore_steps(directory, plan)
+        _warn_of_cluster_size(len(plan.hosts))
         return
     if add not in plan.hosts or len(plan.hosts) == 1:
         raise UsageError(f"--add {add!r}: list the current members and the new node, each as NAME=HOST")
@@ -137,34 +142,50 @@ def _path_on_nodes(flag: str, text: str) -> PurePosixPath:
     return PurePosixPath(text)
 
 
-def _print_copy_steps(directory: Path, plan: ClusterPlan, nodes: Sequence[str]) -> None:
-    target = shlex.quote(f"{plan.config_directory}/")
+def _print_copy_step(directory: Path, plan: ClusterPlan, nodes: Sequence[str]) -> None:
     if plan.data == IMAGE_DATA:
         install = "Build the image on each machine (docs/operate/containers.md)"
-        start = f"     chown -R {IMAGE_UID} {target}\n   Start the container with the docker run command of that page."
     else:
         install = "Install Trimaran and its systemd unit (docs/operate/deploy.md)"
-        start = f"     chown -R trimaran: {target} && systemctl enable --now trimaran"
     print_line(f"1. {install}, and copy each node's own files:")
     for node in nodes:
         machine = str(plan.http(node)).rpartition(":")[0]  # keeps the brackets of an IPv6 address
-        print_line(f"     scp {shlex.quote(str(directory / node))}/* {shlex.quote(f'root@{machine}')}:{target}")
+        source = shlex.quote(str(directory / node))
+        print_line(f"     scp {source}/* {shlex.quote(f'root@{machine}')}:{_quoted_config_directory(plan)}")
+
+
+def _quoted_config_directory(plan: ClusterPlan) -> str:
+    return shlex.quote(f"{plan.config_directory}/")
+
+
+def _open_ports(plan: ClusterPlan, nodes: Sequence[str]) -> str:
+    """Return the instruction to open the nodes' ports."""
     ports = f"{plan.raft_port} to {min(plan.raft_port + SHARD_PORTS, PORT_MAX)}"
-    print_line(
-        f"2. On {', '.join(nodes)}, open port {plan.http_port} to clients and {ports} to the nodes. Then, as root:"
-    )
-    print_line(start)
+    return f"On {', '.join(nodes)}, open port {plan.http_port} to clients and {ports} to the nodes."
 
 
-def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
-    nodes = list(plan.hosts)
-    print_line(f"created the files of {', '.join(nodes)} in {directory}")
+def _print_start_step(plan: ClusterPlan, nodes: Sequence[str]) -> None:
+    print_line(f"2. {_open_ports(plan, nodes)} Then, as root:")
+    if plan.data == IMAGE_DATA:
+        print_line(f"     chown -R {IMAGE_UID} {_quoted_config_directory(plan)}")
+        print_line("   Start the container with the docker run command of that page.")
+    else:
+        print_line(f"     chown -R trimaran: {_quoted_config_directory(plan)} && systemctl enable --now trimaran")
+
+
+def _print_created(directory: Path, plan: ClusterPlan) -> None:
+    print_line(f"created the files of {', '.join(plan.hosts)} in {directory}")
     print_line(f"Back up this directory and keep it secret. {directory / CA_KEY} must stay off the nodes.")
     if (directory / STORAGE_KEY).exists():
         print_line(f"Messages are encrypted with {directory / STORAGE_KEY}. If you lose every copy of it, no node can")
         print_line("read its data, and only a backup brings the messages back.")
     print_line("")
-    _print_copy_steps(directory, plan, nodes)
+
+
+def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
+    nodes = list(plan.hosts)
+    _print_copy_step(directory, plan, nodes)
+    _print_start_step(plan, nodes)
     first = plan.http(nodes[0])
     local = first if first.is_loopback else Address("localhost", first.port)
     ca = shlex.quote(str(plan.config_directory / CA_CERT))
@@ -172,14 +193,34 @@ def _print_first_steps(directory: Path, plan: ClusterPlan) -> None:
     command = "docker exec trimaran trimaran" if plan.data == IMAGE_DATA else "trimaran"
     print_line(f"     {command} keys create --role admin --url {shlex.quote(f'https://{local}')} --ca {ca}")
     print_line("4. Use the cluster from here, with that key:")
-    print_line(f"     export TRIMARAN_URL={shlex.quote(','.join(f'https://{plan.http(node)}' for node in nodes))}")
+    _print_client_settings(directory, plan)
+
+
+def _print_restore_steps(directory: Path, plan: ClusterPlan) -> None:
+    """Print the steps for a cluster that is restored from a backup. Nodes that start first would form an empty one."""
+    nodes = list(plan.hosts)
+    _print_copy_step(directory, plan, nodes)
+    print_line(f"2. {_open_ports(plan, nodes)} Do not start the nodes yet.")
+    print_line(
+        '3. Restore the backup on every node, and then start them: "Restore a cluster" in docs/operate/backup.md.'
+    )
+    print_line("4. Use the cluster from here, with an admin key of the original cluster:")
+    _print_client_settings(directory, plan)
+
+
+def _print_client_settings(directory: Path, plan: ClusterPlan) -> None:
+    urls = ",".join(f"https://{plan.http(node)}" for node in plan.hosts)
+    print_line(f"     export TRIMARAN_URL={shlex.quote(urls)}")
     print_line(f"     export TRIMARAN_CA={shlex.quote(str((directory / CA_CERT).absolute()))} TRIMARAN_KEY=ID:SECRET")
     print_line("     trimaran cluster\n")
     print_line("To add a node later, repeat this command with one more NAME=HOST, and with --add NAME.")
-    if len(nodes) < 3:
+
+
+def _warn_of_cluster_size(count: int) -> None:
+    if count < 3:
         print_stderr("trimaran: this cluster stops when any node fails: three nodes tolerate one failure")
-    elif len(nodes) % 2 == 0:
-        print_stderr(f"trimaran: {len(nodes)} nodes tolerate no more failures than {len(nodes) - 1}")
+    elif count % 2 == 0:
+        print_stderr(f"trimaran: {count} nodes tolerate no more failures than {count - 1}")
 
 
 def _print_joining_steps(directory: Path, plan: ClusterPlan, node: str) -> None:
@@ -188,7 +229,8 @@ def _print_joining_steps(directory: Path, plan: ClusterPlan, node: str) -> None:
         print_line(f"Its storage key is a copy of {directory / STORAGE_KEY}.\n")
     else:
         print_line(f"Its storage will not be encrypted, because there is no {directory / STORAGE_KEY}.\n")
-    _print_copy_steps(directory, plan, [node])
+    _print_copy_step(directory, plan, [node])
+    _print_start_step(plan, [node])
     print_line("3. Make it a member, with an admin key:")
     print_line(f"     trimaran cluster add {node} {shlex.quote(str(plan.raft(node)))}")
     print_line("4. Add this line under [peers] on the other nodes, which need no restart:")
