@@ -351,10 +351,11 @@ def _print_task(task: RedriveOut) -> None:
         print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
     if task["state"] != "done" or "undoes" in task:
         return
-    if task.get("held"):
-        print_stderr(f"Skipped: {task['held']:,}. They are leased, so redrive again when their leases have ended.")
+    held = task.get("held", 0)
+    if held:
+        print_stderr(f"Skipped: {held:,}. They are leased, so redrive again when their leases have ended.")
     if not task.get("to") and not task.get("filter"):
-        _explain_skipped(task["queue"], task["looked"] - task["held"] - task["moved"])
+        _explain_skipped(task["queue"], task["looked"] - held - task["moved"])
 
 
 def _wait(client: Client, task: RedriveOut) -> RedriveOut:
