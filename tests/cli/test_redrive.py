@@ -8,7 +8,7 @@ import json
 import pytest
 
 from tests.api.fake_client import Gateway, gateway
-from tests.api.test_redrive import fail
+from tests.api.test_redrive import fail, receipts
 from trimaran.cli.main import run
 
 pytestmark = pytest.mark.slow
@@ -65,7 +65,7 @@ async def test_redrive_says_how_many_messages_it_leaves_behind_and_why(
         for body in ("sent directly", "so was this"):
             await node.http.post("/v1/queues/dead/messages", json={"body": body})
         shell = Shell(node, monkeypatch, capsys)
-        skipped = "Skipped: 2. They are not dead letters"
+        skipped = "Skipped 2 that did not come from a failure, or whose source queue your key may not send to."
 
         _, output, beside = await shell("start", "dead", "--dry-run")
         assert output == "1 would move to trips\n1 are leased, and would stay\n"
@@ -78,11 +78,31 @@ async def test_redrive_says_how_many_messages_it_leaves_behind_and_why(
         code, output, beside = await shell("show", "dead", "1", "--wait")
         assert (code, output) == (0, "task 1, redrive: done, 1 moved, 4 scanned\n")
         assert skipped in beside
-        assert "Skipped: 1. They are leased" in beside
+        assert "Skipped 1 in flight." in beside
 
         await shell("undo", "dead", "1")
         node.client.lead()
         assert "Skipped" not in (await shell("show", "dead", "2", "--wait"))[2]
+
+
+async def test_redrive_within_a_queue_does_not_count_its_ordinary_messages_as_skipped(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with gateway() as node:
+        await node.http.put("/v1/queues/jobs", json={"attempts_max": 1})
+        await node.http.post("/v1/queues/jobs/messages", json={"body": "fails"})
+        await node.http.post("/v1/queues/jobs/nack", json={"receipts": await receipts(node, "jobs")})
+        await node.http.post("/v1/queues/jobs/messages", json={"body": "ordinary"})
+        shell = Shell(node, monkeypatch, capsys)
+        _, output, beside = await shell("start", "jobs", "--dry-run")
+        assert (output, "Skipped" in beside) == ("1 would move to jobs\n", False)
+        await node.http.put("/v1/queues/review", json={})
+        to_review = ("start", "jobs", "--to", "review", "--dry-run")
+        assert (await shell(*to_review))[1] == "2 would move to review\n"
+        assert (await shell(*to_review, "--source", "jobs"))[1] == "1 would move to review\n"
+        await shell("start", "jobs")
+        node.client.lead()
+        assert await shell("show", "jobs", "1") == (0, "task 1, redrive: done, 1 moved, 2 scanned\n", "")
 
 
 async def test_redrive_that_was_stopped_fails_with_the_reason(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Container
 from typing import Annotated, Any, Final, Literal
 
 from cyclopts import App, Parameter, validators
@@ -319,17 +320,20 @@ def _print_preview(queue: str, destinations: dict[str, int], held: int, skipped:
         print_line("nothing would move")
     if held:
         print_line(f"{held:,} are leased, and would stay")
-    _explain_skipped(queue, skipped)
+    _explain_skipped(queue, skipped, destinations)
     if destinations:
         print_stderr(f"To leave out dead letters with later ids, replace --dry-run with --last-id {last_id}")
 
 
-def _explain_skipped(queue: str, count: int) -> None:
-    """Explain the messages that a redrive without a filter and without a destination has skipped."""
-    if count > 0:
+def _explain_skipped(queue: str, count: int, destinations: Container[str]) -> None:
+    """Explain the messages that a redrive without a filter and without --to has skipped.
+
+    A queue that is among the destinations keeps its own dead letters. Its other messages are ordinary work.
+    """
+    if count > 0 and queue not in destinations:
         print_stderr(
-            f"Skipped: {count:,}. They are not dead letters, or your key may not send to their source queue.\n"
-            f"List them with `trimaran message list {printable(queue)}`. A redrive with --to moves them too."
+            f"Skipped {count:,} that did not come from a failure, or whose source queue your key may not send to. "
+            f"To see which: trimaran message list {printable(queue)}"
         )
 
 
@@ -353,9 +357,9 @@ def _print_task(task: RedriveOut) -> None:
         return
     held = task.get("held", 0)
     if held:
-        print_stderr(f"Skipped: {held:,}. They are leased, so redrive again when their leases have ended.")
+        print_stderr(f"Skipped {held:,} in flight. A redrive can move a message only after its lease has ended.")
     if not task.get("to") and not task.get("filter"):
-        _explain_skipped(task["queue"], task["looked"] - held - task["moved"])
+        _explain_skipped(task["queue"], task["looked"] - held - task["moved"], task.get("destinations", {}))
 
 
 def _wait(client: Client, task: RedriveOut) -> RedriveOut:
