@@ -33,6 +33,7 @@ from trimaran.api.access.rights import (
     least_grant,
     least_role,
     needs_in_path,
+    stronger_role_hint,
 )
 from trimaran.api.access.sigv4 import SignatureError
 from trimaran.api.http.memory_budget import reservation_of
@@ -41,7 +42,7 @@ from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS, read_bytes
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.roles import ADMIN, QUEUES
+from trimaran.storage.roles import ADMIN
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 SERVICE = "trimaran"
@@ -201,9 +202,8 @@ def forbidden(grant: Grant, need: Need) -> Problem:
         remedy = "Use an admin key."
     elif need.name and is_subscription_queue(need.name):
         remedy = "That queue belongs to a topic. Use a key that has the manager role on that topic."
-    elif need.right is Right.LOOK and need.name and need.kind == QUEUES:
-        # Many programs read a queue's settings before they send or receive, so this is their first refusal.
-        remedy += " If the program also sends or receives there, use producer or consumer instead of monitor."
+    elif hint := stronger_role_hint(need):
+        remedy += f" {hint}"
     return Problem(403, "forbidden", "The access key does not allow this", detail, remedy=remedy)
 
 

@@ -84,6 +84,16 @@ def least_grant(need: Need) -> str:
     return f"{least_role(need.right)}:{prefix}{pattern}"
 
 
+def stronger_role_hint(need: Need) -> str:
+    """Return advice for a refused look-up of a queue or topic, and an empty string for any other refusal.
+
+    Many programs look a resource up before they use it. With only the role `monitor`, they would be refused again.
+    """
+    if need.right is not Right.LOOK or need.name is None or need.kind not in (QUEUES, TOPICS):
+        return ""
+    return "If the program also needs a role such as producer or consumer there, give it that role instead of monitor."
+
+
 def _patterns_of(grant: KeyGrant, right: Right) -> tuple[str, ...]:
     """Return the name patterns of the resources on which a grant gives `right`.
 

@@ -18,7 +18,7 @@ from trimaran.api.access.checks import delay_failed_sign_in, http_request, is_lo
 from trimaran.api.access.first_key import keyless_callers, keyless_remedy
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.request_rates import Excess
-from trimaran.api.access.rights import AccessErrors, AccessKey, Grant, describe
+from trimaran.api.access.rights import AccessErrors, AccessKey, Grant, describe, stronger_role_hint
 from trimaran.api.access.sigv4 import SignatureClaim, SignatureError
 from trimaran.api.aws.errors import AwsError, common, sns, sqs
 from trimaran.api.aws.names import Location
@@ -117,9 +117,11 @@ def denied(grant: Grant, need: Need, service: str, action: str, location: Locati
     assert grant.key is not None
     permission = f"{service}:{action.lower()}"
     grants = f". Its grants: {grant.key.summary}" if len(grant.key.grants) > 1 or "/" in grant.key.summary else ""
+    hint = stronger_role_hint(need)
+    advice = f". {hint}" if hint else ""
     return common(
         "AccessDeniedException",
         f"User: arn:aws:iam::{location.account}:user/{grant.key.id} is not authorized to perform: "
         f"{permission} on resource: {location.arn(service, need.name or '*')} because no identity-based policy "
-        f"allows the {permission} action. The key lacks {describe(need)}{grants}",
+        f"allows the {permission} action. The key lacks {describe(need)}{grants}{advice}",
     )

@@ -265,7 +265,8 @@ def test_access_problem_for_a_hidden_queue_also_names_the_roles_that_use_it():
         return authentication.forbidden(Grant(key_with("producer:a")), need).document["remedy"]
 
     assert "--add-grant monitor:b`" in remedy(Need(Right.LOOK, "b"))
-    assert "use producer or consumer instead of monitor" in remedy(Need(Right.LOOK, "b"))
+    assert "give it that role instead of monitor" in remedy(Need(Right.LOOK, "b"))
+    assert "give it that role instead of monitor" in remedy(Need(Right.LOOK, "b", "topics"))
     assert "instead" not in remedy(Need(Right.SEND, "b"))
     assert "instead" not in remedy(Need(Right.LOOK, "b", "schedules"))
 

@@ -312,6 +312,8 @@ async def test_roles_allow_their_actions_on_their_queues(in_json: bool, role: st
                 "resource: arn:aws:sqs:eu-west-1:000000000000:mule because no identity-based policy allows the "
                 "sqs:createqueue action. The key lacks the role manager on the queue mule"
             )
+        words = (await refused(caller, "GetQueueUrl", QueueName="other"))[2]
+        assert "The key lacks the role monitor on the queue other. If the program also needs" in words
 
 
 async def test_unknown_key_wrong_signature_and_expired_request_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
