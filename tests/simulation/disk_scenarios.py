@@ -50,6 +50,9 @@ def slow_leader(world: World, leader: Machine, follower: Machine, others: list[s
     press(world, follower, 300, 0.1)
 
     def watch() -> None:
+        successor = world.leader()
+        if successor is not None and not successor.disk.is_sound:
+            return  # an earlier fault has damaged its data, so it must step down when it reads that data
         term = max(world.oracle.leaders)
         detail = f"term {term} has ended although its leader's disk is fast"
         when(world, lambda: max(world.oracle.leaders) > term, lambda: _fails(world, "leadership is stable", detail), 10)
