@@ -19,7 +19,7 @@ from trimaran.storage.base.background import BackgroundTask
 from trimaran.storage.base.disk import DAMAGED_FOLDER, LOG, STORE, quarantine_store
 from trimaran.storage.base.protocols import DamageError
 from trimaran.storage.block import ROW_BYTES, encode_block, messages_in
-from trimaran.storage.database import scrubbing
+from trimaran.storage.database import disk_store, scrubbing
 from trimaran.storage.database.checksums import ValueCodec, add_checksum
 from trimaran.storage.database.entry_repair import LogEntryRepair
 from trimaran.storage.log import compaction, housekeeping
@@ -41,8 +41,10 @@ ANY_SIZE = pytest.mark.parametrize("cluster", ["abc", "a"], indirect=True)
 
 
 @pytest.fixture
-def cluster(request: pytest.FixtureRequest) -> Iterator[DiskCluster]:
+def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[DiskCluster]:
     """Replicas with one batch in an older log file."""
+    # Housekeeping starts and finishes compactions. Its interval is in real time, which the cluster's clock outruns.
+    monkeypatch.setattr(disk_store, "HOUSEKEEPING_S", 0.0)
     with quick_directory() as directory:
         cluster = DiskCluster(Path(directory), getattr(request, "param", "abc"))
         cluster.tuning = Tuning(log_retention_s=0.1, cache_bytes=0)
@@ -164,7 +166,7 @@ def test_message_damaged_everywhere_is_dead_lettered_and_its_neighbours_are_deli
 ) -> None:
     flip_everywhere(cluster)
     detect(cluster)
-    cluster.run_until(lambda: 1 in damaged_messages(cluster), 600.0)  # compaction runs in real time
+    cluster.run_until(lambda: 1 in damaged_messages(cluster))
     settle(cluster)
     scrub(cluster)
     assert (damaged_messages(cluster), set(damages(cluster).values())) == ({1}, {(1, 1)})
@@ -466,8 +468,8 @@ def test_compaction_that_fails_everywhere_is_reported_and_is_no_damage(
     with monkeypatch.context() as patch:
         patch.setattr(compaction, "check_compacted", lambda data, number, page_bytes, pause: {1: UNKNOWN})
         by_compaction(cluster)
-        cluster.run_until(lambda: len(findings(cluster)) == len(cluster.names), 600.0)
+        cluster.run_until(lambda: len(findings(cluster)) == len(cluster.names))
         assert (set(damages(cluster).values()), receive(cluster)) == ({(0, 0)}, BODIES)
     monkeypatch.setattr(housekeeping, "monotonic", lambda real=housekeeping.monotonic: real() + 100.0)
     cluster.do(PutQueue("other", QueueSettings()))
-    cluster.run_until(lambda: is_healthy(cluster) and not findings(cluster), 600.0)
+    cluster.run_until(lambda: is_healthy(cluster) and not findings(cluster))
