@@ -126,7 +126,10 @@ def occurrence(
         timing = timing_of(schedule.plan)
     except ScheduleError as error:
         # The node that accepted the schedule may have other time zones or another parser.
-        reason = f"the leader cannot parse this schedule ({error}): save it again"
+        reason = (
+            f"the leader cannot parse this schedule ({error}): upgrade Trimaran and tzdata on every node, and then "
+            "delete the schedule and create it again"
+        )
         return FireSchedule(schedule.name, schedule.version, due_ms, next_ms=NEVER, error=reason), 1
 
     def advance_past(after_ms: int) -> FireSchedule:

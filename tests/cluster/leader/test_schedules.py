@@ -234,6 +234,7 @@ def test_unparsable_schedule_is_reported_by_the_leader() -> None:
     schedule = standing(cluster)
     assert (schedule.next_ms, schedule.sent) == (NEVER, 0)
     assert "cannot parse this schedule (time_zone, character 0: not an IANA time zone" in schedule.error
+    assert schedule.error.endswith("delete the schedule and create it again"), "saving it unchanged has no effect"
     assert sent(cluster)
     put(cluster, every_ms=0, cron="* * * * * *")
     cluster.run(2.0)
