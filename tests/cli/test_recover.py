@@ -155,7 +155,7 @@ def test_recover_warns_of_data_loss_before_the_prompt(
     before, requested, _ = output.partition("Type the cluster's name")
     assert requested
     cluster = memberships(data)[0].cluster
-    assert f"(its id, {cluster}) to confirm" in output
+    assert f"Type the cluster's name, {cluster}, to confirm:" in output, "scripts wait for this prompt"
     assert f"'no' is not the cluster's id, {cluster}" in output
     for words in (
         "log ends with entry 3 of term 7 at 2023-11-14T22:13:20.003Z",

@@ -241,7 +241,7 @@ def _confirm(cluster: str, given: str | None) -> None:
     if given is None:
         if not sys.stdin.isatty():
             raise UsageError(f"there is no terminal to confirm on: add --confirm {cluster}")
-        print_stderr(f"\nType the cluster's name (its id, {cluster}) to confirm:")
+        print_stderr(f"\nType the cluster's name, {cluster}, to confirm:")
         given = sys.stdin.readline().strip()
     if given != cluster:
         raise UsageError(f"{given!r} is not the cluster's id, {cluster}: nothing was done")
