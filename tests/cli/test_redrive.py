@@ -65,24 +65,24 @@ async def test_redrive_says_how_many_messages_it_leaves_behind_and_why(
         for body in ("sent directly", "so was this"):
             await node.http.post("/v1/queues/dead/messages", json={"body": body})
         shell = Shell(node, monkeypatch, capsys)
-        skipped = "Skipped 2 that did not come from a failure, or whose source queue your key may not send to."
+        skipped = "not dead letters, or because your key may not send to their source queue: 2."
 
         _, output, beside = await shell("start", "dead", "--dry-run")
         assert output == "1 would move to trips\n1 are leased, and would stay\n"
         assert skipped in beside
-        assert "Skipped" not in (await shell("start", "dead", "--dry-run", "--to", "trips"))[2]
-        assert "Skipped" not in (await shell("start", "dead", "--dry-run", "--source", "trips"))[2]
+        assert "skipped" not in (await shell("start", "dead", "--dry-run", "--to", "trips"))[2]
+        assert "skipped" not in (await shell("start", "dead", "--dry-run", "--source", "trips"))[2]
 
-        assert "Skipped" not in (await shell("start", "dead"))[2]  # the task still runs
+        assert "skipped" not in (await shell("start", "dead"))[2]  # the task still runs
         node.client.lead()
         code, output, beside = await shell("show", "dead", "1", "--wait")
         assert (code, output) == (0, "task 1, redrive: done, 1 moved, 4 scanned\n")
         assert skipped in beside
-        assert "Skipped 1 in flight." in beside
+        assert "skipped because they are leased: 1." in beside
 
         await shell("undo", "dead", "1")
         node.client.lead()
-        assert "Skipped" not in (await shell("show", "dead", "2", "--wait"))[2]
+        assert "skipped" not in (await shell("show", "dead", "2", "--wait"))[2]
 
 
 async def test_redrive_within_a_queue_does_not_count_its_ordinary_messages_as_skipped(
@@ -95,7 +95,7 @@ async def test_redrive_within_a_queue_does_not_count_its_ordinary_messages_as_sk
         await node.http.post("/v1/queues/jobs/messages", json={"body": "ordinary"})
         shell = Shell(node, monkeypatch, capsys)
         _, output, beside = await shell("start", "jobs", "--dry-run")
-        assert (output, "Skipped" in beside) == ("1 would move to jobs\n", False)
+        assert (output, "skipped" in beside) == ("1 would move to jobs\n", False)
         await node.http.put("/v1/queues/review", json={})
         to_review = ("start", "jobs", "--to", "review", "--dry-run")
         assert (await shell(*to_review))[1] == "2 would move to review\n"

@@ -308,8 +308,9 @@ def _preview(client: Client, queue: str, params: dict[str, Any]) -> Result:
             break
         print_stderr(f"scanned up to message {after:,}")
     document = {"destinations": destinations, "held": held, "last_id": after}
-    is_plain = "filter" not in params and "to" not in params
-    skipped = looked - held - sum(destinations.values()) if is_plain else 0
+    # With a filter, the scanned messages include those that do not match, which the user meant to leave out.
+    has_filter_or_destination = "filter" in params or "to" in params
+    skipped = 0 if has_filter_or_destination else looked - held - sum(destinations.values())
     return Result(document, lambda: _print_preview(queue, destinations, held, skipped, last_id=after))
 
 
@@ -332,8 +333,8 @@ def _explain_skipped(queue: str, count: int, destinations: Container[str]) -> No
     """
     if count > 0 and queue not in destinations:
         print_stderr(
-            f"Skipped {count:,} that did not come from a failure, or whose source queue your key may not send to. "
-            f"To see which: trimaran message list {printable(queue)}"
+            "Messages skipped because they are not dead letters, or because your key may not send to their source "
+            f"queue: {count:,}. To list them: trimaran message list {printable(queue)}"
         )
 
 
@@ -357,7 +358,7 @@ def _print_task(task: RedriveOut) -> None:
         return
     held = task.get("held", 0)
     if held:
-        print_stderr(f"Skipped {held:,} in flight. A redrive can move a message only after its lease has ended.")
+        print_stderr(f"Messages skipped because they are leased: {held:,}. They can move when their leases end.")
     if not task.get("to") and not task.get("filter"):
         _explain_skipped(task["queue"], task["looked"] - held - task["moved"], task.get("destinations", {}))
 
