@@ -30,7 +30,7 @@ RECEIPT = r"\b[0-9a-f]{18}\b"
 VARYING = {
     RECEIPT: "RECEIPT",
     r"\d{4}-\d\d-\d\dT[\d:.]+Z": "TIME",
-    r'(?<="lease_remaining_ms":)(2\d{4}|30000)': "MS",
+    r'(?<="lease_remaining_ms":)(2\d{4}|30\d{3})\b': "MS",  # an estimate of 30 s, which can be slightly high
     r"(?<=process group )\d+": "GROUP",
     r"(?<=^cluster )[0-9a-f]{16}": "ID",
     r"(?<=took )[\d.]+": "SECONDS",

@@ -48,8 +48,8 @@ Consumer = Annotated[str, text(CONSUMER_BYTES_MAX, "The name of the consumer.", 
 LeaseRemaining = Annotated[
     Count,
     describe(
-        "The time left on the lease, by the cluster's clock. Absent without messages, and if the node or its leader "
-        "runs release 0.3.0 or older."
+        "The time left on the lease, by the cluster's clock. The node estimates that clock, so the value can be a few "
+        "milliseconds too high. Absent without messages, and if the node or its leader runs release 0.3.0 or older."
     ),
 ]
 ACK_APPLIED_MS = 1000
@@ -229,7 +229,8 @@ def lease_fields(client: ShardRouter, operation: Receive, outcome: Received) -> 
     if now_ms is None:
         return {}
     left_ms = max(outcome.until_ms - now_ms, 0)
-    # The gateway's estimate of the time lags by the transit of a report.
+    # The gateway's estimate of the time lags by the transit of a report, so `left_ms` can exceed the whole lease. Only
+    # a lease that the request names can cap it, because the gateway does not know the queue's default.
     return {"lease_remaining_ms": operation.lease_ms if 0 < operation.lease_ms < left_ms else left_ms}
 
 
