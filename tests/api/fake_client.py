@@ -85,6 +85,7 @@ class FakeClient(ShardRouter, ShardClient):
         self._release_tasks = set()
         self._merging = Merging(lambda: None)
         self.waiting, self.cancelled = asyncio.Event(), asyncio.Event()
+        self._polls_time_out = False
         self._sent = asyncio.Condition()
         self._session, self.announcer = 1, Announcer()
         self.links = SimpleNamespace(leader=("n1", 3), members=[])
@@ -129,7 +130,7 @@ class FakeClient(ShardRouter, ShardClient):
         return await self._receive(operation, receive)
 
     async def _receive(self, operation: Operation, receive: Receive) -> Reply:
-        """Wait until the receive gets messages. Long polls never time out here."""
+        """Wait until the receive gets messages, or until the test calls `time_out_polls`."""
         try:
             async with self._sent:
                 while True:
@@ -140,13 +141,19 @@ class FakeClient(ShardRouter, ShardClient):
                     if not isinstance(outcome, Received):
                         return Reply(outcome, memoryview(b""))
                     held, bodies = DeliveryReader(self.store).received(receive.queue, outcome)
-                    if held.deliveries or not self._wait_ms(receive):
+                    if held.deliveries or self._polls_time_out or not self._wait_ms(receive):
                         return Reply(held, memoryview(bodies))
                     self.waiting.set()
                     await self._sent.wait()
         except asyncio.CancelledError:
             self.cancelled.set()
             raise
+
+    async def time_out_polls(self) -> None:
+        """Make the waiting long polls time out, and all later ones too."""
+        self._polls_time_out = True
+        async with self._sent:
+            self._sent.notify_all()
 
     def key_record(self) -> KeyRecord:
         return read_key_record(self.store)

@@ -81,9 +81,16 @@ async def test_follower_ends_quietly_when_its_reader_leaves_or_it_is_interrupted
     with open(reading, "rb", buffering=0) as reader:  # noqa: ASYNC230
         async with started(node, "receive jobs --follow --ack --body", writing) as process:
             for _ in range(2):
+                await node.client.waiting.wait()
+                node.client.waiting.clear()
                 await send_binary(node)
                 assert await asyncio.to_thread(reader.readline) == b"\xff\0\n"
-            process.send_signal(signal.SIGINT) if is_interrupted else reader.close()
+            await node.client.waiting.wait()  # the command is in a long poll
+            if is_interrupted:
+                process.send_signal(signal.SIGINT)
+            else:
+                reader.close()
+                await node.client.time_out_polls()
             assert (await process.communicate())[1] == b""
     assert process.returncode == (130 if is_interrupted else 0)
     assert (await ask(node, "GET", "/v1/queues/jobs/messages/1")).status == 404
