@@ -11,7 +11,7 @@ from trimaran.cluster.diagnosis.problems import BEHIND_ENTRIES, RECOVER_COMMAND,
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import node_of
-from trimaran.storage.records.shards import ShardMap
+from trimaran.storage.records.shards import MISSED_SPLIT, ShardMap
 
 COMMAND = "trimaran shards"
 
@@ -82,6 +82,8 @@ def find_change_notes(shard_map: ShardMap) -> Iterator[Finding]:
     elif shard_map.failure:
         what = f"The latest change of the shards stopped before its end: {shard_map.failure.removesuffix('.')}"
         remedy = "Its completed steps remain in effect. Fix the cause, and repeat the command."
+        if shard_map.failure == MISSED_SPLIT:
+            remedy = "Run `trimaran queues`. Create each missing queue again, and copy its messages from a backup."
         yield Finding("shard-plan-failed", "note", what, remedy, COMMAND)
 
 

@@ -18,7 +18,7 @@ from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.shards.requests import ask, put_map
 from trimaran.storage.operations.shards.operations import GetPlacement
-from trimaran.storage.records.shards import Change, Placement, ShardMap, Task
+from trimaran.storage.records.shards import MISSED_SPLIT, Change, Placement, ShardMap, Task
 
 _log = structlog.get_logger()
 
@@ -37,9 +37,7 @@ def map_after_lost_changes(shard_map: ShardMap, placements: Mapping[int, Placeme
         return None
     numbers = (max(each.ended, each.split.change if each.split else 0) for each in placements.values())
     number = max(shard_map.changes, *numbers) + 1
-    failure = shard_map.failure
-    if len(kept) < len(lost):
-        failure = "Shard 0 was recovered by force, and had missed a split. The queues that it had moved may be lost."
+    failure = MISSED_SPLIT if len(kept) < len(lost) else shard_map.failure
     change = Change(number, Task("assign", shard, shard), {}, "cancelled")
     return replace(corrected, changes=number, change=change, failure=failure)
 

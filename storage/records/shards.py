@@ -9,6 +9,9 @@ from typing import Literal
 
 import msgspec
 
+MISSED_SPLIT = "Shard 0 was recovered by force, and had missed a split. The queues that it had moved may be lost."
+"""A value of `ShardMap.failure`. It is stored and compared, so its text must not change."""
+
 
 class Step(msgspec.Struct, array_like=True, frozen=True):
     """The names of shard `source` that match `patterns` belong to shard `target`."""

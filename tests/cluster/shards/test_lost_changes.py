@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from tests.api.fake_client import FakeClient
 from tests.shards.offline import MAP, STEPS, OfflineRouter
 from trimaran.cluster.client.shards.quota_copies import QuotaCopier
+from trimaran.cluster.diagnosis.shard_problems import find_change_notes
 from trimaran.cluster.forced_recoveries import TERM_GAP
 from trimaran.cluster.network.wire import MemberReport
 from trimaran.cluster.shards.change import ChangeRunner
@@ -71,6 +72,8 @@ async def test_lost_split_is_undone(router: OfflineRouter, lost: list[Any], has_
     assert owners(router, "billing") == [1]
     assert find_ownership(router.states[1].store).placement.split is None
     assert bool(router.shard_map.failure) == has_moved
+    remedies = [finding.remedy for finding in find_change_notes(router.shard_map)]
+    assert ["from a backup" in remedy for remedy in remedies] == [True] * has_moved
     listed = (await router.submit(ListQueues(), timeout_ms=1000)).outcome
     assert [each.queue for each in listed.queues] == ["billing", "mail", "shop"]
 
