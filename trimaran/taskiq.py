@@ -262,10 +262,15 @@ class TrimaranResults(AsyncResultBackend[Any]):
             except NotFound:
                 continue
             except AccessDenied:
-                # Ignore a refusal on a `NAME-results` queue. Such a queue is used only if tasks are acked before they
-                # finish, so most access keys need no rights on it.
+                # Only warn of a refusal on a `NAME-results` queue. Such a queue is used only if tasks are acked before
+                # they finish, so most access keys need no rights on it.
                 if queue in queues:
                     raise
+                warn_once(
+                    f"A task's result was not found, and this access key may not read the queue {queue.name}. "
+                    "If tasks are acked before they finish, their results are stored there: give the key the same "
+                    "roles on that queue as on the task queue."
+                )
                 continue
             # If the note begins with the field `progress`, it is only a progress report, and not a result.
             if status.get("note", "").startswith('{"progress":'):

@@ -14,8 +14,10 @@ from taskiq.depends.progress_tracker import ProgressTracker
 from taskiq.serializers import PickleSerializer
 
 from tests.client.pages import open_shop
+from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.payloads import ResultNotStored
-from trimaran.client.errors import TaskFailed
+from trimaran.client.errors import AccessDenied, TaskFailed
+from trimaran.client.queues import AsyncQueue
 from trimaran.taskiq import TrimaranBroker
 from trimaran.testing import AsyncTestClient, InMemoryCluster
 
@@ -85,6 +87,31 @@ async def test_taskiq_result_is_stored_with_every_ack_type(client, ack_type):
         still_queued = int(ack_type in ("when_executed", "when_saved"))
         assert results == [[2 * number, still_queued] for number in range(5)]
     assert {queue["backlog"] for queue in (await client.request("GET", "/v1/queues"))["queues"]} == {0}
+
+
+async def test_taskiq_caller_is_warned_if_its_key_cannot_read_a_late_result(client, monkeypatch, caplog):
+    broker = TrimaranBroker(client.url, queue="early")
+    results = broker.result_backend
+    wait_for = AsyncQueue.wait_for
+
+    async def refusing(queue, **options):
+        if queue.name == "early-results":
+            raise AccessDenied(403, {})
+        return await wait_for(queue, **options)
+
+    monkeypatch.setattr(AsyncQueue, "wait_for", refusing)
+    warn_once.cache_clear()
+    await (await broker.queue.create()).send("task", key="id")
+    assert not await results.is_result_ready("id")
+    assert "early-results" not in caplog.text, "a task that is still queued causes no warning"
+
+    (message,) = await broker.queue.receive_batch(1)
+    await message.ack()
+    await broker.queue.flush()
+    assert not await results.is_result_ready("id")
+    assert not await results.is_result_ready("id")
+    assert caplog.text.count("may not read the queue early-results") == 1
+    await broker.shutdown()
 
 
 @pytest.mark.parametrize(
