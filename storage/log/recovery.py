@@ -155,10 +155,19 @@ def recover_log(files: Files, checkpoint: Checkpoint, marked_frame: int = 0) -> 
     _set_log_bounds(checkpoint, found, has_damaged_files)
     # If data was lost, advance the frame number beyond the last frame on disk. The caller writes that number to the
     # log-end marker. If the replica restarts before it writes another frame, recovery finds the marker ahead of the
-    # log, and so detects the loss again.
+    # log, and so detects the loss again. Advance no further than that: if the marker named a frame that was never
+    # written, the log would still count as lost after an operator has put the missing files back.
     if found.loss:
-        found.frame = max(found.frame + 1, marked_frame)
+        found.frame = max(found.frame, _last_frame_on_disk(scans) + 1, marked_frame)
     return found
+
+
+def _last_frame_on_disk(scans: list[tuple[LogSegment, Scan]]) -> int:
+    """Return the number of the log's last valid frame, or 0 if it has no segment. The newest segment comes first."""
+    if not scans:
+        return 0
+    newest, scanned = scans[0]
+    return scanned.frames[-1].number if scanned.frames else newest.header.frame - 1
 
 
 def _open_compacted_files(

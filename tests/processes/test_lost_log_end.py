@@ -103,6 +103,49 @@ async def test_cut_log_of_a_single_node_is_reported_until_the_operator_accepts_i
         await eventually(lambda: doctor_reports(False), "the warning ends")
 
 
+@pytest.mark.parametrize("is_put_back", [True, False])
+async def test_data_shard_of_a_single_node_does_not_serve_without_its_newest_log_file(tmp_path, is_put_back):
+    async with Cluster(tmp_path, count=1) as cluster:
+        node = cluster.nodes["n1"]
+        cluster_id = (await cluster.ok("n1", "GET", "/v1/cluster"))["cluster"]
+        assert (await command(node, "shards", "enable", "--yes"))[0] == 0
+        await cluster.ok("n1", "PUT", "/v1/queues/q", {})
+        await cluster.ok("n1", "POST", "/v1/queues/q/messages", {"body": "kept"})
+
+        async def stop():
+            node.process.terminate()
+            await asyncio.to_thread(node.process.wait, 30)
+
+        await stop()
+        # This start begins a log file. No message is sent, so the state does not reveal that the file is gone.
+        node.start()
+        await cluster.ready("n1")
+        await cluster.ok("n1", "PUT", "/v1/queues/later", {})
+        await stop()
+        newest = max(node.directory.glob("shard-1*/store/log/*.log"))
+        moved = newest.rename(tmp_path / newest.name)
+        node.start()
+
+        def refusals():
+            return node.log.read_text().count('"event": "the log has lost entries"')
+
+        async def doctor_reports(text):
+            return text in (await command(node, "doctor"))[1]
+
+        await eventually(lambda: refusals() >= 2, "the shard also refuses its second start", 30)
+        await eventually(lambda: doctor_reports("Shard 1 has no leader"), "doctor reports the shard")
+        await stop()
+        if is_put_back:
+            moved.rename(newest)
+        else:
+            recover(node.directory, cluster_id, "--shard", "1")
+        node.start()
+        await cluster.ready("n1")
+        assert await bodies(cluster, "n1") == ["kept"]
+        expected = "No problems found" if is_put_back else "lost-writes.txt"
+        await eventually(lambda: doctor_reports(expected), f"doctor says {expected}")
+
+
 async def test_conflicting_histories_keep_the_sends_in_a_copy_of_the_node(tmp_path):
     async with Cluster(tmp_path, extra=LONG_TIMEOUTS) as cluster:
         leader, rolled_back, behind = await stop_one_follower(cluster)

@@ -61,12 +61,15 @@ def prepare_store(store: Store, name: str, cluster: str, shard_map: ShardMap) ->
     is_founded = shard_of(name) in shard_map.shards
     if is_founded and is_copy(store):
         return _found(store, name, cluster, shard_map) or _unmark_if_founded(store, name)
+    # Leave a store that is already prepared unchanged. Even an empty commit can erase the evidence for `has_lost_data`,
+    # which the caller has not checked yet.
+    if store.meta(ADOPTED_META) is not None:
+        return True
     store.begin()
-    if store.meta(ADOPTED_META) is None:
-        store.set_meta(ADOPTED_META, cluster.encode())
-        mark_lost(store)
-        if not is_founded:
-            store.set_meta(_COPY_META, b"1")
+    store.set_meta(ADOPTED_META, cluster.encode())
+    mark_lost(store)
+    if not is_founded:
+        store.set_meta(_COPY_META, b"1")
     store.commit(store.committed_index)
     return True
 
@@ -77,6 +80,8 @@ def _unmark_if_founded(store: Store, name: str) -> bool:
     if not is_own(Memberships(store, journal, journal.applied_index, configured([])).latest, name):
         return False
     store.begin()
+    if store.has_lost_data:
+        mark_lost(store)  # this commit erases the evidence of the loss
     _end_copying(store)
     store.commit(store.committed_index)
     return True

@@ -2,6 +2,7 @@
 
 import errno
 import re
+from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -9,11 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from tests.cluster.replica.fakes import ABC, ALONE, Fake, follower, table
+from tests.storage.database.disk_helpers import opened
+from tests.storage.harness import tick
 from trimaran.cluster.forced_recoveries import TERM_GAP
 from trimaran.cluster.raft.enrollment import ADOPTED_META
 from trimaran.cluster.raft.journal import Journal
 from trimaran.cluster.raft.membership import Membership, configured, encode_membership
-from trimaran.cluster.raft.voting_eligibility import is_eligible
+from trimaran.cluster.raft.voting_eligibility import is_eligible, mark_initialized
 from trimaran.cluster.replica import recovery
 from trimaran.cluster.replica.identity import Identity, claim_directory
 from trimaran.cluster.replica.known_damage.lost_writes import read_lost_writes
@@ -148,6 +151,30 @@ def test_only_an_intact_copy_that_ends_at_the_fence_founds_the_shard(tmp_path, e
         assert (store.meta("born") is not None, store.meta(ADOPTED_META)) == (True, b"id")
         with pytest.raises(StorageFailure, match="closed"):
             old.begin()
+
+
+def test_preparing_a_store_keeps_the_evidence_that_its_log_has_lost_entries(tmp_path):
+    for index in (1, 2):  # each start begins a log file
+        with closing(opened(tmp_path)) as store:
+            prepare_store(store, NAME, "id", FOUNDED.shard_map)
+            with tick(store):
+                store.append(index, 1, b"entry")
+                store.set_applied(index, 1)
+    max(tmp_path.glob("store/log/*.log")).unlink()
+    for _ in range(2):
+        with closing(opened(tmp_path)) as store:
+            assert store.has_lost_data
+            assert prepare_store(store, NAME, "id", FOUNDED.shard_map)
+
+
+@table("is_lost", intact=False, lost_data=True)
+def test_founded_store_that_is_marked_as_a_copy_may_vote_unless_it_has_lost_entries(is_lost):
+    store = store_with(encode_membership(CHILD), encode_entry(1, []), encode_entry(1, []), as_copy=True)
+    with tick(store):
+        mark_initialized(store)
+    store.has_lost_data = is_lost
+    assert prepare_store(store, NAME, "id", FOUNDED.shard_map)
+    assert (is_copy(store.crashed()), is_eligible(store.crashed())) == (False, not is_lost)
 
 
 def survivor_of(data, nodes, *others):

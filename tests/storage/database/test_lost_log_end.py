@@ -128,6 +128,28 @@ def test_older_log_is_lost_data(crashed):
     crashed.check_lost()
 
 
+@pytest.mark.parametrize("has_marker", [True, False])
+@pytest.mark.parametrize("is_clean_stop", [True, False])
+@pytest.mark.parametrize("pattern", ["newest", "all"])
+def test_log_is_intact_again_when_its_files_are_put_back(crashed, pattern, is_clean_stop, has_marker):
+    store = crashed.open()
+    crashed.append(store, 1)  # begins a segment, and writes a checkpoint
+    crashed.append(store, 1)
+    store.close() if is_clean_stop else crashed.kill(store)
+    if not has_marker:
+        crashed.forget_marker()
+    files = [crashed.newest] if pattern == "newest" else list(crashed.path.glob("store/log/*.log"))
+    moved = {file: file.rename(crashed.path.parent / file.name) for file in files}
+    for _ in range(2):
+        with closing(crashed.open()) as store:
+            assert store.has_lost_data
+
+    for file, elsewhere in moved.items():
+        elsewhere.rename(file)
+    with closing(crashed.open()) as store:
+        assert (store.has_lost_data, store.damage, store.last_index) == (False, None, LAST_INDEX + 2)
+
+
 def test_older_state_is_replayed_from_the_log(crashed):
     with closing(crashed.open()) as store, tick(store):
         store.set_applied(LAST_INDEX, 1)

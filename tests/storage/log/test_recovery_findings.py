@@ -24,7 +24,7 @@ def bounds(found: RecoveredLog) -> tuple[int, int, int, int]:
 
 @pytest.mark.parametrize(
     ("frame", "marked_frame", "loss", "next_frame"),
-    [(0, 0, "", 0), (1, 0, "no log file is left", 2), (0, 9, "no log file is left", 9)],
+    [(0, 0, "", 0), (1, 0, "no log file is left", 1), (0, 9, "no log file is left", 9)],
     ids=["new", "checkpointed", "marked"],
 )
 def test_recovery_without_files_continues_from_the_checkpoint(
@@ -54,7 +54,7 @@ def test_recovery_sorts_files_by_kind_and_never_reuses_a_number(disk: Disk) -> N
     [
         pytest.param([], NO_CHECKPOINT, 4, ("", 4, True), id="intact"),
         pytest.param([], NO_CHECKPOINT, 5, (MISSING, 5, False), id="behind the marker"),
-        pytest.param([], Checkpoint(frame=5), 0, (MISSING, 6, False), id="behind the checkpoint"),
+        pytest.param([], Checkpoint(frame=5), 0, (MISSING, 5, False), id="behind the checkpoint"),
         pytest.param([], Checkpoint(3, 1, 4), 0, ("", 4, True), id="all applied"),
         pytest.param([], Checkpoint(4, 1, 4), 0, ("", 4, False), id="state is ahead"),
         pytest.param([5 * PAGE], NO_CHECKPOINT, 3, ("", 3, False), id="torn"),
