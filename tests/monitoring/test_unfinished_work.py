@@ -158,5 +158,6 @@ def test_losses_are_reported_if_they_continue_or_outnumber_the_acks(stage, losse
             lose_and_ack(queue, lost=lost, acked=acked)
         if ("q", "messages-lost") in stage.problems():
             reported.append(minute)
-        stage.step(10 * MINUTE)
+        # The extra second keeps the samples off the limit of an hour, where the two clocks can disagree.
+        stage.step(10 * MINUTE + 1)
     assert reported == reported_at
