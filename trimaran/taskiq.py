@@ -269,7 +269,7 @@ class TrimaranResults(AsyncResultBackend[Any]):
                 warn_once(
                     f"A task's result was not found, and this access key may not read the queue {queue.name}. "
                     "If tasks are acked before they finish, their results are stored there: give the key the same "
-                    "roles on that queue as on the task queue."
+                    "roles on that queue as on the task queue. With the default ack type, ignore this warning."
                 )
                 continue
             # If the note begins with the field `progress`, it is only a progress report, and not a result.

@@ -30,6 +30,7 @@ from trimaran.cluster.raft.membership import Membership, Memberships, configured
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.raft.voting_eligibility import mark_initialized, mark_lost
 from trimaran.cluster.replica.shards.outdated_layout import is_own
+from trimaran.storage.base.disk import UnusableError
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry, encode_entry, encode_item
 from trimaran.storage.operations.shards.operations import EndSplit, Fence
@@ -56,10 +57,16 @@ def is_copy(store: Store) -> bool:
 def prepare_store(store: Store, name: str, cluster: str, shard_map: ShardMap) -> bool:
     """Bring the store of the replica `name` into line with the map. Call this whenever the store is opened.
 
-    Return False if the store is a copy of the parent that the new shard cannot use. It must then be deleted.
+    Return False if the store is a copy of the parent that the new shard cannot use. It must then be deleted. Raises
+    `UnusableError` if such a copy has lost log entries, and no other replica could replace it.
     """
     is_founded = shard_of(name) in shard_map.shards
     if is_founded and is_copy(store):
+        if store.has_lost_data and len(shard_map.shards[shard_of(name)].replicas) == 1:
+            raise UnusableError(
+                f"the log has lost entries, and {name} is the only replica of its shard: keep its data, and put the "
+                "missing log files back or restore a backup"
+            )
         return _found(store, name, cluster, shard_map) or _unmark_if_founded(store, name)
     # Leave a store that is already prepared unchanged. Even an empty commit can erase the evidence for `has_lost_data`,
     # which the caller has not checked yet.

@@ -153,6 +153,17 @@ def test_only_an_intact_copy_that_ends_at_the_fence_founds_the_shard(tmp_path, e
             old.begin()
 
 
+def test_copy_with_lost_entries_is_kept_if_its_shard_has_no_other_replica(tmp_path):
+    (folder := directory_of(tmp_path, NAME) / "store").mkdir(parents=True)
+    copy = store_with(encode_entry(1, []), as_copy=True)
+    copy.has_lost_data = True
+    alone = replace(FOUNDED.shard_map.shards[1], replicas={NAME: 2})
+    layout = replace(FOUNDED, shard_map=replace(FOUNDED.shard_map, shards={1: alone}))
+    with pytest.raises(UnusableError, match="the log has lost entries"):
+        assigned(tmp_path, layout).open_store([MemoryStore(), copy].pop)
+    assert folder.exists()
+
+
 def test_preparing_a_store_keeps_the_evidence_that_its_log_has_lost_entries(tmp_path):
     for index in (1, 2):  # each start begins a log file
         with closing(opened(tmp_path)) as store:
