@@ -18,7 +18,7 @@ LEVEL_MIN = 7
 LEVEL_MAX = 12
 """The highest level that this release implements."""
 
-RELEASED_LEVEL = 11
+RELEASED_LEVEL = 12
 """The highest level that has been released. Levels up to this one never change; a higher one may until its release."""
 
 # --- level 8: release 0.2.0 -------------------------------------------------------------------------------------------
