@@ -21,7 +21,7 @@ from trimaran.api.access.key_cache import KEYS, KeyCache
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.sign_ins import SIGN_INS, FailedSignIns
 from trimaran.api.aws import endpoint
-from trimaran.api.aws.sns.subscription_names import SubscriptionNames
+from trimaran.api.aws.subscription_names import SubscriptionNames
 from trimaran.api.console.pages import OPEN, add_console
 from trimaran.api.gateway.batcher import Batcher
 from trimaran.api.gateway.consumers import CONSUMERS, Consumers
@@ -42,9 +42,9 @@ from trimaran.api.monitoring import health
 from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.api.native.overview.flow import HISTORY
 from trimaran.api.native.overview.flow_history import FlowHistory
-from trimaran.api.native.overview.push import TARGETS
 from trimaran.api.native.overview.queue_table import TABLES, Cached, QueueTables
-from trimaran.api.native.overview.stuck import STUCK, stuck_cache
+from trimaran.api.native.problems.push import TARGETS
+from trimaran.api.native.problems.stuck import STUCK, stuck_cache
 from trimaran.api.openapi.document import DESCRIPTION, document
 from trimaran.api.push.allow_list import AllowList
 from trimaran.api.push.own_ports import OwnPorts

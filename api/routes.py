@@ -23,20 +23,24 @@ from trimaran.api.native import (
     temporary_keys,
     topics,
 )
-from trimaran.api.native.admin import access_keys, backup, cluster, encryption, members, upgrade
+from trimaran.api.native.admin import access_keys, audit, backup, cluster, encryption, members, upgrade
 from trimaran.api.native.admin.shards import routes as shards
+from trimaran.api.native.consumers import holders, live
 from trimaran.api.native.messages import (
+    browse,
     inspection,
     matching,
     publish,
     receive,
     release,
+    search,
     send,
     settle,
     simple,
     transactions,
 )
-from trimaran.api.native.overview import audit, browse, consumers, flow, holders, problems, search
+from trimaran.api.native.overview import flow
+from trimaran.api.native.problems import report
 from trimaran.api.native.workflows import results, state, upload
 from trimaran.api.openapi import document
 from trimaran.api.openapi.route import Route
@@ -83,11 +87,11 @@ ROUTES: tuple[Route, ...] = (
     *checks.ROUTES,
     *owners.ROUTES,
     *audit.ROUTES,
-    *map(_after_connecting, problems.ROUTES),
+    *map(_after_connecting, report.ROUTES),
     *search.ROUTES,
     *flow.ROUTES,
     *holders.ROUTES,
-    *consumers.ROUTES,
+    *live.ROUTES,
     *browse.ROUTES,
     *map(_after_connecting, cluster.ROUTES),
     *map(_after_connecting, members.ROUTES),

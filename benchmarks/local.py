@@ -78,7 +78,11 @@ class Node:
     def shard_memory_mib(self) -> dict[str, float]:
         """Return the shard's resident memory: anonymous pages, and mapped store pages that the kernel can reclaim."""
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
-        shard = next(pid for pid in children if b"trimaran.cluster.shard" in Path(f"/proc/{pid}/cmdline").read_bytes())
+        shard = next(
+            pid
+            for pid in children
+            if b"trimaran.cluster.replica_process.main" in Path(f"/proc/{pid}/cmdline").read_bytes()
+        )
         status = dict(line.split(":", 1) for line in Path(f"/proc/{shard}/status").read_text().splitlines())
         return {
             kind: round(int(status[field].split()[0]) / 1024, 1)

@@ -99,7 +99,7 @@ def main() -> None:
     sides = [common | {"PYTHONPATH": str(root.resolve())} for root in (options.against, ROOT)]
     figures: dict[str, list[float]] = defaultdict(list)
     # These first runs are not measured, because they compile the sources to bytecode.
-    program_ms(("import trimaran.cluster.shard, trimaran.node.gateway, trimaran.node.pusher",), sides[0])
+    program_ms(("import trimaran.cluster.replica_process.main, trimaran.node.gateway, trimaran.node.pusher",), sides[0])
     with local(options.http_port, sides[1]):
         program_ms((COMMAND, "queues", "create", "q"), sides[1])
         for name, arguments in PROGRAMS.items():

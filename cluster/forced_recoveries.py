@@ -1,4 +1,4 @@
-"""How a shard's term shows that it was recovered by force (`cluster.replica.shards.recovery`)."""
+"""How a shard's term shows that it was recovered by force (`cluster.replica.shard_recovery`)."""
 
 from __future__ import annotations
 

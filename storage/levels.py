@@ -35,7 +35,7 @@ NODE_REPORTS_LEVEL = 8
 BACKUP_LEVEL = 8
 """Records of backups, and the pause after a restore (`storage.rules.backup`). A replica serves backups."""
 SHARDS_LEVEL = 8
-"""Links between names, and shards (`storage.rules.shards`)."""
+"""Links between names, and shards (`storage.rules.links`, `storage.rules.splits`)."""
 STORED_REFUSALS_LEVEL = 8
 """A session stores refusals too (`storage.machine`)."""
 SETTLE_SPANS_LEVEL = 8
@@ -153,7 +153,7 @@ TRACEBACKS_LEVEL = 11
 """From this level on, a nack can store the traceback of the consumer's failure (`storage.work.tracebacks`)."""
 LIVE_CONSUMERS_LEVEL = 11
 """From this level on, the query `ListLeases` exists, and each gateway can tell the other gateways which consumers are
-connected to it (`cluster.consumers`).
+connected to it (`cluster.replica_process.consumers`).
 """
 TASK_VIEWS_LEVEL = 11
 """From this level on, dead letters can be grouped and filtered by task name, and a workflow's steps can be listed."""

@@ -89,12 +89,14 @@ from trimaran.storage.rules import (
     backup,
     idempotency,
     key_record,
+    links,
     messages,
     queues,
     quotas,
     redrive,
     registrations,
     schedules,
+    splits,
     topics,
 )
 from trimaran.storage.rules.batches import EntryBlock
@@ -106,7 +108,6 @@ from trimaran.storage.rules.receive import deactivate, receive
 from trimaran.storage.rules.retries import retry_now
 from trimaran.storage.rules.send import send
 from trimaran.storage.rules.settle import end_leases, settle
-from trimaran.storage.rules.shards import links, splits
 from trimaran.storage.rules.timers import run_timers
 from trimaran.storage.rules.transactions import transact
 from trimaran.storage.rules.upgrades import adopt_migration, raise_level

@@ -20,6 +20,8 @@ PACKAGES = ("storage", "cluster", "api")
 """Top-level folders that are installed inside the package `trimaran`."""
 LAYERS = (*PACKAGES, "node", "cli")
 """The server's packages, lowest first."""
+LIBRARIES = ("client", "tasks", "outbox", "adapters")
+"""The packages that applications import."""
 SOURCES = sorted(
     path
     for layer in LAYERS
@@ -109,7 +111,8 @@ def loaded(node: ast.AST, *, for_types: bool = False) -> Iterator[str]:
             yield from loaded(child, for_types=for_types)
 
 
-def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
+def test_no_import_cycles_between_files_or_between_folders_at_any_depth() -> None:
+    """An import is an edge between the two entries, files or folders, of the deepest folder that has both modules."""
     places = {path: place_of(path) for path in SOURCES}
     modules = {".".join(("trimaran", *place)).removesuffix(".__init__"): place for place in places.values()}
     files, folders = defaultdict(set), defaultdict(set)
@@ -117,8 +120,10 @@ def test_no_import_cycles_between_files_or_between_folders_of_a_layer() -> None:
         for name in loaded(tree_of(path)):
             if other := modules.get(name) or modules.get(name.rpartition(".")[0]):
                 files[place].add(other)
-                folders[place[:2]] |= {other[:2]} - {place[:2]}
+                depth = next((depth for depth in range(len(place)) if place[:depth] != other[:depth]), len(place))
+                folders[place[:depth]] |= {other[:depth]} - {place[:depth]}
     assert ("storage", "log") in folders["storage", "database"]
+    assert ("api", "native", "overview") in folders["api", "native", "messages"]
     for graph in (files, folders):
         TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
@@ -198,10 +203,14 @@ def test_aiohttp_is_imported_only_by_the_api_and_the_gateway_process() -> None:
 
 def test_client_does_not_import_the_server() -> None:
     """The client, tasks, the outbox and the framework integrations are installed without the server's libraries."""
-    folders = ("client", "tasks", "outbox", "adapters")
-    sources = [path for folder in folders for path in (ROOT / "trimaran" / folder).rglob("*.py")]
+    sources = [path for folder in (*LIBRARIES, "common") for path in (ROOT / "trimaran" / folder).rglob("*.py")]
     sources += (ROOT / "trimaran").glob("*.py")
     assert not imports_from(sources, *(f"trimaran.{layer}" for layer in LAYERS))
+
+
+def test_server_shares_only_the_common_package_with_the_client() -> None:
+    sources = [path for path in PRODUCT if package(path) in (*PACKAGES, "node", "common")]
+    assert not imports_from(sources, *(f"trimaran.{folder}" for folder in LIBRARIES))
 
 
 def test_everything_is_in_one_package() -> None:

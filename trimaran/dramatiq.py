@@ -34,8 +34,8 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import DeadLetter, NotFound
 from trimaran.client.messages import AsyncMessage, describe_error
 from trimaran.client.names import sanitize_name
-from trimaran.client.threads import Event
 from trimaran.client.tracebacks import format_traceback
+from trimaran.common.threads import Event
 
 POLL_S = 0.1
 """Polling interval for `join`, and for the result of a message that has not been sent yet."""

@@ -29,7 +29,7 @@ from trimaran.adapters.kombu_worker import patch_celery_worker
 from trimaran.adapters.versions import warn_if_too_old
 from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
-from trimaran.client.threads import Event
+from trimaran.common.threads import Event
 
 RETRY_TIMEOUT_S = 10.0
 """How long a request is retried before the error is raised to kombu, which then reconnects."""

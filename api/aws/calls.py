@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from trimaran.api.aws.errors import AwsError, common, sqs, unavailable
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, no_such_queue
 from trimaran.api.aws.protocols import SQS
-from trimaran.api.aws.sns.subscription_names import SubscriptionNames
+from trimaran.api.aws.subscription_names import SubscriptionNames
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.api.http.problem import quota_detail, upgrade_detail
 from trimaran.api.push.sender import Sender

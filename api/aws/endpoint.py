@@ -39,10 +39,10 @@ from trimaran.api.aws.calls import Call, IdempotencyKey, Invocation, Submit
 from trimaran.api.aws.errors import AwsError, common, of_signature, unavailable, xml_safe
 from trimaran.api.aws.names import is_host, is_queue_path, location_of
 from trimaran.api.aws.protocols import SNS, SQS, SQS_JSON, SQS_QUERY, Dialect, Rendered, new_request_id
-from trimaran.api.aws.shapes import Shape
+from trimaran.api.aws.shapes.common import Shape
 from trimaran.api.aws.sns import actions as sns
-from trimaran.api.aws.sns.subscription_names import SubscriptionNames
 from trimaran.api.aws.sqs import actions as sqs
+from trimaran.api.aws.subscription_names import SubscriptionNames
 from trimaran.api.gateway.consumers import process_of
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.gateway.submitter import Submitter

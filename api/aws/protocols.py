@@ -19,9 +19,9 @@ import msgspec
 
 from trimaran.api.aws import errors, query
 from trimaran.api.aws.errors import AwsError, common
-from trimaran.api.aws.shapes import Shape
-from trimaran.api.aws.sns import shapes as sns_shapes
-from trimaran.api.aws.sqs import shapes as sqs_shapes
+from trimaran.api.aws.shapes import sns as sns_shapes
+from trimaran.api.aws.shapes import sqs as sqs_shapes
+from trimaran.api.aws.shapes.common import Shape
 from trimaran.api.http.problem import SERVER, TOO_DEEP
 
 JSON_TYPE = "application/x-amz-json-1.0"

@@ -1,7 +1,7 @@
 """The query protocol: requests are numbered parameters, and responses are XML or, on request, JSON.
 
-`api.aws.shapes` describes how members are named. Parameter names are split at their dots into a tree, and each member
-of a shape reads its own branch:
+`api.aws.shapes.common` describes how members are named. Parameter names are split at their dots into a tree,
+and each member of a shape reads its own branch:
 
     Attribute.1.Name=a & Attribute.1.Value=b   →   {"Attribute": {"1": {"Name": "a", "Value": "b"}}}   →   {"a": "b"}
 
@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import FieldInfo
 
 from trimaran.api.aws.errors import AwsError, common
-from trimaran.api.aws.shapes import Entries, Flat, Shape
+from trimaran.api.aws.shapes.common import Entries, Flat, Shape
 
 PARAMETERS_MAX = 10_000
 """Maximum number of parameters in a request. Ten messages with ten attributes each need a tenth of this."""

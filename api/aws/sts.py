@@ -15,7 +15,7 @@ from trimaran.api.aws import query
 from trimaran.api.aws.errors import AwsError, common, xml_safe
 from trimaran.api.aws.names import DEFAULT_LOCATION
 from trimaran.api.aws.protocols import Dialect, Service
-from trimaran.api.aws.shapes import Shape
+from trimaran.api.aws.shapes.common import Shape
 from trimaran.api.http.request import read_bytes
 from trimaran.api.http.times import timestamp
 from trimaran.api.identity.errors import (

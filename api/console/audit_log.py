@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit
-from trimaran.api.native.overview.audit_search import AuditFilter
+from trimaran.api.native.admin.audit_search import AuditFilter
 from trimaran.api.responses import AuditOut
 from trimaran.cluster.audit import KEPT
 

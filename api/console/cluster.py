@@ -14,8 +14,8 @@ from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.meter import METER
 from trimaran.api.http.problem import invalid
 from trimaran.api.input.addresses import NODE_NAME
-from trimaran.api.native.overview.backups import backup_problems
-from trimaran.api.native.overview.problems import problem_out
+from trimaran.api.native.problems.backups import backup_problems
+from trimaran.api.native.problems.report import problem_out
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import BEHIND_ENTRIES, sort_by_severity

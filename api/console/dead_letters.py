@@ -9,8 +9,8 @@ from aiohttp import web
 from trimaran.api.console.redrive import grouping, task_groups
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem
-from trimaran.api.native.overview.problems import dead_letters
 from trimaran.api.native.overview.queue_table import visible_queues
+from trimaran.api.native.problems.report import dead_letters
 from trimaran.api.responses import DeadLettersOut
 
 QUEUES_MAX = 20

@@ -16,10 +16,10 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.gateway.workers import group_by_worker
 from trimaran.api.http.problem import invalid
 from trimaran.api.native.messages.tasks import count_retries, has_task_lists
-from trimaran.api.native.overview.problems import problem_out, problems_of
-from trimaran.api.native.overview.push import visible_targets
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
-from trimaran.api.native.overview.stuck import StuckWork, find_stuck_messages
+from trimaran.api.native.problems.push import visible_targets
+from trimaran.api.native.problems.report import problem_out, problems_of
+from trimaran.api.native.problems.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import LiveConsumersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.levels import LIST_WAITING_LEVEL, RETRY_NOW_LEVEL

@@ -17,12 +17,12 @@ from aiohttp import web
 
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.request import check_queue
+from trimaran.api.native.consumers.live import find_consumers
 from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.batches import in_batches
-from trimaran.api.native.overview.consumers import find_consumers
 from trimaran.api.native.overview.flow_history import STEP_S, TIERS, Direction, FlowHistory, Rates, Sample
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
-from trimaran.api.native.overview.stuck import StuckWork, find_stuck_messages
+from trimaran.api.native.problems.stuck import StuckWork, find_stuck_messages
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.rights import Right

@@ -11,7 +11,8 @@ from aiohttp import web
 from trimaran.api.aws import endpoint
 from trimaran.api.aws.calls import Invocation
 from trimaran.api.aws.protocols import JSON_TYPE, REQUEST_ID, SQS, SQS_JSON, action_of_target, new_request_id
-from trimaran.api.aws.sqs import send, settle, shapes
+from trimaran.api.aws.shapes import sqs as shapes
+from trimaran.api.aws.sqs import send, settle
 from trimaran.api.gateway.batcher import Part
 from trimaran.api.gateway.context import CONTEXT
 from trimaran.api.hot_path.cached_route import CachedRoute, Content

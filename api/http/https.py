@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from trimaran.api.http.deadline import client_timeout
-from trimaran.client.pem import as_ascii
 from trimaran.cluster.network.sockets import Listener
 from trimaran.cluster.network.tcp_state import has_peer_left
 from trimaran.cluster.network.tls import Tls, TlsError, WatchedCertificates, load_certificate
+from trimaran.common.pem import as_ascii
 
 if TYPE_CHECKING:
     from cryptography import x509

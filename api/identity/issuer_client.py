@@ -11,7 +11,7 @@ import aiohttp
 from yarl import URL
 
 from trimaran.api.input.issuers import IssuerSettings, is_on_loopback, is_secure_url
-from trimaran.client.pem import certificate_remedy, context_trusting
+from trimaran.common.pem import certificate_remedy, context_trusting
 
 RESPONSE_BYTES_MAX = 1024 * 1024
 TIMEOUT_S = 5.0

@@ -20,7 +20,7 @@ from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS, choice, respond
-from trimaran.api.native.overview.problems import ProblemFoundOut, problem_out
+from trimaran.api.native.problems.report import ProblemFoundOut, problem_out
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.diagnosis.clock_problems import find_clock_problems

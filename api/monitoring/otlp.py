@@ -25,8 +25,8 @@ from opentelemetry.trace import Tracer
 from requests.adapters import HTTPAdapter
 
 from trimaran import __version__
-from trimaran.client.pem import accept_company_cas, context_trusting
 from trimaran.cluster.runtime.process import RateLimitedWarning
+from trimaran.common.pem import accept_company_cas, context_trusting
 
 PATH = "/v1/traces"
 BATCH_SPANS = 128

@@ -20,9 +20,9 @@ from trimaran.api.http.request import RequestBody, integer, read, read_either, r
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
-from trimaran.client.cron_syntax import ScheduleError, canonical_zone
 from trimaran.cluster.leader.cron import unwrap_ranges
 from trimaran.cluster.leader.schedules import next_times, timing_of
+from trimaran.common.cron_syntax import ScheduleError, canonical_zone
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.limits import (
     CRON_CHARACTERS_MAX,

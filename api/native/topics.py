@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.aws.sns.native_labels import apply_labels, checked_labels
+from trimaran.api.aws.native_labels import apply_labels, checked_labels
 from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, QueueName, RoutingKey, Time, describe
 from trimaran.api.http.problem import SERVER, Problem, invalid, refused

@@ -11,7 +11,7 @@ from yarl import URL
 
 from trimaran.api.push.allow_list import AllowList, Refusal
 from trimaran.api.push.own_ports import RESOLVE_TIMEOUT_S, OwnPorts
-from trimaran.client.transport.resolver import Resolver
+from trimaran.common.resolver import Resolver
 
 CACHE_S = 10.0
 """How long the result of a DNS lookup is cached. aiohttp's own DNS cache uses the same duration."""

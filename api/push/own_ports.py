@@ -13,8 +13,8 @@ from ipaddress import ip_address
 
 from trimaran.api.input.addresses import Address, AddressError
 from trimaran.api.push.allow_list import IpAddress, unwrap
-from trimaran.client.transport.resolver import Resolver
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.common.resolver import Resolver
 
 REFRESH_S = 30.0
 """How long the IP addresses of the nodes are cached before their host names are resolved again."""

@@ -33,8 +33,8 @@ from trimaran.api.push.connector import CURRENT_HANDLER, READ_BYTES_MAX, Bounded
 from trimaran.api.push.endpoints import Endpoint, parse_url
 from trimaran.api.push.own_ports import OwnPorts
 from trimaran.api.push.responses import Kind, Result, result_of
-from trimaran.client.pem import shared_system_context
-from trimaran.client.transport.resolver import Resolver
+from trimaran.common.pem import shared_system_context
+from trimaran.common.resolver import Resolver
 
 BUFFER_BYTES = 4096
 LARGE_BODY_BYTES = 64 * 1024

@@ -493,3 +493,52 @@ class OwnerOut(TypedDict):
 
 class OwnersOut(TypedDict):
     owners: list[OwnerOut]
+
+
+class FoundMessageOut(TypedDict):
+    queue: str
+    message_id: int
+    state: Literal["dead", "delayed", "gone", "leased", "ready"]
+    timestamp: str
+    by: Literal["consumer", "content", "id", "key", "webhook_id"]
+    excerpt: NotRequired[str]
+    task: NotRequired[str]
+    task_arguments: NotRequired[str]
+    retrying: NotRequired[bool]
+
+
+class SearchOut(TypedDict):
+    queues: list[str]
+    messages: list[FoundMessageOut]
+    producers: list[str]
+    consumers: list[str]
+    after: NotRequired[int]
+
+
+class DeadSummaryOut(TypedDict):
+    queue: str
+    reason: str
+    attempts: int
+    timestamp: str
+
+
+class SummaryOut(TypedDict):
+    message_id: int
+    task: NotRequired[str]
+    task_arguments: NotRequired[str]
+    state: Literal["dead", "delayed", "leased", "ready"]
+    retrying: NotRequired[bool]
+    attempts: int
+    timestamp: str
+    due: NotRequired[str]
+    consumer: NotRequired[str]
+    key: NotRequired[str]
+    body_bytes: int
+    excerpt: NotRequired[str]
+    last_error: NotRequired[str]
+    dead: NotRequired[DeadSummaryOut]
+
+
+class BrowseOut(TypedDict):
+    messages: list[SummaryOut]
+    cursor: str | None

@@ -79,4 +79,4 @@ class Watched(Cluster):
             assert found, f"no loop of {module} is watched"
             return 1000 * max(found)
 
-        return Holds(of("trimaran.cluster.shard"), of("trimaran.node.gateway"))
+        return Holds(of("trimaran.cluster.replica_process.main"), of("trimaran.node.gateway"))

@@ -32,7 +32,7 @@ def pids_by_role(system: Trimaran, leader: str) -> dict[str, list[int]]:
     for number, node in enumerate(system.sessions, 1):
         for child in Path(f"/proc/{node}/task/{node}/children").read_text().split():
             command = Path(f"/proc/{child}/cmdline").read_text().split("\0")
-            if "trimaran.cluster.shard" in command:
+            if "trimaran.cluster.replica_process.main" in command:
                 pids["Leader" if leader == f"n{number}" else "Both followers"].append(int(child))
             elif "trimaran.node.gateway" in command:
                 pids["All gateways"].append(int(child))

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal, NamedTuple, Protocol, Self, cast
 
-from trimaran.client.pem import context_trusting
+from trimaran.common.pem import context_trusting
 
 ANSWER_S = 30.0
 Via = Literal["http", "carried acks", "stream", "sqs"]

@@ -19,9 +19,9 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from isal import isal_zlib
 
-from trimaran.client.pem import as_ascii
 from trimaran.cluster.backup.errors import DamagedObjectError, PermanentError
 from trimaran.cluster.backup.file_errors import explain
+from trimaran.common.pem import as_ascii
 from trimaran.storage.base.private_files import write_atomically
 
 FORMAT = 1

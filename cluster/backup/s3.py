@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Literal
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import S3Store
 
-from trimaran.client.pem import as_ascii
 from trimaran.cluster.backup.errors import PermanentError
 from trimaran.cluster.backup.s3_errors import CREATE, demands_checksum, explain, summary
+from trimaran.common.pem import as_ascii
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Config

@@ -4,7 +4,7 @@ Only the leader computes the fire times, and it writes them into the log entry. 
 results could differ, because time zone data differs between machines. This module is therefore not part of the
 replicated state machine. No function in this module reads a clock.
 
-`trimaran.client.cron_syntax` parses the expressions. The library `cronsim` does the date arithmetic. This module
+`trimaran.common.cron_syntax` parses the expressions. The library `cronsim` does the date arithmetic. This module
 handles changes of the local time, such as daylight saving time, in the way that Debian's cron documents:
 
 - A schedule has a *fixed time* if none of its second, minute and hour fields starts with `*`, as in "30 2 * * *". If
@@ -30,7 +30,7 @@ from zoneinfo import ZoneInfo
 import tzdata
 from cronsim import CronSim
 
-from trimaran.client.cron_syntax import FIELD, ScheduleError, check_zone, normalize, without_wraps
+from trimaran.common.cron_syntax import FIELD, ScheduleError, check_zone, normalize, without_wraps
 from trimaran.storage.limits import CRON_CHARACTERS_MAX, SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN
 
 _SECOND = timedelta(seconds=1)

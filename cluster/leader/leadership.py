@@ -32,9 +32,9 @@ from trimaran.cluster.leader.member_changes import MemberChanges
 from trimaran.cluster.leader.outcome_buffer import OutcomeBuffer
 from trimaran.cluster.leader.reads import Reads
 from trimaran.cluster.leader.receives import Receives
-from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.scheduled_work import ScheduledWork
 from trimaran.cluster.leader.schedules import Occurrences
+from trimaran.cluster.leader.topic_routing import Router
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.presence import Consumer
 from trimaran.cluster.raft.clock import ClusterClock

@@ -18,12 +18,12 @@ from functools import lru_cache
 
 import msgspec
 
-from trimaran.client.cron_syntax import ScheduleError
 from trimaran.cluster.leader.cron import Schedule as Timing
 from trimaran.cluster.leader.cron import next_runs, parse_cron, parse_every
 from trimaran.cluster.leader.matching import Matching
-from trimaran.cluster.leader.router import Router
+from trimaran.cluster.leader.topic_routing import Router
 from trimaran.cluster.leader.wall_clocks import STEP_MS
+from trimaran.common.cron_syntax import ScheduleError
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import encode_block
 from trimaran.storage.dates import Calendar, read_calendar

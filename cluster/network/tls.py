@@ -22,8 +22,8 @@ from typing import Any, NamedTuple, NoReturn
 import msgspec
 import structlog
 
-from trimaran.client.pem import accept_company_cas, as_ascii
 from trimaran.cluster.network.key_password import find_passwords
+from trimaran.common.pem import accept_company_cas, as_ascii
 from trimaran.storage.base.wording import counted
 
 EXPIRES_SOON_S = 30 * 86400.0

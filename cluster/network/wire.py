@@ -565,7 +565,8 @@ LiveConsumer = tuple[str, str, ClientProcess]
 class ConsumersRequest(msgspec.Struct, array_like=True, frozen=True, tag=151):
     """Asks which clients consume from some queues, and which clients hold some leases. Response: `ConsumersResponse`.
 
-    A gateway sends this request to its node's replica, which relays it to the other gateways (`cluster.consumers`).
+    A gateway sends this request to its node's replica, which relays it to the other gateways
+    (`cluster.replica_process.consumers`).
     """
 
     number: int

@@ -17,7 +17,7 @@ immediately and is committed like any other entry.
 Only one node is recovered, because two survivors that were recovered separately would form two clusters. The node with
 the newest log becomes the cluster. The others join it with empty directories and new names.
 
-A cluster with shards is recovered shard by shard instead, and keeps its id (`cluster.replica.shards.recovery`).
+A cluster with shards is recovered shard by shard instead, and keeps its id (`cluster.replica.shard_recovery`).
 """
 
 from __future__ import annotations

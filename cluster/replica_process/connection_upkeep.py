@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import structlog
 
-from trimaran.cluster.gateways import Gateways
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import shard_of
@@ -17,6 +16,7 @@ from trimaran.cluster.replica.handshake import Handshake
 from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.shards.assignment import Assignment
 from trimaran.cluster.replica.stub import RepairStub
+from trimaran.cluster.replica_process.gateways import Gateways
 
 _log = structlog.get_logger()
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import structlog
 
-from trimaran.cluster.gateways import send_change, send_outcomes
 from trimaran.cluster.metrics import ReplicaMetrics
 from trimaran.cluster.presence import Presence
 from trimaran.cluster.raft.clock import ClusterClock
@@ -23,6 +22,7 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
 from trimaran.cluster.replica.shards.assignment import Assignment
 from trimaran.cluster.replica_config import ReplicaConfig
+from trimaran.cluster.replica_process.gateways import send_change, send_outcomes
 from trimaran.cluster.runtime import machine_clock
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.database.disk_store import DiskStore

@@ -1,7 +1,7 @@
 """Accepts a replica's incoming connections: over TCP from other nodes, and over a Unix socket from local gateways.
 
 A connection starts with a hello message, which `cluster.replica.handshake` checks. After the hello, frames from a
-gateway go to `cluster.gateways`, and messages from another replica go to the `on_message` callback.
+gateway go to `cluster.replica_process.gateways`, and messages from another replica go to the `on_message` callback.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from trimaran.cluster.gateways import Gateways
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import Peers
 from trimaran.cluster.network.sockets import ShardListener, split_address
@@ -18,6 +17,7 @@ from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import HELLO, PING, RAFT, REFUSED, REMOVED, hello_decoder
 from trimaran.cluster.raft.messages import Message, decode_message
 from trimaran.cluster.replica.handshake import Handshake
+from trimaran.cluster.replica_process.gateways import Gateways
 
 
 class Listeners:

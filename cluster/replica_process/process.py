@@ -21,7 +21,6 @@ import structlog
 
 from trimaran.cluster.audit import AuditLog
 from trimaran.cluster.election_log import LEADER_UNREACHABLE, ElectionLog
-from trimaran.cluster.gateways import Gateways
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import ProcessMeter, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network.leader_probe import LeaderProbe
@@ -43,6 +42,7 @@ from trimaran.cluster.replica_process import deleted_files, handover
 from trimaran.cluster.replica_process.connection_upkeep import ConnectionUpkeep
 from trimaran.cluster.replica_process.factory import ReplicaFactory
 from trimaran.cluster.replica_process.failures import exit_code, remedy_for
+from trimaran.cluster.replica_process.gateways import Gateways
 from trimaran.cluster.replica_process.listeners import Listeners
 from trimaran.cluster.replica_process.member_check import NO_RAFT_PORT, check_members
 from trimaran.cluster.replica_process.ticks import TickScheduler

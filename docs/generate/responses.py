@@ -18,8 +18,11 @@ from trimaran.api.routes import ROUTES
 
 DIRECTORY = Path(__file__).parents[2] / "api" / "responses"
 _SUBJECTS = {
-    "cluster": ("nodes, shards, backups and access keys", ("cluster.", "api.native.admin.")),
-    "overview": ("problems, searches, charts and the audit log", ("api.native.overview.",)),
+    "cluster": ("nodes, shards, backups, access keys and the audit log", ("cluster.", "api.native.admin.")),
+    "overview": (
+        "problems, consumers and charts",
+        ("api.native.problems.", "api.native.consumers.", "api.native.overview."),
+    ),
     "push": ("push targets", ("api.native.push",)),
     "workflows": ("workflows", ("api.native.workflows.",)),
     "resources": ("queues, messages and the other resources", ("",)),

@@ -58,7 +58,7 @@ types may not, because stores of older releases are decoded with them.
     U HOLDER             Usage      the usage of an access key or a quota pattern
     U 0xff HOLDER        u32        the overhead that the quota counts for each message; absent if set at level 7
     U 0xfe HOLDER        Usage      in a data shard, the usage of the quota in all other data shards
-    J NAME 0xff NAME     -          a link, stored in both directions (`storage.rules.shards.links`)
+    J NAME 0xff NAME     -          a link, stored in both directions (`storage.rules.links`)
     M                    -          the cluster membership, owned by the Raft engine (`cluster.raft.membership`)
     V                    u32        the level of the rules (`storage.levels`); absent at level 7
     Vt                   u64        when an existing cluster was raised to level 8 (cluster milliseconds)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from trimaran.storage.levels import KEEP_DEAD_LEVEL, LIFETIMES_LEVEL, ORIGINS_LEVEL
 from trimaran.storage.limits import EXPIRED_MOVES_MAX
 from trimaran.storage.records import DEAD, NO_EXTRAS, AgedLifetime, Chunk, DeadLetterInfo, Extras, Queue, Segment
-from trimaran.storage.rules.shards.links import link
+from trimaran.storage.rules.links import link
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.work import activity, forwards, history, lifetimes, origins, tracebacks, workflow_steps
 from trimaran.storage.work.chunks import OpenChunk

@@ -22,7 +22,7 @@ from trimaran.storage.operations.refusals import MALFORMED, Refused
 from trimaran.storage.records.key_record import KEYS_MAX, KeyHistory, KeyRecord, RecordedKey
 from trimaran.storage.roles import KEY_ID
 from trimaran.storage.rules.access_keys import touch
-from trimaran.storage.rules.push.versions import store_target
+from trimaran.storage.rules.push_versions import store_target
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
 

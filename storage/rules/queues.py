@@ -35,10 +35,10 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.records import Queue
 from trimaran.storage.rules.filter_indexes import drop_filter_indexes
-from trimaran.storage.rules.push.versions import remove_target, renew_target
+from trimaran.storage.rules.links import unlink
+from trimaran.storage.rules.push_versions import remove_target, renew_target
 from trimaran.storage.rules.redrive import queue_emptied
 from trimaran.storage.rules.reordering import schedule_delays
-from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.rules.workflows.cleanup import queue_deleted
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue

@@ -49,8 +49,8 @@ from trimaran.storage.operations.refusals import (
 from trimaran.storage.records import DEAD, NO_EXTRAS, Chunk, Moved, Queue, Redrive, Segment
 from trimaran.storage.roles import admits
 from trimaran.storage.rules.dead_letters import move
+from trimaran.storage.rules.links import reachable_queue
 from trimaran.storage.rules.messages import find_message
-from trimaran.storage.rules.shards.links import reachable_queue
 from trimaran.storage.settings import Rate
 from trimaran.storage.work import activity, history, lifetimes, rates
 from trimaran.storage.work.chunks import OpenChunk

@@ -37,10 +37,10 @@ from trimaran.storage.operations.send import Send
 from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.records import DEAD, NEVER, Schedule, TrackedSchedule
 from trimaran.storage.rules.batches import EntryBlock
+from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.messages import find_message
 from trimaran.storage.rules.publish import current_targets, publish
 from trimaran.storage.rules.send import send
-from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.work import owners, usage
 from trimaran.storage.work.unit_of_work import UnitOfWork
 

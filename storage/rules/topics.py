@@ -40,8 +40,8 @@ from trimaran.storage.operations.topics import (
 )
 from trimaran.storage.records import Queue, Subscription, Topic
 from trimaran.storage.roles import admits
+from trimaran.storage.rules.links import unlink
 from trimaran.storage.rules.queues import delete_queue
-from trimaran.storage.rules.shards.links import unlink
 from trimaran.storage.subscription_queues import is_subscription_queue, subscription_queue
 from trimaran.storage.work import owners, usage
 from trimaran.storage.work.numbers import first_message_id, topic_number

@@ -10,7 +10,8 @@ from tests.api.keys import keyed_gateway, make_key
 from tests.api.recorded import recorded
 from tests.api.validated_requests import ask
 from tests.api.wires import ADMIN, OTHER
-from trimaran.api.native.overview import flow_history, queue_table, stuck
+from trimaran.api.native.overview import flow_history, queue_table
+from trimaran.api.native.problems import stuck
 
 __all__ = ["recorded"]
 

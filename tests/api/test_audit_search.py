@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.validated_requests import ask
 from tests.console.visitor import Visitor
-from trimaran.api.native.overview.audit_search import AuditFilter, Cursor, find_page
+from trimaran.api.native.admin.audit_search import AuditFilter, Cursor, find_page
 from trimaran.cli.main import run
 from trimaran.cluster.audit import KEPT, ChangeRecord, Detail
 

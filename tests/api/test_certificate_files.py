@@ -10,9 +10,9 @@ from structlog.testing import capture_logs
 from tests.cluster.network.certs import Authority
 from tests.cluster.network.test_tls import copy
 from trimaran.api.http.https import Certificate
-from trimaran.client.pem import context_trusting
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import REFRESH_S, Tls
+from trimaran.common.pem import context_trusting
 from trimaran.node import certificates
 
 

@@ -101,7 +101,7 @@ async def test_live_list_reports_its_gaps_and_keeps_the_oldest_leases(node, monk
     await receive(node, "old", lease_ms=600_000)
     node.client.pass_time(1)
     await receive(node, "x" * 65)
-    monkeypatch.setattr("trimaran.api.native.overview.consumers.LEASES_MAX", 1)
+    monkeypatch.setattr("trimaran.api.native.consumers.live.LEASES_MAX", 1)
     node.client.silent = ["n2"]
     assert await holdings(node) == {"old": [1], "127.0.0.1": []}
     text = (await Visitor(node).get("/consumers")).text
@@ -166,7 +166,7 @@ def test_release_passes_the_message_of_a_hung_loop_to_another_consumer(capsys, s
 
 
 async def test_live_list_prefers_the_queues_with_the_oldest_leases(node, monkeypatch):
-    monkeypatch.setattr("trimaran.api.native.overview.consumers.LEASING_QUEUES_MAX", 1)
+    monkeypatch.setattr("trimaran.api.native.consumers.live.LEASING_QUEUES_MAX", 1)
     await ask(node, "PUT", "/v1/queues/webhooks", {})
     for queue in ("webhooks", "jobs"):
         await send(node, queue, "x")

@@ -10,10 +10,10 @@ import pytest
 from tests.api.fake_client import Gateway, unknown
 from tests.api.validated_requests import ask
 from trimaran.api.native.admin import members
-from trimaran.cluster import gateways
 from trimaran.cluster.leader import member_changes as changes
 from trimaran.cluster.raft import leader, membership
 from trimaran.cluster.raft.membership import ChangeRefusedError
+from trimaran.cluster.replica_process import gateways
 
 
 @pytest.mark.parametrize(

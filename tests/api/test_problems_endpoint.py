@@ -16,11 +16,12 @@ from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, send
 from tests.waiting import eventually
-from trimaran.api.native.overview import problems, queue_table
+from trimaran.api.native.overview import queue_table
 from trimaran.api.native.overview.batches import BATCH_ITEMS
-from trimaran.api.native.overview.problems import queue_problems
 from trimaran.api.native.overview.queue_table import Queues
-from trimaran.api.native.overview.stuck import StuckWork
+from trimaran.api.native.problems import report as problems
+from trimaran.api.native.problems.report import queue_problems
+from trimaran.api.native.problems.stuck import StuckWork
 from trimaran.api.push.stored_targets import SLOWED
 from trimaran.cli.main import run
 from trimaran.cluster.diagnosis.problems import Finding

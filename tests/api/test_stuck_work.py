@@ -14,7 +14,7 @@ from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
 from trimaran.api.monitoring.metrics import routes as metrics
-from trimaran.api.native.overview.stuck import FAILURES_MIN
+from trimaran.api.native.problems.stuck import FAILURES_MIN
 from trimaran.storage.operations.stuck import FindStuckMessages
 from trimaran.storage.queries import stuck
 from trimaran.storage.queries.answer import answer
@@ -220,8 +220,8 @@ async def test_slow_detection_is_announced_and_continues_in_the_background(node,
         return await read(query, timeout_ms=timeout_ms)
 
     monkeypatch.setattr(node.client, "read_local", slow)
-    monkeypatch.setattr("trimaran.api.native.overview.stuck.WAIT_S", 0.01)
+    monkeypatch.setattr("trimaran.api.native.problems.stuck.WAIT_S", 0.01)
     assert "still running" in (await found(node))["queues-unknown"]["what"]
     may_respond.set()
-    monkeypatch.setattr("trimaran.api.native.overview.stuck.WAIT_S", 60)
+    monkeypatch.setattr("trimaran.api.native.problems.stuck.WAIT_S", 60)
     assert (await found(node)).keys() == {"group-blocked"}

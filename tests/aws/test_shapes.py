@@ -14,11 +14,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.aws import models
-from trimaran.api.aws import errors, query, shapes
+from trimaran.api.aws import errors, query
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.protocols import NO_SUCH_QUEUE, SNS_QUERY, SQS_JSON, SQS_QUERY, Dialect, action_of_target
 from trimaran.api.aws.protocols import dialect as dialect_of
-from trimaran.api.aws.sqs import shapes as sqs_shapes
+from trimaran.api.aws.shapes import common as shapes
+from trimaran.api.aws.shapes import sqs as sqs_shapes
 
 NOT_TAKEN = {
     "sns": {

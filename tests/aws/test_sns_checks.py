@@ -17,7 +17,8 @@ from tests.aws import models
 from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import DEFAULT_LOCATION
-from trimaran.api.aws.sns import checks, shapes
+from trimaran.api.aws.shapes import sns as shapes
+from trimaran.api.aws.sns import checks
 from trimaran.api.aws.sns.topic_attributes import check_topic
 
 TOPIC, FIFO = "arn:aws:sns:eu-west-1:123456789012:news", "arn:aws:sns:eu-west-1:123456789012:news.fifo"

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from trimaran.api.aws.digests import md5_of_body
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.query import render
+from trimaran.api.aws.shapes.sqs import AttributeValue, Message, ReceiveMessage, SendMessage
+from trimaran.api.aws.shapes.sqs import Received as ReceivedShape
 from trimaran.api.aws.sqs.message_format import encode_message, is_legal, read_selection, to_sqs_message
-from trimaran.api.aws.sqs.shapes import AttributeValue, Message, ReceiveMessage, SendMessage
-from trimaran.api.aws.sqs.shapes import Received as ReceivedShape
 from trimaran.api.gateway.message_ids import MessageIds
 from trimaran.storage.block import StoredMessage, encode_block, messages_in
 from trimaran.storage.properties import Properties, encode_properties

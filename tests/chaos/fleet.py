@@ -302,7 +302,7 @@ class Fleet(Cluster):
         for pid in self.nodes[name].children():
             try:
                 command = Path(f"/proc/{pid}/cmdline").read_text()
-                if "trimaran.cluster.shard" in command and (not replica or f'"{replica}"' in command):
+                if "trimaran.cluster." in command and (not replica or f'"{replica}"' in command):
                     return pid
             except OSError:
                 continue

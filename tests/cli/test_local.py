@@ -153,7 +153,7 @@ async def test_local_forks_processes_that_have_their_own_names_logs_and_signals(
     first = processes(group)
     assert set(first) == {
         "trimaran.cli.main",
-        "trimaran.cluster.shard",
+        "trimaran.cluster.replica_process.main",
         "trimaran.node.gateway",
         "trimaran.node.pusher",
     }

@@ -46,7 +46,7 @@ GEVENT = """
 from gevent import monkey; monkey.patch_all()
 import asyncio, gevent, trimaran
 from trimaran.client.background import LOOP
-from trimaran.client.threads import Event
+from trimaran.common.threads import Event
 
 queue = trimaran.Client().queue("q", int).create()
 waiting = gevent.spawn(queue.receive_batch)

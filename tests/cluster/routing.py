@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from trimaran.cluster.leader.dispatcher import GatewayRequest
 from trimaran.cluster.leader.matching import Matching
-from trimaran.cluster.leader.router import Router
 from trimaran.cluster.leader.schedules import Occurrences
+from trimaran.cluster.leader.topic_routing import Router
 from trimaran.storage.base.protocols import State
 from trimaran.storage.operations.refusals import Refused
 

@@ -3,8 +3,8 @@
 from unittest.mock import Mock
 
 from tests.waiting import eventually
-from trimaran.cluster import consumers
 from trimaran.cluster.network import wire
+from trimaran.cluster.replica_process import consumers
 from trimaran.storage.levels import LIVE_CONSUMERS_LEVEL
 
 

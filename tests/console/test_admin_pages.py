@@ -16,8 +16,9 @@ from tests.console.visitor import Visitor, visited
 from trimaran.api.console.cluster import stoppable_nodes
 from trimaran.api.console.pages import FILES
 from trimaran.api.console.visit import DIRECTORY
-from trimaran.api.native.overview import flow, problems
+from trimaran.api.native.overview import flow
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, series_of
+from trimaran.api.native.problems import report as problems
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED

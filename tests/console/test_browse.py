@@ -11,7 +11,7 @@ from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.validated_requests import ask, receipts, send
 from tests.storage.counted import Counted
 from tests.storage.harness import at_level
-from trimaran.api.native.overview import browse as route
+from trimaran.api.native.messages import browse as route
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.command import level_of

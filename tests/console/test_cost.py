@@ -15,8 +15,9 @@ from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, send
 from tests.console.visitor import Visitor
 from tests.storage.counted import Counted
-from trimaran.api.native.overview import flow_history, problems, queue_table
+from trimaran.api.native.overview import flow_history, queue_table
 from trimaran.api.native.overview.queue_table import Queues
+from trimaran.api.native.problems import report as problems
 from trimaran.storage.keys import PLACEMENT_KEY
 from trimaran.storage.operations.queues import ListQueues, PutQueue, QueueInfo
 from trimaran.storage.operations.search import ListHolders, SearchMessages

@@ -17,8 +17,8 @@ from tests.storage.counted import Counted
 from tests.storage.harness import at_level
 from trimaran.api.console import selection_by_filter
 from trimaran.api.gateway.workers import group_by_worker
+from trimaran.api.native.messages import browse as route
 from trimaran.api.native.messages import matching
-from trimaran.api.native.overview import browse as route
 from trimaran.cli.main import run
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block

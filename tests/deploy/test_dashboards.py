@@ -21,7 +21,7 @@ from tests.deploy.test_alerts import ALERTS
 from tests.shards.offline import sharded_gateway
 from trimaran.api.monitoring.dashboards import DASHBOARDS, ONE_QUEUE, OVERVIEW
 from trimaran.api.monitoring.grafana import GRID_WIDTH, Dashboard
-from trimaran.api.native.overview.stuck import FAILURES_MIN
+from trimaran.api.native.problems.stuck import FAILURES_MIN
 from trimaran.cli.main import run
 from trimaran.storage.operations.backup import RecordBackup
 
@@ -62,7 +62,7 @@ def evaluate(directory: Path, series: dict[str, str], expected: list[tuple[str, 
 @pytest.fixture
 async def scraped(monkeypatch: pytest.MonkeyPatch) -> list[Sample]:
     """The metrics of a node with a full queue that has refused a message, and with each kind of stuck work."""
-    monkeypatch.setattr("trimaran.api.native.overview.stuck.WAIT_S", 60)
+    monkeypatch.setattr("trimaran.api.native.problems.stuck.WAIT_S", 60)
     async with pushing() as (node, endpoint):
         await ask(node, "PUT", "/v1/queues/orders", {"messages_max": 1})
         await send(node, "orders", "x")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 if __name__ == "__main__":
     state = {
-        "is_forked": "trimaran.cluster.shard" in sys.modules,
+        "is_forked": "trimaran.cluster.replica_process.main" in sys.modules,
         "argv": sys.argv,
         "command_line": Path("/proc/self/cmdline").read_text().rstrip("\0"),
         "parent": os.getppid(),

@@ -23,7 +23,7 @@ from pathlib import Path
 from tests.forking.requests import COMMAND, SERVER_NAME, Request, intercept, prctl, program_of, start_variables
 
 NODE_MODULES = (
-    *("trimaran.cluster.shard", "trimaran.node.gateway", "trimaran.node.pusher"),
+    *("trimaran.cluster.replica_process.main", "trimaran.node.gateway", "trimaran.node.pusher"),
     *("trimaran.api.node.gateway", "trimaran.api.http.decoder_process"),
 )
 OTHER_MODULES = (

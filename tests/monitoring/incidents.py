@@ -150,7 +150,7 @@ def staging(app: App | None = None) -> Iterator[Stage]:
         patch.setattr("trimaran.api.monitoring.metrics.routes.FRESH_S", 0)
         patch.setattr("trimaran.api.native.overview.queue_table.REUSE_FACTOR", 0)
         patch.setattr("trimaran.api.native.overview.queue_table.SLOW_S", 60)
-        patch.setattr("trimaran.api.native.overview.stuck.WAIT_S", 60)
+        patch.setattr("trimaran.api.native.problems.stuck.WAIT_S", 60)
         try:
             with stage.exits:
                 yield stage

@@ -148,7 +148,7 @@ async def test_replica_that_crashes_on_a_damaged_state_is_repaired_at_its_next_s
         leader = await cluster.leader()
         name = next(name for name in cluster.nodes if name != leader)
         node, path = cluster.nodes[name], data_file(cluster, name)
-        module = b"trimaran.cluster.shard"
+        module = b"trimaran.cluster.replica_process.main"
         shard = next(pid for pid in node.children() if module in Path(f"/proc/{pid}/cmdline").read_bytes())
         os.kill(shard, signal.SIGSEGV)
         await asyncio.to_thread(node.process.wait, 60)

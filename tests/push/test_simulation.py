@@ -10,7 +10,7 @@ import pytest
 
 from tests.push.mixtures import Endpoint, Mixture, measure
 from tests.push.simulation import HANG, NO_CONNECTION, RESET, rest, simulate
-from trimaran.api.native.overview.push import target_problems
+from trimaran.api.native.problems.push import target_problems
 from trimaran.api.native.push_formats import target_out
 from trimaran.storage.operations.push.queries import GetPushTarget
 from trimaran.storage.operations.queues import PutQueue

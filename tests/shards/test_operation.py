@@ -18,7 +18,7 @@ from tests.shards.offline import MAP, REPLICAS, STEPS, OfflineRouter, sharded_ga
 from trimaran.api.monitoring.metrics import routes
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, STEP_S, FlowHistory
 from trimaran.api.native.overview.flow_recorder import FlowRecorder
-from trimaran.api.native.overview.stuck import StuckWork
+from trimaran.api.native.problems.stuck import StuckWork
 from trimaran.cli.top.readings import Readings
 from trimaran.cli.top.screen import View, draw
 from trimaran.cluster.diagnosis.rollout import LEADERLESS_TIMEOUT_S, StartupGate, UnreadyReplica
@@ -101,7 +101,7 @@ async def test_stuck_work_is_exported_only_by_the_leader_of_its_shard(
     async def found(request: object, now_ms: int) -> StuckWork:
         return StuckWork(schedules=[FailingSchedule(name, "q", "", "x", 0, False) for name in ("bill", "mail")])
 
-    monkeypatch.setattr("trimaran.api.native.overview.problems.visible_stuck_work", found)
+    monkeypatch.setattr("trimaran.api.native.problems.report.visible_stuck_work", found)
     assert (await scrape(sharded[0])).by("trimaran_schedule_failing", "schedule") == {"bill": 1}
 
 

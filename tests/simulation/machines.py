@@ -30,7 +30,6 @@ import structlog
 import trimaran.cluster.client.client
 import trimaran.cluster.client.links
 import trimaran.cluster.client.merging
-import trimaran.cluster.gateways
 import trimaran.cluster.leader.leadership
 import trimaran.cluster.leader.wall_clocks
 import trimaran.cluster.metrics
@@ -39,6 +38,7 @@ import trimaran.cluster.replica.levels
 import trimaran.cluster.replica.lifecycle
 import trimaran.cluster.replica.parts
 import trimaran.cluster.replica_process.factory
+import trimaran.cluster.replica_process.gateways
 import trimaran.cluster.replica_process.process
 import trimaran.cluster.runtime.machine_clock
 import trimaran.cluster.runtime.process
@@ -58,7 +58,6 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.links import NO_QUORUM_S
 from trimaran.cluster.client.merging import Merged
 from trimaran.cluster.client.reply import Reply
-from trimaran.cluster.gateways import REPORT_S
 from trimaran.cluster.metrics import LAG_PROBE_S
 from trimaran.cluster.network import leader_probe
 from trimaran.cluster.network.connection import Connection
@@ -74,6 +73,7 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.stub import RepairStub
 from trimaran.cluster.replica.timekeeping import REFERENCE_META
 from trimaran.cluster.replica_config import ReplicaConfig
+from trimaran.cluster.replica_process.gateways import REPORT_S
 from trimaran.cluster.replica_process.process import ReplicaProcess
 from trimaran.cluster.runtime.time_slices import TimeSlice
 from trimaran.storage import machine as rules
@@ -341,7 +341,7 @@ class World:
             ease = self.plan.ease
             put(trimaran.cluster.network.peers, PING_S=PING_S * ease, SILENCE_S=SILENCE_S * ease)
             put(leader_probe, tcp_state=lambda connection: connection.transport and connection.transport.tcp_state())
-            put(trimaran.cluster.gateways, REPORT_S=REPORT_S * ease)
+            put(trimaran.cluster.replica_process.gateways, REPORT_S=REPORT_S * ease)
             put(trimaran.cluster.client.links, NO_QUORUM_S=NO_QUORUM_S * ease, SILENCE_S=SILENCE_S * ease)
             put(trimaran.cluster.leader.leadership, HANDOVER_BACKOFF_S=HANDOVER_BACKOFF_S)
             put(trimaran.cluster.client.client, time_slice=TimeSlice())  # the global one has used a different clock

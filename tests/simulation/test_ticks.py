@@ -12,10 +12,10 @@ from tests.simulation.oracle import ObservedReplica
 from tests.simulation.plan import Plan
 from tests.simulation.run import run_plan
 from tests.simulation.test_simulation import quiet
-from trimaran.cluster.gateways import REPORT_S, SAME_REPORT_S
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import PING_S
 from trimaran.cluster.network.wire import PING, REPORT
+from trimaran.cluster.replica_process.gateways import REPORT_S, SAME_REPORT_S
 
 pytestmark = pytest.mark.slow
 

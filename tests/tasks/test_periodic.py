@@ -7,8 +7,8 @@ import random
 import pytest
 
 from tests.waiting import eventually
-from trimaran.client.cron_syntax import ScheduleError
 from trimaran.cluster.leader.cron import parse_cron, unwrap_ranges
+from trimaran.common.cron_syntax import ScheduleError
 from trimaran.tasks import App
 from trimaran.tasks.schedules import sync_schedules
 from trimaran.tasks.timing import schedule_times

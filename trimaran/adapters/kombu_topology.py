@@ -28,7 +28,7 @@ from trimaran.client.declarations import differences, set_command
 from trimaran.client.errors import AccessDenied, APIError, NotFound, TrimaranError, Unavailable
 from trimaran.client.names import sanitize_name
 from trimaran.client.options import encode_settings
-from trimaran.client.threads import call_in_thread
+from trimaran.common.threads import call_in_thread
 
 NO_KEY = "-"
 """Replaces the empty routing key, because a subscription with an empty pattern would match every message."""

@@ -160,7 +160,12 @@ def _import_server_for_forking() -> None:
     try:
         import trimaran.node.certificates  # noqa: F401
 
-        forking.enable("trimaran.cli.main", "trimaran.cluster.shard", "trimaran.node.gateway", "trimaran.node.pusher")
+        forking.enable(
+            "trimaran.cli.main",
+            "trimaran.cluster.replica_process.main",
+            "trimaran.node.gateway",
+            "trimaran.node.pusher",
+        )
         gc.freeze()
     finally:
         gc.enable()

@@ -17,7 +17,7 @@ from trimaran.storage.base.wording import counted
 
 if TYPE_CHECKING:
     from trimaran.cluster.replica.recovery import StoreSummary, Survivor, SurvivorShard
-    from trimaran.cluster.replica.shards.recovery import ShardRecovery
+    from trimaran.cluster.replica.shard_recovery import ShardRecovery
 
 
 def recover(
@@ -65,7 +65,7 @@ def recover(
     """
     from trimaran.cluster.replica.identity import IdentityError
     from trimaran.cluster.replica.recovery import NotRecoverableError, survivor
-    from trimaran.cluster.replica.shards.recovery import plan_recovery
+    from trimaran.cluster.replica.shard_recovery import plan_recovery
     from trimaran.storage.base.disk import UnusableError
     from trimaran.storage.base.key_file import read_keys, recorded_location
     from trimaran.storage.base.protocols import StorageFailure

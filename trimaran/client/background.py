@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, finalize, ref
 
-from trimaran.client.threads import (
+from trimaran.common.threads import (
     Event,
     is_gevent_active,
     isolate_loop,

@@ -35,8 +35,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from trimaran.api.access.sealing import SEAL_KEY, SealError
 from trimaran.api.access.sealing import make as make_seal_key
 from trimaran.api.access.sealing import read as read_seal_key
-from trimaran.client.pem import as_ascii
 from trimaran.cluster.network.key_password import derive_password
+from trimaran.common.pem import as_ascii
 from trimaran.node.errors import CertificateError
 from trimaran.storage.base.private_files import ensure_private_folder, write_atomically
 

@@ -23,7 +23,7 @@ from trimaran.api.monitoring.metrics.routes import report_periodically
 from trimaran.api.native.admin.key_rotation import KeyRotation
 from trimaran.api.native.overview.flow_history import FlowHistory
 from trimaran.api.native.overview.flow_recorder import FlowRecorder
-from trimaran.api.native.overview.problems import track_start_times
+from trimaran.api.native.problems.report import track_start_times
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.network.tls import Tls, TlsError
 from trimaran.cluster.network.wire import CONTROL_REQUEST, GATEWAY_HEARTBEAT_S, GatewayHeartbeat

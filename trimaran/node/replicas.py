@@ -28,7 +28,7 @@ _log = structlog.get_logger()
 def replica_child(config: ReplicaConfig) -> Child:
     """Return the process of a replica, which is named after its directory."""
     directory = Path(config.directory)
-    argv = worker("trimaran.cluster.shard", msgspec.json.encode(config).decode())
+    argv = worker("trimaran.cluster.replica_process.main", msgspec.json.encode(config).decode())
     return Child(directory.name, argv, crash_marker=directory / CRASH_MARKER)
 
 

@@ -21,7 +21,7 @@ def schedule_times(cron: str, time_zone: str, every: Duration | None) -> dict[st
 
 
 def _cron_times(cron: str, time_zone: str) -> dict[str, Any]:
-    from trimaran.client import cron_syntax  # Imported here, because most programs have no cron schedule.
+    from trimaran.common import cron_syntax  # Imported here, because most programs have no cron schedule.
 
     zone = cron_syntax.canonical_zone(time_zone)
     try:

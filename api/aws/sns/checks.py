@@ -13,7 +13,7 @@ from trimaran.api.aws.digests import Attribute
 from trimaran.api.aws.errors import AwsError, sns
 from trimaran.api.aws.names import DEFAULT_LOCATION, Location, is_fifo, queue_of_arn, subscription_name
 from trimaran.api.aws.policies import json_object
-from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.delivery_policies import effective_policy
 from trimaran.api.aws.sns.filter_errors import NESTED, check_policy
 from trimaran.api.aws.sns.unsupported import UNSUPPORTED_ATTRIBUTES, unsupported_attribute

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from trimaran.api.aws.errors import sns
-from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.calls import refused
 from trimaran.api.aws.sns.checks import invalid, is_token, topic_of_arn
 from trimaran.api.gateway.context import GatewayContext

@@ -10,8 +10,8 @@ import msgspec
 
 from trimaran.api.access.signing import Signer
 from trimaran.api.access.signing_keys import SigningKeys
+from trimaran.api.aws.notifications import Signing, encode_notification
 from trimaran.api.aws.sns import confirmations, unsubscribe_urls
-from trimaran.api.aws.sns.notifications import Signing, encode_notification
 from trimaran.api.gateway.tracing import push_headers
 from trimaran.api.push.endpoints import Endpoint
 from trimaran.api.push.payloads import Message, Payload, SnsEncoder

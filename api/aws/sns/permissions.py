@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.api.aws.policies import ACCOUNT, VERSION, Policy, json_object
-from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.checks import invalid
 
 _OWNER_ACTIONS = (

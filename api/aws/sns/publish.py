@@ -19,7 +19,7 @@ from trimaran.api.aws.attributes import to_native
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import Location, is_fifo
-from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.calls import no_dedup_id, refused
 from trimaran.api.aws.sns.checks import TopicMessage, check_publish, check_publish_batch, check_size
 from trimaran.api.aws.sns.topic_attributes import CONTENT_DEDUP, message_bytes_max, signature_version
@@ -183,7 +183,7 @@ def _operation(
 
 
 def _encode_notification(arn: str, message_id: str, message: TopicMessage) -> bytes:
-    """Encode a notification as it is stored. `api.aws.sns.notifications` adds its signature and URLs on delivery."""
+    """Encode a notification as it is stored. `api.aws.notifications` adds its signature and URLs on delivery."""
     now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     document: dict[str, Any] = {"Type": "Notification", "MessageId": message_id}
     if is_fifo(arn):

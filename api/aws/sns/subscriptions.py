@@ -10,7 +10,8 @@ from functools import partial
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import Location, subscription_name
-from trimaran.api.aws.sns import http_subscriptions, shapes, unsubscribe_urls
+from trimaran.api.aws.shapes import sns as shapes
+from trimaran.api.aws.sns import http_subscriptions, unsubscribe_urls
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, refused, token
 from trimaran.api.aws.sns.checks import (
     check_subscription,

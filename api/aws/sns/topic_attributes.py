@@ -14,7 +14,7 @@ import msgspec
 from trimaran.api.aws.errors import AwsError
 from trimaran.api.aws.names import Location, is_fifo
 from trimaran.api.aws.policies import json_object
-from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.checks import check_tags, invalid, is_topic_name
 from trimaran.api.aws.sns.delivery_policies import check_topic_policy, topic_defaults
 from trimaran.api.aws.sns.permissions import default_policy

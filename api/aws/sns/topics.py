@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from trimaran.api.aws.calls import Call
 from trimaran.api.aws.errors import AwsError, sns, unavailable
 from trimaran.api.aws.names import is_fifo
-from trimaran.api.aws.sns import shapes
+from trimaran.api.aws.shapes import sns as shapes
 from trimaran.api.aws.sns.calls import PAGE, do, find_topic, read_token, refused, token
 from trimaran.api.aws.sns.checks import TAGS_MAX, check_tags, invalid, topic_of_arn
 from trimaran.api.aws.sns.http_subscriptions import POLICY, apply_topic_policy, targets_of

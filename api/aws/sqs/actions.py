@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from trimaran.api.aws.calls import Call
-from trimaran.api.aws.shapes import Shape
+from trimaran.api.aws.shapes.common import Shape
 from trimaran.api.aws.sqs import move_tasks as move_actions
 from trimaran.api.aws.sqs import queues as queue_actions
 from trimaran.api.aws.sqs import receive, send, settle

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from trimaran.api.aws.errors import AwsError, sqs
-from trimaran.api.aws.sqs import shapes
+from trimaran.api.aws.shapes import sqs as shapes
 
 ENTRIES_MAX = 10
 _ID = re.compile(r"[A-Za-z0-9_-]{1,80}", re.ASCII)

@@ -11,7 +11,7 @@ from trimaran.api.aws.attributes import is_number, to_native, to_sqs
 from trimaran.api.aws.calls import invalid, missing, too_long
 from trimaran.api.aws.digests import Attribute, md5_of_attributes, md5_of_body
 from trimaran.api.aws.errors import sqs
-from trimaran.api.aws.sqs import shapes
+from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.gateway.tracing import (
     TRACE_ATTRIBUTES,
     TRACEPARENT,

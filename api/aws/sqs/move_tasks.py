@@ -11,7 +11,7 @@ import msgspec
 from trimaran.api.aws.calls import REFUSALS, Call, check_range, invalid
 from trimaran.api.aws.errors import AwsError, sqs
 from trimaran.api.aws.names import Location, queue_of_arn
-from trimaran.api.aws.sqs import shapes
+from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs.queue_attributes import sends_dead_letters
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.command import Returns

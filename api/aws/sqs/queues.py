@@ -11,7 +11,7 @@ import msgspec
 from trimaran.api.aws.calls import Call, check_range, invalid, missing, refused
 from trimaran.api.aws.errors import AwsError, sqs
 from trimaran.api.aws.names import is_queue_name, no_such_queue, queue_of_url
-from trimaran.api.aws.sqs import shapes
+from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs.permissions import with_permission, without_permission
 from trimaran.api.aws.sqs.queue_attributes import (
     FIFO,

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from trimaran.api.aws.calls import Call, IdempotencyKey, check_range
 from trimaran.api.aws.errors import xml_safe
 from trimaran.api.aws.names import Location, is_fifo, queue_of_url
-from trimaran.api.aws.sns.notifications import Notification, complete
-from trimaran.api.aws.sqs import shapes
+from trimaran.api.aws.notifications import Notification, complete
+from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs.message_format import (
     AttributeSelection,
     check_fifo_id,

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from trimaran.api.aws.calls import Call, Invocation, check_range, invalid, missing, refused, too_long
 from trimaran.api.aws.errors import AwsError, sqs
 from trimaran.api.aws.names import is_fifo, queue_of_url
-from trimaran.api.aws.sqs import shapes
+from trimaran.api.aws.shapes import sqs as shapes
 from trimaran.api.aws.sqs.batches import check_batch, failed
 from trimaran.api.aws.sqs.message_format import (
     MESSAGE_BYTES_MAX,

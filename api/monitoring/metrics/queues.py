@@ -13,8 +13,8 @@ from prometheus_client.core import Metric
 
 from trimaran.api.monitoring.metrics.families import by_shard, counters, gauge, gauges
 from trimaran.api.monitoring.metrics.scrape import QUEUES_MAX, Scrape
-from trimaran.api.native.overview.push import FAILING_STATES
 from trimaran.api.native.overview.queue_table import STATES
+from trimaran.api.native.problems.push import FAILING_STATES
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.stuck import SKIPPING
 from trimaran.storage.records import Counts

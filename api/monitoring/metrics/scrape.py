@@ -18,7 +18,7 @@ from trimaran.api.http.meter import METER
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.native.admin.shards.formats import ShardChangeOut
 from trimaran.api.native.admin.shards.view import describe_change
-from trimaran.api.native.overview.problems import Problems, find_problems, without_queues
+from trimaran.api.native.problems.report import Problems, find_problems, without_queues
 from trimaran.cluster.client.client import ShardClient
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import RETRY_S, ShardRouter

@@ -1,1 +1,1 @@
-"""Routes for operators: status, members, shards, upgrades, backups, storage keys and access keys."""
+"""Routes for operators: status, members, shards, upgrades, backups, storage keys, access keys and the audit log."""

@@ -1,1 +1,1 @@
-"""Routes that send, publish, receive, settle and inspect messages."""
+"""Routes that send, publish, receive, settle, inspect, browse and search messages."""

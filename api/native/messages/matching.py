@@ -23,8 +23,8 @@ from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, queue_name, read_either, respond
+from trimaran.api.native.messages.browse import LIMIT_MAX, QUERIES_MAX, StateFilter, selecting_query
 from trimaran.api.native.messages.tasks import Summary, summaries_in
-from trimaran.api.native.overview.browse import LIMIT_MAX, QUERIES_MAX, StateFilter, selecting_query
 from trimaran.api.native.overview.queue_table import visible_queues
 from trimaran.api.openapi.route import KEY, Route
 from trimaran.cluster.audit import Detail

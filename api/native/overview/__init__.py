@@ -1,1 +1,1 @@
-"""Cluster-wide views: problems, stuck work, the queue table, rate history, browsing, search and the audit log."""
+"""The queues at a glance: a cached table of all queues, and the history of their rates."""

@@ -18,7 +18,7 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.operations.topics import PutSubscription
 from trimaran.storage.records.push import Health, PushTarget
-from trimaran.storage.rules.push.versions import store_target
+from trimaran.storage.rules.push_versions import store_target
 from trimaran.storage.rules.queues import put_queue
 from trimaran.storage.rules.topics import find_subscription, put_subscription
 from trimaran.storage.settings import QueueSettings

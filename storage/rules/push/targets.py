@@ -29,7 +29,7 @@ from trimaran.storage.operations.refusals import (
 )
 from trimaran.storage.records.push import Health, PushTarget
 from trimaran.storage.rules.push.subscriptions import confirm, put_http_subscription
-from trimaran.storage.rules.push.versions import remove_target, store_target
+from trimaran.storage.rules.push_versions import remove_target, store_target
 from trimaran.storage.subscription_queues import is_subscription_queue
 from trimaran.storage.work import activity, owners
 from trimaran.storage.work.unit_of_work import UnitOfWork

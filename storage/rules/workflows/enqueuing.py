@@ -10,8 +10,8 @@ from trimaran.storage.records import Chunk, Queue
 from trimaran.storage.records.workflows import STEP_KEY_PREFIX, Node, NodeState, Phase, Workflow, blocked_prefix
 from trimaran.storage.rules.batches import PLAIN
 from trimaran.storage.rules.capacity import fit_or_evict
+from trimaran.storage.rules.links import link
 from trimaran.storage.rules.send import send_stored
-from trimaran.storage.rules.shards.links import link
 from trimaran.storage.rules.workflows import contents
 from trimaran.storage.work import usage
 from trimaran.storage.work.unit_of_work import UnitOfWork

@@ -17,8 +17,8 @@ from trimaran.storage.operations.workflows.commands import (
 from trimaran.storage.records import Queue
 from trimaran.storage.records.workflows import Node, Phase, Workflow
 from trimaran.storage.rules.batches import EntryBlock, ParsedBlock, read_block
+from trimaran.storage.rules.links import link
 from trimaran.storage.rules.settle import settle
-from trimaran.storage.rules.shards.links import link
 from trimaran.storage.rules.workflows import cleanup, contents, enqueuing, progress
 from trimaran.storage.rules.workflows.upload import upload
 from trimaran.storage.work import forwards, usage

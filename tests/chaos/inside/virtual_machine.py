@@ -42,7 +42,7 @@ class VirtualMachine:
         """Patch this process. Only a shard has a disk and a cluster clock, so the others import nothing."""
         read = time.clock_gettime
         time.clock_gettime = lambda clock: self._uptime_s(read) if clock == time.CLOCK_BOOTTIME else read(clock)
-        if "trimaran.cluster.shard" not in sys.orig_argv:
+        if not any(word.startswith("trimaran.cluster.") for word in sys.orig_argv):
             return
         os.fsync, os.fdatasync = self._delayed(os.fsync, 1), self._delayed(os.fdatasync, 1)
 

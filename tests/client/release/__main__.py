@@ -9,7 +9,7 @@ from trimaran import __version__
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
-CLIENT = ("trimaran/__init__.py", "trimaran/client/**/*.py", "trimaran/tasks/**/*.py")
+CLIENT = ("trimaran/__init__.py", *(f"trimaran/{folder}/**/*.py" for folder in ("common", "client", "tasks")))
 
 
 def freeze(archive: Path) -> Path:

@@ -7,8 +7,8 @@ import pytest
 from tests.client.rules.cluster import DOWN, LOST, Cluster, Reply, Sender
 from trimaran import AsyncClient
 from trimaran.client.errors import Unavailable
-from trimaran.client.transport import resolver
 from trimaran.client.transport.attempts import describe
+from trimaran.common import resolver
 
 
 def test_addresses_default_to_the_local_cluster_and_to_http(cluster: Cluster) -> None:

@@ -8,8 +8,8 @@ import pytest
 from tests.client.rules.cluster import FROZEN, NOT_DONE, OK, UNTRUSTED, URLS, Cluster, Reply, Sender, problem, throttled
 from tests.client.rules.consumers import Consumer
 from trimaran import TemporaryKey
-from trimaran.client import threads
 from trimaran.client.errors import AccessDenied, Unavailable
+from trimaran.common import threads
 
 EXCHANGE = "temporary-keys"
 TOKEN = "head.claims.signature"

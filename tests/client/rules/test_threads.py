@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from trimaran.client import threads
+from trimaran.common import threads
 
 
 def test_event_wakes_a_waiting_thread_and_can_be_cleared() -> None:

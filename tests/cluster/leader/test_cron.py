@@ -14,8 +14,8 @@ from cronsim import CronSim
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from trimaran.client.cron_syntax import NAMES, ScheduleError
 from trimaran.cluster.leader.cron import Cron, next_runs, parse_cron, parse_every, unwrap_ranges
+from trimaran.common.cron_syntax import NAMES, ScheduleError
 from trimaran.storage.limits import CRON_CHARACTERS_MAX, SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN
 
 

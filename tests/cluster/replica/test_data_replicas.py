@@ -22,11 +22,11 @@ from trimaran.cluster.replica.identity import Identity, claim_directory
 from trimaran.cluster.replica.known_damage.lost_writes import read_lost_writes
 from trimaran.cluster.replica.recovery import NotRecoverableError, Survivor, SurvivorShard, summarize, survivor
 from trimaran.cluster.replica.replica import Replica
+from trimaran.cluster.replica.shard_recovery import plan_recovery
 from trimaran.cluster.replica.shards.assignment import Assignment
 from trimaran.cluster.replica.shards.founding import is_copy, prepare_store
 from trimaran.cluster.replica.shards.layout import Layout, directory_of, stored_replicas, write_layout
 from trimaran.cluster.replica.shards.outdated_layout import predates_founding, reason_to_keep
-from trimaran.cluster.replica.shards.recovery import plan_recovery
 from trimaran.cluster.replica.side_files import (
     DamageRecord,
     has_never_had_members,

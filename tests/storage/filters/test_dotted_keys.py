@@ -6,7 +6,7 @@ import pytest
 
 from tests.storage.test_filter_indexes import Shard
 from trimaran.cluster.leader.matching import Matching
-from trimaran.cluster.leader.router import Router
+from trimaran.cluster.leader.topic_routing import Router
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.budget import run_to_completion
 from trimaran.storage.filters.compiler import compile_filter

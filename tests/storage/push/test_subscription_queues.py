@@ -23,7 +23,7 @@ from trimaran.storage.operations.topics import DeleteSubscription, DeleteTopic
 from trimaran.storage.operations.transactions import Committed
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.roles import matcher, matches
-from trimaran.storage.rules.shards import splits
+from trimaran.storage.rules import splits
 from trimaran.storage.settings import DAY_MS
 from trimaran.storage.subscription_queues import PENDING_PATTERN, subscription_queue
 from trimaran.storage.work.usage import used_by

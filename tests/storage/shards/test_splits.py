@@ -43,7 +43,7 @@ from trimaran.storage.options import Options, Plan, Run
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.records.shards import ShardMap, Step
-from trimaran.storage.rules.shards import splits
+from trimaran.storage.rules import splits
 from trimaran.storage.settings import QueueSettings
 
 MOVED = Refused(refusals.MOVED)

@@ -10,7 +10,7 @@ from pathlib import Path
 from trimaran.api.input.values import parse_path
 from trimaran.cli.terminal.output import CA_VARIABLE, UsageError, as_usage_error
 from trimaran.cli.terminal.saved_key import key_file
-from trimaran.client.pem import context_trusting
+from trimaran.common.pem import context_trusting
 
 
 def ca_file() -> Path | None:

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from trimaran.client.errors import APIError, api_error, without_password
-from trimaran.client.pem import certificate_remedy
+from trimaran.common.pem import certificate_remedy
 
 T_co = TypeVar("T_co", covariant=True)
 CONNECT_TIMEOUT_S = 2.0

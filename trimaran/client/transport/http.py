@@ -8,11 +8,11 @@ from typing import Any
 
 import aiohttp
 
-from trimaran.client.pem import shared_system_context
 from trimaran.client.transport import attempts
 from trimaran.client.transport.attempts import CONNECT_TIMEOUT_S, PIECE_BYTES, Request, connection_failure
-from trimaran.client.transport.resolver import Resolver
 from trimaran.client.transport.settings import Settings
+from trimaran.common.pem import shared_system_context
+from trimaran.common.resolver import Resolver
 
 
 class _Upload(aiohttp.Payload):

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from trimaran import __version__
 from trimaran.client.credentials import TemporaryKey, find_key
 from trimaran.client.errors import without_password
-from trimaran.client.pem import context_trusting
+from trimaran.common.pem import context_trusting
 
 DEFAULT_URL = "http://127.0.0.1:7700,http://127.0.0.1:7701,http://127.0.0.1:7702"
 """The addresses of the development cluster that the command `trimaran local` starts."""

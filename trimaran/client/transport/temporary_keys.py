@@ -21,10 +21,10 @@ import msgspec
 
 from trimaran.client.credentials import TemporaryKey, no_temporary_key
 from trimaran.client.errors import AccessDenied, APIError, describe_cause, without_password
-from trimaran.client.threads import call_in_thread
 from trimaran.client.transport import program_keys
 from trimaran.client.transport.attempts import JSON, RESPONSE_TIMEOUT_S, Request, RetryableError, Transport
 from trimaran.client.transport.settings import basic
+from trimaran.common.threads import call_in_thread
 
 Http = Transport[Awaitable[Any]]
 PATH = "/v1/temporary-keys"

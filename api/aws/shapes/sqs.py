@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import field
 
-from trimaran.api.aws.shapes import Flat, Shape
+from trimaran.api.aws.shapes.common import Flat, Shape
 
 _Attributes = Annotated[dict[str, str] | None, Flat("Attribute")]
 _AttributeNames = Annotated[list[str] | None, Flat("AttributeName")]

@@ -27,7 +27,7 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import read_local, visible_queues
-from trimaran.api.native.overview.stuck import visible_stuck_work
+from trimaran.api.native.problems.stuck import visible_stuck_work
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import ClientProcess, ConsumersRequest, LiveConsumer

@@ -17,8 +17,6 @@ import msgspec
 import structlog
 
 from trimaran.cluster.audit import AuditLog
-from trimaran.cluster.consumers import ConsumersRelay
-from trimaran.cluster.digests import Digests
 from trimaran.cluster.key_usage import KeyUsage
 from trimaran.cluster.metrics import GatewayMetrics, ShardMetrics
 from trimaran.cluster.network.connection import Connection
@@ -70,6 +68,8 @@ from trimaran.cluster.raft.tuning import TICK_S
 from trimaran.cluster.replica.backup_source import refusal_of
 from trimaran.cluster.replica.lifecycle import Lifecycle
 from trimaran.cluster.replica.stub import RepairStub
+from trimaran.cluster.replica_process.consumers import ConsumersRelay
+from trimaran.cluster.replica_process.digests import Digests
 from trimaran.cluster.runtime import garbage_collection
 
 REPORT_S = 0.2

@@ -25,12 +25,12 @@ from trimaran.api.gateway.context import CLIENT, CONTEXT
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.overview.advice import SlowedBacklog, StuckFinding, backlog
-from trimaran.api.native.overview.backups import backup_problems, read_backup_status
 from trimaran.api.native.overview.batches import in_batches
-from trimaran.api.native.overview.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.native.overview.queue_table import Queues, visible_queues
-from trimaran.api.native.overview.stuck import StuckWork, has_old_backlog, visible_stuck_work
+from trimaran.api.native.problems.advice import SlowedBacklog, StuckFinding, backlog
+from trimaran.api.native.problems.backups import backup_problems, read_backup_status
+from trimaran.api.native.problems.push import allow_list_problems, target_problems, visible_targets
+from trimaran.api.native.problems.stuck import StuckWork, has_old_backlog, visible_stuck_work
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter

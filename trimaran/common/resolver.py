@@ -7,7 +7,7 @@ from functools import partial
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from trimaran.client.threads import call_in_thread, unpatched
+from trimaran.common.threads import call_in_thread, unpatched
 
 
 class Resolver(AbstractResolver):

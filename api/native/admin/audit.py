@@ -14,7 +14,7 @@ from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.request import choice, integer, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.overview.audit_search import AuditFilter, AuditOutcome, Cursor, find_page, outcome_of
+from trimaran.api.native.admin.audit_search import AuditFilter, AuditOutcome, Cursor, find_page, outcome_of
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.audit import KEPT, ChangeRecord
 from trimaran.storage.rights import Right

@@ -13,8 +13,8 @@ from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.request import queue_name, respond
 from trimaran.api.http.times import timestamp
+from trimaran.api.native.consumers.live import live_consumers
 from trimaran.api.native.messages.tasks import read_summaries
-from trimaran.api.native.overview.consumers import live_consumers
 from trimaran.api.openapi.route import CONSISTENCY, Route
 from trimaran.storage.operations.search import ListHolders, ListWaiting
 from trimaran.storage.rights import Right

@@ -1,4 +1,4 @@
-"""Decides which stuck messages and schedules are reported as problems. `api.native.overview.advice` has the texts.
+"""Decides which stuck messages and schedules are reported as problems. `api.native.problems.advice` has the texts.
 
 A message is reported when it is older than its queue allows (`QueueSettings.allowed_age_ms`). The code of the report
 says how the message has spent that time:
@@ -29,9 +29,9 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import continue_local_read
-from trimaran.api.native.overview import advice
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import TABLES, Cached
+from trimaran.api.native.problems import advice
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.refusals import Refused

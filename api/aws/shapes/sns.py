@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import field
 
-from trimaran.api.aws.shapes import Entries, Shape
+from trimaran.api.aws.shapes.common import Entries, Shape
 
 
 class AttributeValue(Shape):

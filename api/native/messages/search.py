@@ -24,8 +24,8 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.pushed import WEBHOOK_ID, find_by_webhook_id, has_webhook_ids
 from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.batches import in_batches
-from trimaran.api.native.overview.push import visible_targets
 from trimaran.api.native.overview.queue_table import Queues, read_local, visible_queues
+from trimaran.api.native.problems.push import visible_targets
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
 from trimaran.storage.levels import PATTERN_KINDS_LEVEL
 from trimaran.storage.limits import KEY_BYTES_MAX

@@ -1,6 +1,6 @@
 """Builds the reports (findings) about stuck messages and schedules, each with a description, a remedy and a command.
 
-`api.native.overview.stuck` decides which findings apply.
+`api.native.problems.stuck` decides which findings apply.
 """
 
 from __future__ import annotations

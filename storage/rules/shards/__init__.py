@@ -1,1 +1,0 @@
-"""The rules of a sharded cluster: links between names, splits, and the copies of quotas."""
