@@ -15,7 +15,10 @@ from trimaran.storage.base.protocols import State
 LEVEL_MIN = 7
 """The oldest level, whose state has no level record. Its number is that of the wire protocol of release 0.1.0."""
 
-LEVEL_MAX = 12
+LEVEL_SERVED = 12
+"""The lowest level at which this release serves requests: that of the last release. A shard below it raises itself."""
+
+LEVEL_MAX = 13
 """The highest level that this release implements."""
 
 RELEASED_LEVEL = 12

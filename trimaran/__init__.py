@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from trimaran.client.schedules import AsyncSchedule
     from trimaran.client.topics import AsyncTopic
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 __all__ = [
     "APIError",
     "AccessDenied",
