@@ -125,7 +125,7 @@ test-releases-ci: $(VENV)/ready ## Run the part of `make test-releases` that CI 
 	$(BIN)/python -m tests.releases.suites --quick -- --numprocesses 2
 
 test-upgrades: $(VENV)/ready ## Upgrade real clusters from every release; CI takes a sample
-	TRIMARAN_TEST_EVERY_RELEASE=1 $(BIN)/python -m pytest --quiet -m processes tests/releases
+	TEST_EVERY_RELEASE=1 $(BIN)/python -m pytest --quiet -m processes tests/releases
 
 test-seeds: test-simulation test-lifetime ## Run both fixed samples below
 
@@ -191,7 +191,7 @@ fuzz: $(VENV)/ready ## Fuzz the API and the hot path (EXAMPLES)
 
 models: $(VENV)/ready ## Run the model and property tests with all their examples, and new ones each time
 	$(PYTEST) -m "hypothesis or seeds" --examples 1 --random-examples --numprocesses 2
-	TRIMARAN_TEST_ENTRIES=3000 $(BIN)/python -m pytest --quiet --random-examples tests/golden/test_differential.py
+	TEST_ENTRIES=3000 $(BIN)/python -m pytest --quiet --random-examples tests/golden/test_differential.py
 
 mutate: $(VENV)/ready ## Plant bugs, and count those that the tests catch (MUTATE)
 	$(BIN)/python -m tests.mutation $(MUTATE)

@@ -17,7 +17,7 @@ pytest never installs or downloads anything. The tests of the package itself ins
 environments. To use another program, add it here, and mark the test with `needs`. An unmarked test that asks for a
 program fails in `make test`, even on a machine that has it.
 
-A test whose program is missing is skipped. If `TRIMARAN_TEST_REQUIRE_PROGRAMS=1` is set, as in `.ci/run`, it fails
+A test whose program is missing is skipped. If `TEST_REQUIRE_PROGRAMS=1` is set, as in `.ci/run`, it fails
 instead. Limits of the machine still skip a test there, with the reason: for example no root, no namespaces, or a
 conda-forge program that is missing on a processor other than x86-64.
 """
@@ -33,7 +33,7 @@ from typing import NoReturn
 
 import pytest
 
-REQUIRE_VARIABLE = "TRIMARAN_TEST_REQUIRE_PROGRAMS"
+REQUIRE_VARIABLE = "TEST_REQUIRE_PROGRAMS"
 """If this environment variable is 1, as in CI, a missing program fails its tests instead of skipping them."""
 HOME = Path(sys.prefix, "programs")
 """Each package has a folder here. The scripts in `bin/` start unpacked Debian programs with their libraries."""

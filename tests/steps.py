@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-SUMMARY_VARIABLE = "TRIMARAN_TEST_STEPS"
+SUMMARY_VARIABLE = "TEST_STEPS"
 """Names the file to which nested steps add their summary."""
 
 

@@ -39,7 +39,7 @@ class Watched(Cluster):
         (node,) = self.nodes.values()
         node.environment = {
             "PYTHONPATH": os.pathsep.join([str(INSIDE), *filter(None, [os.environ.get("PYTHONPATH")])]),
-            "TRIMARAN_HOLDS": str(self._files),
+            "BENCHMARK_HOLDS": str(self._files),
         }
 
     async def __aenter__(self) -> Watched:

@@ -110,9 +110,9 @@ class Fleet(Cluster):
         flags = (*SETTINGS, *self.timeouts, *tls)
         node = Node(name, place / "data", self.directory / f"{name}.log", http, raft, "", flags)
         node.prefix = self.network.inside(name)
-        node.environment = {"TRIMARAN_CHAOS_CLOCK": str(self._clock_file(name))}
+        node.environment = {"CHAOS_CLOCK": str(self._clock_file(name))}
         if self.broken:
-            node.environment["TRIMARAN_CHAOS_BROKEN"] = self.broken
+            node.environment["CHAOS_BROKEN"] = self.broken
         self.nodes[name] = node
         self.install(name, self.base_release)
         if self.is_encrypted:
@@ -129,7 +129,7 @@ class Fleet(Cluster):
         """Make a node run `release` from its next start on."""
         node, self.releases[name] = self.nodes[name], release
         release.install(node)
-        node.environment["TRIMARAN_CHAOS_MACHINE"] = str(self._machine_file(name)) if release is WORKING_TREE else ""
+        node.environment["CHAOS_MACHINE"] = str(self._machine_file(name)) if release is WORKING_TREE else ""
         paths = filter(None, (str(INSIDE), release.environment.get("PYTHONPATH")))
         node.environment |= {"PYTHONPATH": os.pathsep.join(paths), "PYTHONSAFEPATH": "1"}
 

@@ -16,8 +16,8 @@ from tests.releases.checkout import RELEASES, checkout
 
 pytestmark = pytest.mark.extended
 
-ENTRIES = int(os.environ.get("TRIMARAN_TEST_ENTRIES", "1000"))
-SEED_VARIABLE = "TRIMARAN_TEST_SEED"
+ENTRIES = int(os.environ.get("TEST_ENTRIES", "1000"))
+SEED_VARIABLE = "TEST_SEED"
 
 
 def replay_in_release(name, scripts):

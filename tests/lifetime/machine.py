@@ -127,11 +127,11 @@ class Computer:
             # The first folder's module runs those of the others, in order. The last one's finder has precedence.
             "PYTHONPATH": ":".join(filter(None, (str(CHAOS_INSIDE), release.environment.get("PYTHONPATH"), inside))),
             "PYTHONSAFEPATH": "1",
-            "TRIMARAN_CHAOS_CLOCK": str(self.home / ".clock"),
-            "TRIMARAN_LIFETIME_MACHINE": str(self.home),
-            "TRIMARAN_LIFETIME_SIZE": self.size,
-            "TRIMARAN_LIFETIME_SWEEP": str(SWEEP),
-            "TRIMARAN_LIFETIME_COUNTS": str(COUNTS),
+            "CHAOS_CLOCK": str(self.home / ".clock"),
+            "LIFETIME_MACHINE": str(self.home),
+            "LIFETIME_SIZE": self.size,
+            "LIFETIME_SWEEP": str(SWEEP),
+            "LIFETIME_COUNTS": str(COUNTS),
         }
         assignments = [f"{name}={value}" for name, value in variables.items()]
         _write_script(self.home / "bin/trimaran", f'exec env {shlex.join([*assignments, *release.command])} "$@"')

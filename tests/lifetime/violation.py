@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 from tests.waiting import WaitTimeout, eventually
 
-TIMEOUT_VARIABLE = "TRIMARAN_LIFETIME_TIMEOUT_S"
+TIMEOUT_VARIABLE = "LIFETIME_TIMEOUT_S"
 TIMEOUT_S = float(os.environ.get(TIMEOUT_VARIABLE, "120"))
 """How long the cluster may take for anything that the manual promises, on a busy machine."""
 POLL_S = 0.25

@@ -45,7 +45,7 @@ class Release:
 
 
 RELEASES = {name: Release(name, **entry) for name, entry in tomllib.loads((HERE / "releases.toml").read_text()).items()}
-TESTS_EVERY_RELEASE = os.environ.get("TRIMARAN_TEST_EVERY_RELEASE") == "1"
+TESTS_EVERY_RELEASE = os.environ.get("TEST_EVERY_RELEASE") == "1"
 """Set by `make test-upgrades`. Otherwise the costly tests take a sample, so that a release does not lengthen CI."""
 
 

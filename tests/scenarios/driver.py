@@ -50,7 +50,7 @@ import pytest
 from tests.typescript.package import application
 from tests.waiting import WAIT_TIMEOUT_S, eventually
 
-VARIABLE = "TRIMARAN_TEST_DRIVER"
+VARIABLE = "TEST_DRIVER"
 OTHER = os.environ.get(VARIABLE)
 LANGUAGES = ["other"] if OTHER else ["python", "typescript"]
 

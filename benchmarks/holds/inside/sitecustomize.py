@@ -26,7 +26,7 @@ class Watched(selectors.EpollSelector):
     def __init__(self) -> None:
         super().__init__()
         module = sys.orig_argv[sys.orig_argv.index("trimaran.cluster.runtime.launcher") + 1]
-        path = Path(os.environ["TRIMARAN_HOLDS"], f"{module}-{os.getpid()}")
+        path = Path(os.environ["BENCHMARK_HOLDS"], f"{module}-{os.getpid()}")
         path.write_bytes(bytes(LONGEST.size))
         with path.open("r+b") as file:
             self._file = mmap.mmap(file.fileno(), LONGEST.size)

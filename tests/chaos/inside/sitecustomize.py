@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 _time, _time_ns = time.time, time.time_ns
-_path = os.environ["TRIMARAN_CHAOS_CLOCK"]
+_path = os.environ["CHAOS_CLOCK"]
 
 
 def _offset_s() -> int:
@@ -28,17 +28,17 @@ def _offset_s() -> int:
 for _folder in os.environ["PYTHONPATH"].split(os.pathsep)[1:]:
     runpy.run_path(str(Path(_folder, "sitecustomize.py")))
 
-if "TRIMARAN_CHAOS_BROKEN" in os.environ:
+if "CHAOS_BROKEN" in os.environ:
     sys.path.insert(0, str(Path(__file__).parents[3]))
     from tests.chaos.broken import BROKEN
 
-    BROKEN[os.environ["TRIMARAN_CHAOS_BROKEN"]]()
+    BROKEN[os.environ["CHAOS_BROKEN"]]()
 
 faulthandler.register(signal.SIGURG)
 time.time = lambda: _time() + _offset_s()
 time.time_ns = lambda: _time_ns() + _offset_s() * 1_000_000_000
 
-if os.environ.get("TRIMARAN_CHAOS_MACHINE"):
+if os.environ.get("CHAOS_MACHINE"):
     from virtual_machine import VirtualMachine
 
-    VirtualMachine(Path(os.environ["TRIMARAN_CHAOS_MACHINE"])).enter()
+    VirtualMachine(Path(os.environ["CHAOS_MACHINE"])).enter()

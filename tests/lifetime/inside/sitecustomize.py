@@ -17,9 +17,7 @@ from importlib.machinery import PathFinder
 MIB = 1024 * 1024
 POLL_S = 0.01
 STALL_S = 0.5
-COUNTS, MACHINE, SWEEP, SIZE = (
-    os.environ[f"TRIMARAN_LIFETIME_{name}"] for name in ("COUNTS", "MACHINE", "SWEEP", "SIZE")
-)
+COUNTS, MACHINE, SWEEP, SIZE = (os.environ[f"LIFETIME_{name}"] for name in ("COUNTS", "MACHINE", "SWEEP", "SIZE"))
 
 
 def replace(owner, **values):
