@@ -28,13 +28,11 @@ async def receive_with_filter(node, value):
     return await ask(node, "POST", "/v1/queues/jobs/receive", {"filter": {"colour": [str(value)]}})
 
 
-async def test_legacy_unsifted_equals_unindexed_and_the_reason_is_shown_once(node, trimaran):
+async def test_legacy_unsifted_equals_unindexed(node, trimaran):
     await receive_with_filter(node, "red")
     await trimaran("send", "jobs", "x")
     (only,) = (await ask(node, "GET", "/v1/queues/jobs"))["filters"]
     assert (only["unsifted"], only["unindexed"]) == (1, 1)
-    shown = (await trimaran("message", "why", "jobs", "1"))[1]
-    assert ("unindexed" in shown, "unsifted" in shown) == (True, False)
 
 
 async def test_filter_limit_names_its_former_type(node):

@@ -9,7 +9,6 @@ from urllib.parse import urlencode
 
 from cyclopts import App, Parameter, validators
 
-from trimaran.api.http.legacy import current_reasons
 from trimaran.api.responses import (
     BrowseOut,
     CompletionOut,
@@ -400,7 +399,7 @@ def why(client: Client, queue: Queue, message_id: Id, /) -> Result:
 
 def _print_reasons(message_id: int, response: ReasonsOut) -> None:
     print_line(f"message {message_id} is {response['state']}")
-    for reason in current_reasons(response["reasons"]):
+    for reason in response["reasons"]:
         until = f", until {reason['until']}" if "until" in reason else ""
         detail = f": {printable(reason['detail'])}" if "detail" in reason else ""
         print_line(f"  {reason['code'].replace('_', ' ')}{until}{detail}")
