@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import pkgutil
 import socket
+import threading
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any
@@ -16,6 +17,7 @@ from tests.client.rules.clock import Clocks
 from tests.client.rules.cluster import Cluster, Sender
 from trimaran.client import background, nodes
 from trimaran.client.transport import program_keys, temporary_keys
+from trimaran.common import threads
 
 MODULES = [import_module(each.name) for each in pkgutil.walk_packages(trimaran.client.__path__, "trimaran.client.")]
 VARIABLES = ("URL", "KEY", "KEY_ID", "TOKEN_FILE", "CA", "STREAM", "RETURN_AFTER")
@@ -25,7 +27,8 @@ VARIABLES = ("URL", "KEY", "KEY_ID", "TOKEN_FILE", "CA", "STREAM", "RETURN_AFTER
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """Scripted nodes, which replace the client's network, clocks and random numbers.
 
-    No thread can be started, so a blocking client runs the stepped loop while it waits.
+    No thread can be started, because it would race with the stepped clock. A blocking client therefore runs the stepped
+    loop while it waits.
     """
     cluster = Cluster()
     inline = background._Loop()
@@ -36,9 +39,10 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         "CLIENTS": set(),
         "start_thread": lambda run, name: False,
     }
-    for module in MODULES:
+    for module in (*MODULES, threads):
         for name in replacements.keys() & vars(module).keys():
             monkeypatch.setattr(module, name, replacements[name])
+    monkeypatch.setattr(threading.Thread, "start", lambda thread: pytest.fail(f"the client starts {thread.name}"))
     monkeypatch.setattr(background, "INLINE_SLICE_S", 100)
     monkeypatch.setattr(nodes, "_jitter", cluster.uniform)
     program_keys._keys.clear()
