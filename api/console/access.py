@@ -22,7 +22,6 @@ from trimaran.api.access.rights import AccessKey, Grant
 from trimaran.api.access.temporary_keys import stored_id
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.http.public_url import PUBLIC_URL
-from trimaran.storage.levels import CLUSTER_COOKIE_LEVEL
 from trimaran.storage.rights import Right
 
 COOKIE = "trimaran"
@@ -76,13 +75,10 @@ def own_cookie(request: web.Request) -> str:
 
     Browsers share cookies between all ports of a host. Two clusters on one host therefore overwrite each other's
     session cookie, whose name is `COOKIE`. To keep its session, each cluster sets a second cookie, whose name includes
-    the cluster's id.
-
-    While the cluster's level is below `CLUSTER_COOKIE_LEVEL`, return `COOKIE`, so that no second cookie is set. Some
-    nodes may then run an older release, which would not delete the second cookie when the user signs out.
+    the cluster's id. A node that has not learnt that id yet uses `COOKIE` alone.
     """
-    status = request.app[CLIENT].status()
-    return f"{COOKIE}-{status.cluster}" if status.cluster and status.level >= CLUSTER_COOKIE_LEVEL else COOKIE
+    cluster = request.app[CLIENT].status().cluster
+    return f"{COOKIE}-{cluster}" if cluster else COOKIE
 
 
 def is_https(request: web.Request) -> bool:

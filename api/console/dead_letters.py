@@ -6,7 +6,7 @@ import time
 
 from aiohttp import web
 
-from trimaran.api.console.redrive import grouping, task_groups
+from trimaran.api.console.redrive import task_groups
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.native.overview.queue_table import visible_queues
@@ -36,7 +36,7 @@ async def show(visit: Visit) -> web.Response:
         elif number < QUEUES_MAX:
             path = path_of(name, "dead-letters")
             try:
-                found = await visit.read_local(path, returns=DeadLettersOut, group_by=grouping(visit))
+                found = await visit.read_local(path, returns=DeadLettersOut, group_by="reason_type")
             except Problem as problem:
                 if problem.status not in (403, 404):  # 404 means that the queue was just deleted
                     raise

@@ -19,7 +19,6 @@ from trimaran.api.console.redrive import reason_link
 from trimaran.api.console.selection import is_dead_letter, why_no_retry
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.console.workflows import workflow_of_step
-from trimaran.api.http.legacy import current_reasons
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import (
     CompletionOut,
@@ -122,7 +121,7 @@ async def show(visit: Visit) -> web.Response:
         failed_response=responses[-1] if responses else None,
         is_dead=is_dead,
         can_retry=message is not None and not why_no_retry(visit, message, queue),
-        same_reason=reason_link(visit, message["dead"], message.get("task", "")) if message and is_dead else {},
+        same_reason=reason_link(message["dead"], message.get("task", "")) if message and is_dead else {},
         has_priorities=message is not None and not (await read_settings(visit, queue)).groups,
         workflow=None if message is None else await workflow_of_step(visit, queue, message),
         queue=queue,
@@ -159,7 +158,7 @@ async def read_settings(visit: Visit, queue: str) -> QueueSettings:
 
 def _describe_reasons(found: ReasonsOut) -> list[str]:
     result = []
-    for reason in current_reasons(found["reasons"]):
+    for reason in found["reasons"]:
         template = _REASONS.get(reason["code"], reason["code"].replace("_", " "))
         description = template.format(
             detail=error_line(reason.get("detail") or "")

@@ -15,14 +15,13 @@ from trimaran.api.console.charts import read_charts
 from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.gateway.workers import group_by_worker
 from trimaran.api.http.problem import invalid
-from trimaran.api.native.messages.tasks import count_retries, has_task_lists
+from trimaran.api.native.messages.tasks import count_retries
 from trimaran.api.native.overview.queue_table import STATES, Queues, visible_queues
 from trimaran.api.native.problems.push import visible_targets
 from trimaran.api.native.problems.report import problem_out, problems_of
 from trimaran.api.native.problems.stuck import StuckWork, find_stuck_messages
 from trimaran.api.responses import LiveConsumersOut, PageOut, QueueOut, SearchOut, WaitingOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import LIST_WAITING_LEVEL, RETRY_NOW_LEVEL
 from trimaran.storage.rights import Right
 
 PAGE = 50
@@ -49,7 +48,6 @@ async def show(visit: Visit) -> web.Response:
     # For these two filters, an empty value is meaningful: it selects the messages without a reason or without a task.
     filters |= {each: params[each] for each in ("reason_type", "task") if each in params}
     messages, next_page = await _messages(visit, filters, is_dead_letter_queue=summary["is_dead_letter_queue"])
-    lists_tasks = has_task_lists(visit.request, name)
     is_filtered = filters.get("state", "all") != "all" or "task" in filters or "reason_type" in filters
 
     def query(**changed: object) -> str:
@@ -64,8 +62,7 @@ async def show(visit: Visit) -> web.Response:
         can_retry=any(not selection.why_no_retry(visit, message, name) for message in messages),
         message_key=filters.get("key", ""),
         state=filters.get("state", "all"),
-        states=_STATE_TABS if lists_tasks else ("all", *STATES),
-        has_task_lists=lists_tasks,
+        states=_STATE_TABS,
         is_filtered=is_filtered and "key" not in filters,
         order=filters.get("order", "newest"),
         page=PAGE,
@@ -87,8 +84,7 @@ async def _messages(
         return messages, {"after": messages[-1]["message_id"]} if len(messages) >= PAGE else {}
     if is_dead_letter_queue and filters.get("state") == "dead":
         filters = filters | {"state": "all"}
-    if has_task_lists(visit.request, name):
-        filters = filters | {"dead_only": "false"}
+    filters = filters | {"dead_only": "false"}
     deadline_s = time.monotonic() + SEARCH_S
     page = await visit.browse(name, **filters, limit=PAGE, cursor=params.get("cursor") or "0-0")
     summaries = page["messages"]
@@ -139,11 +135,7 @@ async def show_consumers(visit: Visit) -> web.Response:
     """List the consumers that wait for messages or hold leases, and their filters."""
     name = visit.path_params["queue"]
     live = await visit.get("/v1/live-consumers", returns=LiveConsumersOut, queue=name)
-    waiting = (
-        await visit.get_from_leader(path_of(name, "waiting"), returns=WaitingOut)
-        if visit.level >= LIST_WAITING_LEVEL
-        else None
-    )
+    waiting = await visit.get_from_leader(path_of(name, "waiting"), returns=WaitingOut)
     workers = group_by_worker(live["consumers"])
     summary = await _summary(visit)
     return await visit.render("queue_consumers.html", **summary, live=live, workers=workers, waiting=waiting)
@@ -171,8 +163,8 @@ async def _summary(visit: Visit) -> dict[str, Any]:
     is_dead_letter_queue = name in queues.sources
     counts = {state: queue[state] for state in STATES}
     retries = None
-    may_have_retries = queue["delayed"] > 0 and visit.level >= RETRY_NOW_LEVEL and not is_dead_letter_queue
-    if may_have_retries and has_task_lists(visit.request, name):
+    may_have_retries = queue["delayed"] > 0 and not is_dead_letter_queue
+    if may_have_retries:
         retries = await count_retries(visit.request, name)
         may_have_retries = retries.count > 0 or retries.resume is not None
     return {

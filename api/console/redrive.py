@@ -14,17 +14,11 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import DeadLettersOut, DeadOut, PreviewOut, RedrivesOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 from trimaran.storage.queries.reason_types import reason_type
 from trimaran.storage.rights import Right
 
 GROUPS_MAX = 50
 """The maximum number of reasons shown, most frequent first."""
-
-
-def grouping(visit: Visit) -> str:
-    """Return the field by which dead letters are grouped. A redrive can select a type of reason only from level 8."""
-    return "reason_type" if visit.level >= REASON_TYPE_LEVEL else "reason"
 
 
 async def task_groups(visit: Visit, queue: str) -> DeadLettersOut | None:
@@ -33,23 +27,18 @@ async def task_groups(visit: Visit, queue: str) -> DeadLettersOut | None:
     Return None if no dead letter is a task call, or if the query fails. The query is expensive because it reads message
     bodies, so it goes to this node's own replica and not to the leader.
     """
-    if visit.level >= TASK_VIEWS_LEVEL:
-        # Ignore errors. When this function returns None, the caller groups the dead letters by reason instead. If that
-        # second query also fails, the caller shows the second query's error.
-        with suppress(Problem, ClusterError):
-            found = await visit.read_local(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by="task")
-            return found if any(group["task"] for group in found["groups"]) else None
+    # Ignore errors. When this function returns None, the caller groups the dead letters by reason instead. If that
+    # second query also fails, the caller shows the second query's error.
+    with suppress(Problem, ClusterError):
+        found = await visit.read_local(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by="task")
+        return found if any(group["task"] for group in found["groups"]) else None
     return None
 
 
-def reason_link(visit: Visit, dead: DeadOut, task: str) -> dict[str, str]:
+def reason_link(dead: DeadOut, task: str) -> dict[str, str]:
     """Return the parameters of this page that select the group of a dead letter."""
-    by = grouping(visit)
-    reason = dead["reason"] if by == "reason" else reason_type(dead["reason"])
-    link = {"reason": reason, "from": dead["queue"], "by": by}
-    if task and visit.level >= TASK_VIEWS_LEVEL:
-        link["task"] = task
-    return link
+    link = {"reason": reason_type(dead["reason"]), "from": dead["queue"], "by": "reason_type"}
+    return link | {"task": task} if task else link
 
 
 async def show(visit: Visit) -> web.Response:
@@ -59,7 +48,7 @@ async def show(visit: Visit) -> web.Response:
     if by_task := await task_groups(visit, queue):
         found = by_task
     else:
-        found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by=grouping(visit))
+        found = await visit.get(path_of(queue, "dead-letters"), returns=DeadLettersOut, group_by="reason_type")
     tasks = (await visit.get(path_of(queue, "redrive"), returns=RedrivesOut))["tasks"]
     preview = None
     # Check the right before requesting a preview, because a refused request would appear in the audit log.

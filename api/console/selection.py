@@ -11,7 +11,6 @@ from trimaran.api.console.visit import Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import ListedOut, RetriedOut, SummaryOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import RETRY_DEAD_LETTER_LEVEL
 from trimaran.storage.rights import Right
 
 Message = SummaryOut | ListedOut
@@ -50,8 +49,6 @@ def why_no_retry(visit: Visit, message: Message, queue: str) -> str:
         return "It is leased."
     if not is_dead_letter(message, queue):
         return "" if message["state"] == "delayed" else "It is ready already."
-    if visit.level < RETRY_DEAD_LETTER_LEVEL:
-        return "Until the upgrade is finished, dead letters can only be redriven by reason."
     return "" if visit.may(Right.SEND, message["dead"]["queue"]) else "Your key does not cover its source queue."
 
 

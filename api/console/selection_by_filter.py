@@ -15,7 +15,6 @@ from aiohttp import web
 
 from trimaran.api.console.forms import read_number
 from trimaran.api.console.visit import Visit, path_of
-from trimaran.api.native.messages.tasks import has_task_lists
 from trimaran.api.responses import MatchingOut
 from trimaran.cluster.client.errors import ClusterError
 
@@ -66,15 +65,11 @@ async def perform(visit: Visit, action: str) -> web.Response:
 
 async def retry_all_now(visit: Visit) -> web.Response:
     """End the delay of all messages that wait for a retry."""
-    queue = visit.path_params["queue"]
-    if has_task_lists(visit.request, queue):
-        progress = Progress()
-        filters = {"state": "retrying"}
-        error = await _change(visit, "retry", filters, progress)
-        if progress.failed or not progress.is_complete:
-            return await _render(visit, "retry", filters, progress, error=error)
-    else:
-        await visit.call("POST", path_of(queue, "retry-now"))
+    progress = Progress()
+    filters = {"state": "retrying"}
+    error = await _change(visit, "retry", filters, progress)
+    if progress.failed or not progress.is_complete:
+        return await _render(visit, "retry", filters, progress, error=error)
     return visit.redirect(visit.request.path, "retried-now")
 
 

@@ -21,25 +21,11 @@ from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import REQUEST_BODY_BYTES_MAX, parse, too_large
 from trimaran.api.native.queues import check_settings
 from trimaran.api.responses import LossOut, QueueOut, QueuePutOut
-from trimaran.storage.levels import (
-    COUNT_ONLY_READY_LEVEL,
-    MESSAGE_AGE_LEVEL,
-    QUEUE_PAUSE_LEVEL,
-    UNUSED_QUEUES_LEVEL,
-    WORK_WARNINGS_LEVEL,
-)
 from trimaran.storage.settings import QueueSettings
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 _CHANGED = "settings-changed"
 _NOT_FOR_FIFO = ("overflow", "ageing_ms")
-_LEVELS = {
-    "paused": QUEUE_PAUSE_LEVEL,
-    "delete_unused_after_ms": UNUSED_QUEUES_LEVEL,
-    "count_only_ready": COUNT_ONLY_READY_LEVEL,
-    **dict.fromkeys(("lease_warning_ms", "loss_warning"), WORK_WARNINGS_LEVEL),
-    "age_warning_ms": MESSAGE_AGE_LEVEL,
-}
 
 
 class Difference(NamedTuple):
@@ -83,8 +69,7 @@ def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
         locked |= dict.fromkeys(_NOT_FOR_FIFO, "Not available for a FIFO queue.")
     if is_subscription_queue(visit.path_params["queue"]):
         locked["delete_unused_after_ms"] = "Not available for the queue of an SNS subscription."
-    too_new = [name for name, level in _LEVELS.items() if visit.level < level]
-    return locked | dict.fromkeys(too_new, "Available when the upgrade is finished.")
+    return locked
 
 
 def _meanings() -> dict[str, str]:

@@ -13,7 +13,6 @@ from trimaran.api.console.visit import Page, Visit
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.identity.issuers import ISSUERS
-from trimaran.storage.levels import CLUSTER_COOKIE_LEVEL
 
 _OWN = re.compile(r"/console(?:[/?][!-~]*)?", re.ASCII)
 
@@ -58,7 +57,7 @@ async def post(visit: Visit) -> web.Response:
     except Problem as problem:
         return await render_form(visit, 401, problem.document["detail"])
     to = next_path(visit.form.get("to", ""))
-    if "text/html" in visit.request.headers.get("Accept", "") and visit.level >= CLUSTER_COOKIE_LEVEL:
+    if "text/html" in visit.request.headers.get("Accept", ""):
         to = f"/console/sign-in?{urlencode({'check': 'cookie', 'to': to})}"
     response = visit.redirect(to)
     set_session_cookie(response, visit.request, key)

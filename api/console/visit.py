@@ -7,7 +7,7 @@ import re
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, cached_property
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 from urllib.parse import quote, urlencode
@@ -34,8 +34,6 @@ from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.flow import SPANS
 from trimaran.api.responses import BrowseOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage import levels
-from trimaran.storage.levels import BROWSE_BY_STATE_LEVEL
 from trimaran.storage.rights import Need, Right
 from trimaran.storage.roles import QUEUES
 from trimaran.storage.subscription_queues import is_subscription_queue
@@ -126,15 +124,9 @@ class Visit:
         client = self.request.app[CLIENT]
         return client.routes.shard_of(name) if client.data_shards else 0
 
-    @cached_property
-    def level(self) -> int:
-        """The cluster's level. Pages offer nothing that needs a higher one."""
-        return self.request.app[CLIENT].status().level
-
     async def browse(self, queue: str, **params: object) -> BrowseOut:
-        """List a queue's messages. During an upgrade the leader may not know this query, but this node does."""
-        read = self.get if self.level >= BROWSE_BY_STATE_LEVEL else self.read_local
-        return await read(path_of(queue, "browse"), returns=BrowseOut, **params)
+        """List a queue's messages."""
+        return await self.get(path_of(queue, "browse"), returns=BrowseOut, **params)
 
     async def get(self, path: str, *, returns: type[_R], **params: object) -> _R:
         """Read from the API, and fall back to this node's own replica if no leader responds."""
@@ -410,5 +402,5 @@ def _templates() -> Environment:
     )
     found.filters |= formatting.FILTERS | {"in_words": setting_fields.in_words, "with_unit": setting_fields.with_unit}
     found.globals |= {"console": formatting.version(DIRECTORY), "path_of": path_of, "spans": SPANS, "Right": Right}
-    found.globals |= {"levels": levels, "is_subscription_queue": is_subscription_queue}
+    found.globals |= {"is_subscription_queue": is_subscription_queue}
     return found

@@ -12,7 +12,6 @@ from trimaran.api.console.visit import Page, Visit, path_of
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.responses import ListedOut, QueueOut, WorkflowOut, WorkflowsOut, WorkflowStepsOut
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import TASK_VIEWS_LEVEL
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
 from trimaran.storage.records.workflows import STATUSES, STEP_KEY_PREFIX
 from trimaran.storage.rights import Right
@@ -39,10 +38,8 @@ async def show_list(visit: Visit) -> web.Response:
 async def show(visit: Visit) -> web.Response:
     """Show a workflow."""
     workflow = await visit.get(_api_path(visit), returns=WorkflowOut)
-    page = None
-    if visit.level >= TASK_VIEWS_LEVEL:
-        start = visit.request.query.get("start") or 0
-        page = await visit.get(f"{_api_path(visit)}/steps", returns=WorkflowStepsOut, start=start)
+    start = visit.request.query.get("start") or 0
+    page = await visit.get(f"{_api_path(visit)}/steps", returns=WorkflowStepsOut, start=start)
     steps = workflow["steps"]
     failures = workflow["failures"]
     is_open = workflow["ended"] is None
@@ -54,7 +51,7 @@ async def show(visit: Visit) -> web.Response:
         "workflow.html",
         workflow=workflow,
         step_page=page,
-        rows=[] if page is None else outline(page),
+        rows=outline(page),
         retryable=retryable,
         unlisted=max(0, steps["dead"] + steps["failed"] - len(failures)),
         redrive_queues=sorted({each["queue"] for each in retryable}) if steps["dead"] > len(dead) else [],
@@ -87,7 +84,7 @@ async def find_workflow(visit: Visit, queue: str, workflow_id: str) -> WorkflowO
 
 
 async def workflow_of_step(visit: Visit, queue: str, message: ListedOut) -> WorkflowOut | None:
-    """Return the workflow that a message's key names. Those of release 0.2.0 use such keys too, but have no record."""
+    """Return the workflow that a message's key names. The fallback engine uses such keys too, but keeps no record."""
     if (key := _STEP_KEY.fullmatch(message.get("key", ""))) is None:
         return None
     return await find_workflow(visit, message["dead"]["queue"] if "dead" in message else queue, key[1])

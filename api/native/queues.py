@@ -9,11 +9,10 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import GRANT, forbidden
+from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.sqs.native_settings import attribute_problems
-from trimaran.api.gateway.submit import query, router_of, submit
+from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
-from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, choice, integer, queue_name, read, read_bytes, respond
 from trimaran.api.http.times import timestamp
@@ -23,7 +22,6 @@ from trimaran.api.native.losses import loss_of
 from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
-from trimaran.storage.levels import MESSAGE_AGE_LEVEL, PATTERN_KINDS_LEVEL, WORK_WARNINGS_LEVEL
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -71,7 +69,6 @@ class QueueFilterOut(msgspec.Struct, kw_only=True):
     filter_on: FilterScope
     last_used: Time
     unindexed: Annotated[Count, describe("An upper bound on the messages that the filter has not been applied to yet.")]
-    unsifted: Annotated[Count, LEGACY]
     given_up: FilterTimeoutOut | UnsetType = UNSET
 
 
@@ -155,13 +152,8 @@ async def put_queue(request: web.Request) -> web.Response:
     # A request without a body, such as the result of a failed export, must not reset the settings of an existing queue.
     is_empty = not await read_bytes(request)
     put = PutQueue(name, settings, only_new=only_new or is_empty, by_program=is_from_program(request))
-    if only_new and (need := request[GRANT].missing(put)) is not None:
-        # The key lacks the right to create this queue. Until the upgrade to `PATTERN_KINDS_LEVEL`, always answer 403.
-        # Afterwards, the answer may be that the queue already exists (`api.access.declarations`). Before the upgrade,
-        # that answer would break task workers. A worker ignores a 403, but if it learns that the queue exists, it sends
-        # a PATCH with the queue's settings. A node of an older release would refuse that PATCH.
-        if router_of(request).level_for(name) < PATTERN_KINDS_LEVEL:
-            raise forbidden(request[GRANT], need)
+    if only_new and request[GRANT].missing(put) is not None:
+        # The key lacks the right to create this queue, but may learn that it exists (`api.access.declarations`).
         put = msgspec.structs.replace(put, declared=[*_given(await read(request, SomeSettings))])
     loss = None if put.only_new else await loss_of(request, name, settings)
     try:
@@ -170,7 +162,7 @@ async def put_queue(request: web.Request) -> web.Response:
         if only_new or problem.slug != QUEUE_EXISTS.replace("_", "-"):
             raise
         out = await _change_settings(request, name, {}, {})
-        if out.settings != _settings(settings, _level(request)):
+        if out.settings != msgspec.structs.asdict(settings):
             warning = "the request has no body, so the queue keeps its settings; send {} to reset them"
             out.warnings = [warning] if out.warnings is UNSET else [warning, *out.warnings]
         return respond(request, out)
@@ -255,7 +247,7 @@ def check_settings(name: str, settings: QueueSettings) -> None:
 def _put_out(
     request: web.Request, name: str, settings: QueueSettings, outcome: QueuePut, loss: Loss | None
 ) -> QueuePutOut:
-    out = QueuePutOut(name, _settings(settings, _level(request)), outcome.changed)
+    out = QueuePutOut(name, msgspec.structs.asdict(settings), outcome.changed)
     warnings = [each.as_warning() for each in attribute_problems(name, settings)]
     if loss is not None and outcome.changed:
         warnings.append(f"this change {loss.description}")
@@ -274,14 +266,13 @@ async def list_queues(request: web.Request) -> web.Response:
     """List queues by name, with settings and counts."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (outcome, _), headers = await query(request, ListQueues(request.query.get("after", ""), limit, oldest=True))
-    level = _level(request)
-    return respond(request, QueuesOut([_queue(info, level) for info in outcome.queues]), headers=headers)
+    return respond(request, QueuesOut([_queue(info) for info in outcome.queues]), headers=headers)
 
 
 async def get_queue(request: web.Request) -> web.Response:
     """Get a queue's settings and counts."""
     (outcome, _), headers = await query(request, GetQueue(queue_name(request)))
-    return respond(request, _queue(outcome, _level(request)), headers=headers)
+    return respond(request, _queue(outcome), headers=headers)
 
 
 async def delete_queue(request: web.Request) -> web.Response:
@@ -298,10 +289,10 @@ async def purge_queue(request: web.Request) -> web.Response:
     return respond(request, PurgedOut(outcome.count))
 
 
-def _queue(info: QueueInfo, level: int) -> QueueOut:
+def _queue(info: QueueInfo) -> QueueOut:
     return QueueOut(
         queue=info.queue,
-        settings=_settings(info.settings, level),
+        settings=msgspec.structs.asdict(info.settings),
         created=timestamp(info.created_ms),
         ready=info.ready,
         leased=info.leased,
@@ -323,28 +314,8 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
         filter_on=filter_index.filter_on,
         last_used=timestamp(filter_index.used_ms),
         unindexed=filter_index.unindexed,
-        unsifted=filter_index.unindexed,
         given_up=filter_timeout(filter_index.timed_out_id),
     )
-
-
-def _level(request: web.Request) -> int:
-    return router_of(request).level_for("")
-
-
-def _settings(settings: QueueSettings, level: int) -> dict[str, Any]:
-    """Return all of a queue's settings for a response, including those that have their default values.
-
-    The exception is a setting that was introduced after the cluster's current `level`, and that has its default value.
-    Such a setting is omitted, because some nodes may still run an older release. If a client sent the settings back to
-    such a node, the node would refuse the unknown field.
-    """
-    out = msgspec.structs.asdict(settings)
-    if level < WORK_WARNINGS_LEVEL and settings.loss_warning and not settings.lease_warning_ms:
-        del out["lease_warning_ms"], out["loss_warning"]
-    if level < MESSAGE_AGE_LEVEL and not settings.age_warning_ms:
-        del out["age_warning_ms"]
-    return out
 
 
 _LAST_ID = in_query(

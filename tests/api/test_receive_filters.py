@@ -54,8 +54,7 @@ async def test_receive_filter_is_the_same_in_msgpack_and_with_other_whitespace(n
         assert (await ask(node, "POST", "/v1/queues/q/receive", spaced)).status == 200
     reported = await ask(node, "GET", "/v1/queues/q")
     (only,) = reported["filters"]
-    progress = {"unindexed": 0, "unsifted": 0}
-    assert only == {"filter": RED, "filter_on": "attributes", "last_used": only["last_used"], **progress}
+    assert only == {"filter": RED, "filter_on": "attributes", "last_used": only["last_used"], "unindexed": 0}
     listed = await ask(node, "GET", "/v1/queues")
     assert "filters" not in listed["queues"][0], "they are told of one queue at a time"
 

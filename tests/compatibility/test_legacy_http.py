@@ -28,13 +28,6 @@ async def receive_with_filter(node, value):
     return await ask(node, "POST", "/v1/queues/jobs/receive", {"filter": {"colour": [str(value)]}})
 
 
-async def test_legacy_unsifted_equals_unindexed(node, trimaran):
-    await receive_with_filter(node, "red")
-    await trimaran("send", "jobs", "x")
-    (only,) = (await ask(node, "GET", "/v1/queues/jobs"))["filters"]
-    assert (only["unsifted"], only["unindexed"]) == (1, 1)
-
-
 async def test_filter_limit_names_its_former_type(node):
     for number in range(FILTER_INDEXES_MAX):
         await receive_with_filter(node, number)

@@ -166,12 +166,13 @@ async def test_sessions_of_two_clusters_on_one_host_are_independent(visitor: Vis
         assert not browser.cookie_jar
 
 
-@pytest.mark.parametrize(("level", "names"), [(10, ["trimaran"]), (11, ["trimaran", "trimaran-a1"])])
-async def test_session_keeps_the_released_cookie(visitor: Visitor, level: int, names: list[str]) -> None:
-    change_status(visitor.node, cluster="a1", level=level)
+async def test_session_lasts_on_nodes_that_read_either_cookie(visitor: Visitor) -> None:
+    change_status(visitor.node, cluster="a1")
     page = await visitor.send("/sign-in", {"id": ADMIN, "secret": SECRET}, follow=False)
-    assert [each.partition("=")[0] for each in page.headers.getall("Set-Cookie")] == names
-    assert "hush" in (await visitor.get("/queues/other", Cookie=await signed_in(visitor, ADMIN))).text
+    cookies = [each.partition(";")[0] for each in page.headers.getall("Set-Cookie")]
+    assert [each.partition("=")[0] for each in cookies] == ["trimaran", "trimaran-a1"]
+    for cookie in cookies:
+        assert "hush" in (await visitor.get("/queues/other", Cookie=cookie)).text
 
 
 async def test_sign_in_without_cookies_says_why_it_failed(visitor: Visitor) -> None:

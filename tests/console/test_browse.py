@@ -14,15 +14,12 @@ from tests.storage.harness import at_level
 from trimaran.api.native.messages import browse as route
 from trimaran.storage.block import encode_block
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.levels import RaiseLevel
-from trimaran.storage.operations.redrive import PreviewRedrive, StartRedrive
 from trimaran.storage.operations.search import BrowseByState, Browsed
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries import browse
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.reason_types import reason_type
-from trimaran.storage.records import RedriveFilter
 
 pytestmark = pytest.mark.slow
 
@@ -164,9 +161,3 @@ async def test_reason_type_selects_the_same_letters_in_groups_listings_and_redri
         await ask(node, "POST", "/v1/queues/dead/redrive", {"filter": {"dead": {"reason_type": ["order # failed"]}}})
         node.client.lead()
         assert await listed(node, "", "dead") == [5, 4, 2]
-
-
-@pytest.mark.parametrize("operation", [StartRedrive, PreviewRedrive])
-def test_reason_type_filter_needs_level_8(operation: Any) -> None:
-    assert level_of(operation("q", filter=RedriveFilter(dead='{"reason_type" :["a"]}'))) == 8
-    assert level_of(operation("q", filter=RedriveFilter(dead='{"reason":["reason_type","\\"reason_type\\":"]}'))) == 7

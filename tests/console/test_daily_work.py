@@ -11,18 +11,15 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from tests.api.fake_client import FakeClient, gateway, unknown
+from tests.api.fake_client import unknown
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.recorded import Recorded
 from tests.api.validated_requests import ask, receipts, send
 from tests.console.test_browse import JOBS, fail, listed
 from tests.console.test_previews import SETTINGS, review, settings
 from tests.console.visitor import Page, Visitor, visited
-from tests.storage.harness import at_level
 from tests.waiting import eventually
 from trimaran.api.console.display import setting_fields
-from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.settings import QueueSettings
 from trimaran.testing import InMemoryCluster
@@ -238,24 +235,6 @@ async def test_actions_that_would_be_refused_are_not_offered() -> None:
         ):
             page = await Visitor(node, Authorization=basic(key, "secret")).get(path)
             assert (page.status, [each for each in absent if each in page.text]) == (200, []), path
-
-
-@pytest.mark.slow
-async def test_console_needs_nothing_from_the_leader_that_level_7_lacks() -> None:
-    client = FakeClient()
-    client.store = at_level(MemoryStore(), 7)
-    async with gateway(client) as node:
-        visitor = Visitor(node)
-        await with_dead_letter_queue(visitor, "KeyError: 1", "KeyError: 2")
-        for path in ("/queues/dead", "/queues/dead/messages/1", f"{HERE}/consumers", SETTINGS, "/dead-letters"):
-            page = await visitor.get(path)
-            assert (page.status, "Pause queue" in page.text, "Retry " in page.text) == (200, False, False), path
-        assert "nothing to retry" in (await select(visitor, "/queues/dead", "retry", 1)).text
-        preview = await follow(visitor, await visitor.get("/queues/dead/messages/1"), "#redrive")
-        await visitor.send("/dead-letters/dead", preview.form(do="start"))
-        client.lead()
-        assert rows(await visitor.get("/queues/dead?state=dead")) == [2]
-        assert {level_of(each) for each in client.asked} == {7}
 
 
 async def test_consumers_page_lists_long_polls_and_stream_subscriptions() -> None:

@@ -9,18 +9,15 @@ import re
 
 import pytest
 
-from tests.api.fake_client import FakeClient, Gateway, gateway
+from tests.api.fake_client import Gateway
 from tests.api.validated_requests import ask, receipts
 from tests.cli.test_redrive import Shell
 from tests.console.test_browse import JOBS, listed
-from tests.console.visitor import Page, Visitor, links, visited
-from tests.storage.harness import at_level
+from tests.console.visitor import Page, links, visited
 from trimaran.api.native import redrive as routes
 from trimaran.cli import redrive as command
 from trimaran.cli.main import run
-from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.operations.command import level_of
-from trimaran.storage.operations.redrive import GroupByTask, PreviewRedrive, StartRedrive
+from trimaran.storage.operations.redrive import GroupByTask, PreviewRedrive
 from trimaran.storage.operations.search import BrowseByState
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.queries.task_names import task_name
@@ -153,23 +150,3 @@ async def test_task_grouping_command_reports_that_it_stopped_early(monkeypatch, 
         )
         found = json.loads(output)
         assert (found["complete"], found["groups"][0]["count"], "not counted" in errors) == (False, 2, True)
-
-
-async def test_task_filter_is_refused_during_an_upgrade_and_grouping_falls_back(monkeypatch, capsys) -> None:
-    client = FakeClient()
-    client.store = at_level(MemoryStore(), 10)
-    async with gateway(client) as node:
-        await ask(node, "PUT", JOBS, {})
-        await stage(node)
-        shell = Shell(node, monkeypatch, capsys)
-        assert "6 ConnectionError" in (await Visitor(node).get(HERE)).text
-        assert re.search("6 +jobs +ConnectionError", (await shell("reasons", "jobs", "--group-by", "task"))[1])
-        code, _, errors = await shell("start", "jobs", "--task", "sync")
-        assert (code, "--task needs" in errors) == (1, True)
-        assert (await ask(node, "GET", f"{JOBS}/browse?task=sync&consistency=local")).status == 409
-        assert max(map(level_of, client.asked)) <= 10
-        wanted = RedriveFilter('{"$or":[{"task" :["a"]},{"reason_type":["b"]}]}')
-        for operation in (GroupByTask("q"), BrowseByState("q", task=""), StartRedrive("q", filter=wanted)):
-            assert level_of(operation) == 11
-        at_level(client.store, 11)
-        assert "3 charge ConnectionError" in (await Visitor(node).get(HERE)).text

@@ -22,8 +22,6 @@ from trimaran.api.native.messages import matching
 from trimaran.cli.main import run
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import encode_block
-from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.search import BrowseByState, CountRetries
 from trimaran.storage.operations.send import Send
 from trimaran.storage.queries import browse
@@ -281,29 +279,6 @@ async def test_task_and_retry_scans_cost_the_same_in_any_backlog(monkeypatch):
                 assert answer(store, query)[0].resume is not None
             costs.append(store.reads.total())
         assert costs[0] == costs[1]
-
-
-async def test_task_lists_fall_back_during_an_upgrade(shell):
-    client = FakeClient()
-    client.store = at_level(MemoryStore(), 11)
-    async with gateway(client) as node:
-        await ask(node, "PUT", JOBS, {})
-        await stage(node)
-        visitor = Visitor(node)
-        for path in (PAGE, f"{PAGE}?task=sync", f"{PAGE}?contains=sync", f"{PAGE}/messages/2", "/consumers"):
-            page = await visitor.get(path)
-            assert (page.status, "all that match" in page.text, "Retrying" in page.text) == (200, False, False)
-        _, output, errors = await shell(node, "message list jobs --task sync")
-        assert (output.count("sync("), "level 12" in errors) == (1, True)
-        for line in ("message list jobs --state retrying", "message delete jobs --task sync --yes"):
-            code, _, errors = await shell(node, line)
-            assert (code, "level 12" in errors) == (1, True)
-        assert (await ask(node, "GET", f"{JOBS}/browse?state=retrying&consistency=local")).status == 409
-        assert (await ask(node, "POST", f"{JOBS}/delete-matching", {})).status == 409
-        await visitor.send(PAGE, (await visitor.get(PAGE)).form(do="retry-now"))
-        client.pass_time(1)
-        assert await listed(node, "state=delayed") == [5]
-        assert max(map(level_of, client.asked)) <= 11
 
 
 def test_worker_groups_join_the_names_of_a_process_and_the_processes_of_a_name():

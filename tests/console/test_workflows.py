@@ -8,17 +8,12 @@ import re
 
 import pytest
 
-from tests.api.fake_client import FakeClient, Gateway, gateway
+from tests.api.fake_client import Gateway
 from tests.api.keys import basic, keyed_gateway, make_key
 from tests.api.validated_requests import ask, receipts
 from tests.console.test_pages import HOSTILE
 from tests.console.visitor import Page, Visitor, links, visited
-from tests.storage.harness import at_level
 from trimaran.cli.main import run
-from trimaran.cluster.client.reply import Reply
-from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.operations.command import level_of
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 
 LIST, HERE = "/queues/images/workflows", "/queues/images/workflows/w"
 STEP = {"message": {"body": "x"}}
@@ -142,30 +137,6 @@ async def test_workflow_pages_follow_the_rights_of_the_key() -> None:
         assert [each for each in changes if each["key"] == "TRISHOPSHOPSHOPSHOP1"] == []
 
 
-class LevelCheckingClient(FakeClient):
-    """Refuses an operation above the cluster's level, as a leader does."""
-
-    async def submit(self, operation, block=b"", *, timeout_ms):
-        if level_of(operation) > self.status().level:
-            return Reply(Refused(UPGRADE_NOT_FINISHED, level_of(operation)), memoryview(b""))
-        return await super().submit(operation, block, timeout_ms=timeout_ms)
-
-
-async def test_workflow_pages_explain_that_they_need_level_9() -> None:
-    client = LevelCheckingClient()
-    client.store = at_level(MemoryStore(), 8)
-    async with gateway(client) as node:
-        visitor = Visitor(node)
-        await ask(node, "PUT", "/v1/queues/images", {})
-        assert LIST not in links(await visitor.get("/queues/images"))
-        assert "No results" in (await visitor.get("/search?text=w:images")).text
-        for path in (LIST, HERE):
-            page = await visitor.get(path)
-            assert page.status == 409
-            assert "needs level 9" in page.text
-            assert "trimaran cluster upgrade finish" in page.text
-
-
 async def test_workflow_steps_are_paged_alike_in_the_console_and_the_command(monkeypatch, capsys) -> None:
     monkeypatch.setattr("trimaran.storage.queries.workflows.LIST_MAX", 4)
     async with visited() as visitor:
@@ -229,17 +200,6 @@ async def test_workflow_page_shows_which_steps_run_in_parallel_on_every_page(mon
         assert found["containers"][1:] == [group]
 
 
-async def test_workflow_page_explains_the_gaps_in_its_numbers_during_an_upgrade() -> None:
-    client = FakeClient()
-    client.store = at_level(MemoryStore(), 11)
-    async with gateway(client) as node:
-        await ask(node, "PUT", "/v1/queues/jobs", {})
-        await start_nested(node)
-        page = await Visitor(node).get("/queues/jobs/workflows/nested")
-        assert [number for number, _, _ in outline(page)] == [1, 4, 6, 7, 8, 9]
-        assert "missing numbers belong to chains and groups" in page.text
-
-
 async def test_workflow_steps_need_all_its_queues_and_hide_other_places() -> None:
     async with keyed_gateway() as node:
         await start_failing(node)
@@ -250,12 +210,3 @@ async def test_workflow_steps_need_all_its_queues_and_hide_other_places() -> Non
         assert (await ask(node, "GET", f"/v1{HERE}/steps", Authorization=basic(narrow, "secret"))).status == 403
         steps = (await ask(node, "GET", f"/v1{HERE}/steps", Authorization=basic(wide, "secret")))["steps"]
         assert [each.get("queue") for each in steps] == ["fetch", None, None, "images"]
-
-
-async def test_workflow_page_omits_the_steps_during_an_upgrade() -> None:
-    client = FakeClient()
-    client.store = at_level(MemoryStore(), 10)
-    async with gateway(client) as node:
-        await start_failing(node)
-        page = await Visitor(node).get(HERE)
-        assert ("Failed steps" in page.text, "Steps" in page.text) == (True, False)
