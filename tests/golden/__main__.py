@@ -58,20 +58,23 @@ def with_raise(script: Script, level: int) -> Script:
     """The script with a raise to `level`: after its first quarter, or else just before the first entry that needs it.
 
     The raise joins an existing entry, so that all entries keep their indexes. A script's own raise to `level` suffices.
+    A script that sets no level starts at `LEVEL_SERVED`. The others bring the records of older levels to the new one.
     """
     entry, raise_level = symbols.entry, symbols.RaiseLevel(level)
-    if script.records.get(symbols.keys.LEVEL_KEY) == symbols.keys.u32(level) or raise_level in logs.requests_in(script):
+    raises = [request for request in logs.requests_in(script) if isinstance(request, symbols.RaiseLevel)]
+    start = {} if raises else {symbols.keys.LEVEL_KEY: symbols.keys.u32(symbols.LEVEL_SERVED)}
+    if script.records.get(symbols.keys.LEVEL_KEY) == symbols.keys.u32(level) or raise_level in raises:
         return script
     payloads = list(script.payloads)
     at = len(payloads) // 4
     for position, payload in enumerate(payloads[: at + 1]):
-        if any(symbols.level_of(item.operation) > symbols.LEVEL_MIN for item in entry.decode_entry(payload)[1]):
+        if any(symbols.level_of(item.operation) > symbols.LEVEL_SERVED for item in entry.decode_entry(payload)[1]):
             at = position - 1
             break
     if at < 0:
         payloads.insert(0, entry.encode_entry(entry.decode_entry(payloads[0])[0], []))
     payloads[max(at, 0)] += entry.encode_item(0, 0, raise_level)
-    return msgspec.structs.replace(script, payloads=payloads)
+    return msgspec.structs.replace(script, payloads=payloads, records=start | script.records)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Check that `level_of` demands a newer level for everything that a released level does not know.
+"""Check that `level_of` demands a newer level for everything that a served level does not know.
 
 A replay cannot find a forgotten gate, because old logs contain nothing new. So this builds a request around each new
 operation, query, field, setting and value, in every place where it can stand: also inside a key or a transaction.

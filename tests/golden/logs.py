@@ -37,7 +37,7 @@ class Script(msgspec.Struct):
     records: dict[bytes, bytes] = {}
     """The state before the first entry, for records that only a migration or a very long life produces."""
     queries: list[bytes] = []
-    """Encoded queries, asked after the entry `queries_at`."""
+    """Encoded queries, asked after the entry `queries_at` if the state is then at a level that is served."""
     queries_at: int = 0
 
 
@@ -131,7 +131,7 @@ def replay(script: Script, observe: Callable[[Step], None] = lambda _: None) -> 
                 log.outcomes.append(hash_of([each.encoded for each in applied]))
                 digest_of = symbols.digest_of if index == len(script.payloads) else digests.of
                 log.states.append(bytes.fromhex(digest_of(store))[:HASH_BYTES])
-                if index == script.queries_at:
+                if index == script.queries_at and symbols.read_level(store) >= symbols.LEVEL_SERVED:
                     for query in map(_query, script.queries):
                         outcome, block = symbols.answer(store, query)
                         log.answers.append(hash_of([symbols.entry.encode_outcome(outcome), bytes(block)]))
@@ -156,6 +156,8 @@ def difference(expected: Log, found: Log) -> str | None:
 
 
 def different_answers(expected: Log, found: Log) -> list[str]:
+    if not found.answers:
+        return []
     queries = map(_query, expected.script.queries)
     return [
         f"Log {expected.script.name!r}, after entry {expected.script.queries_at}: different answer to {query!r}."

@@ -20,7 +20,7 @@ from trimaran.storage import limits as _limits
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.dates import Calendar
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, RELEASED_LEVEL, read_level
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED, RELEASED_LEVEL, read_level
 from trimaran.storage.log import format as log_format
 from trimaran.storage.log.body_export import PartialEntry
 from trimaran.storage.operations import entry, refusals
@@ -34,6 +34,7 @@ from trimaran.storage.records import owners, push, shards, workflows
 __all__ = [
     "LEVEL_MAX",
     "LEVEL_MIN",
+    "LEVEL_SERVED",
     "RELEASED_LEVEL",
     "CreateAccessKey",
     "MemoryStore",

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import copy
-
 import msgspec
 import pytest
 
 from tests.golden import __main__ as recorder
 from tests.golden import gates, logs, schema, symbols
 from trimaran.storage import machine, records
-from trimaran.storage.operations.command import Command
+from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.queues import PurgeQueue
 from trimaran.storage.work import unit_of_work
 
 pytestmark = pytest.mark.extended
 
-LEVEL = 7
+LEVEL, SERVED = 7, symbols.LEVEL_SERVED
 
 
 @pytest.fixture(scope="module")
@@ -63,6 +61,13 @@ def test_gated_rule_change_changes_only_the_logs_of_its_level(monkeypatch, some_
         logs.check(LEVEL + 1, logs.read(LEVEL + 1))
 
 
+def test_changed_answer_is_caught_only_at_a_served_level(monkeypatch, some_logs):
+    monkeypatch.setattr(symbols, "answer", lambda _store, _query: (Done(), b""))
+    logs.check(LEVEL, some_logs)
+    with pytest.raises(AssertionError, match="different answer to ListQueues"):
+        logs.check(SERVED, logs.read(SERVED))
+
+
 def test_ungated_operation_is_caught_until_it_declares_a_newer_level(monkeypatch):
     class Shuffle(Command, frozen=True, tag=1000):
         traits = PurgeQueue.traits
@@ -73,48 +78,60 @@ def test_ungated_operation_is_caught_until_it_declares_a_newer_level(monkeypatch
     schema.check_released(LEVEL)
     with pytest.raises(AssertionError, match="operation newly takes tag 1000"):
         schema.check_newest()
-    with pytest.raises(AssertionError, match=r"(?s)level 7 admits .*Shuffle\(queue='a'\).*`traits`"):
-        gates.check(LEVEL)
-    Shuffle.traits = msgspec.structs.replace(Shuffle.traits, level=LEVEL + 1)
-    gates.check(LEVEL)
+    with pytest.raises(AssertionError, match=rf"(?s)level {SERVED} admits .*Shuffle\(queue='a'\).*`traits`"):
+        gates.check(SERVED)
+    Shuffle.traits = msgspec.structs.replace(Shuffle.traits, level=SERVED + 1)
+    gates.check(SERVED)
 
 
 # --- single differences, made by editing the recorded schema so that today's code differs from it ---------------------
 
 
-@pytest.fixture
-def recorded(monkeypatch):
-    edited = copy.deepcopy(schema.read(LEVEL))
+def editable(monkeypatch, level):
+    edited = schema.read(level)
     monkeypatch.setattr(schema, "read", lambda _level: edited)
     return edited
+
+
+@pytest.fixture
+def recorded(monkeypatch):
+    return editable(monkeypatch, LEVEL)
+
+
+@pytest.fixture
+def served(monkeypatch):
+    return editable(monkeypatch, SERVED)
 
 
 def fields(recorded, struct):
     return recorded["structs"][struct]["fields"]
 
 
-def test_ungated_field_is_built_alone_under_a_key_and_in_a_transaction(recorded):
-    others = [addition for addition, _ in gates.newer_requests(LEVEL)]
-    fields(recorded, "Nack").pop()
-    built = [request for addition, request in gates.newer_requests(LEVEL) if addition not in others]
-    assert len(built) == 4
-    assert all("=True" in repr(request) for request in built)
-    with pytest.raises(AssertionError, match="is new, but level 7 admits"):
-        gates.check(LEVEL)
+def test_ungated_field_is_built_alone_under_a_key_and_in_a_transaction(served):
+    others = [addition for addition, _ in gates.newer_requests(SERVED)]
+    name, *_ = fields(served, "Nack").pop()
+    built = [request for addition, request in gates.newer_requests(SERVED) if addition not in others]
+    shapes = {(type(request).__name__, type(request.inner).__name__) for request in built}
+    assert shapes == {("Nack", "Nack"), ("Keyed", "Nack"), ("Transaction",) * 2, ("Keyed", "Transaction")}
+    assert not [request for request in built if f"{name}=''" in repr(request)]
+    with pytest.raises(AssertionError, match=r"is new, but level \d+ admits"):
+        gates.check(SERVED)
 
 
-def test_ungated_setting_is_caught(recorded):
-    fields(recorded, "QueueSettings").pop()
-    schema.check_released(LEVEL)
-    with pytest.raises(AssertionError, match=r"\.sqs is new, but level 7 admits .*sqs=\{'a': 'a'\}"):
-        gates.check(LEVEL)
+def test_ungated_setting_is_caught(served):
+    name, *_ = fields(served, "QueueSettings").pop()
+    schema.check_released(SERVED)
+    with pytest.raises(AssertionError, match=rf"\.{name} is new, but level \d+ admits .*{name}=1"):
+        gates.check(SERVED)
 
 
-def test_ungated_value_of_a_setting_is_caught(recorded):
-    (overflow,) = (field for field in fields(recorded, "QueueSettings") if field[0] == "overflow")
+def test_ungated_value_of_a_setting_is_caught(served):
+    (overflow,) = (field for field in fields(served, "QueueSettings") if field[0] == "overflow")
     overflow[1]["union"].remove({"literal": "drop_oldest"})
-    with pytest.raises(AssertionError, match=r"newly takes 'drop_oldest', but level 7 admits .*overflow='drop_oldest'"):
-        gates.check(LEVEL)
+    with pytest.raises(
+        AssertionError, match=r"newly takes 'drop_oldest', but level \d+ admits .*overflow='drop_oldest'"
+    ):
+        gates.check(SERVED)
 
 
 def swap_first_two(values):

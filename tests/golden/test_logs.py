@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from tests.golden import logs, schema, symbols
-from trimaran.storage.operations.owners import SetOwner
 
 LEVELS = range(symbols.LEVEL_MIN, symbols.LEVEL_MAX + 1)
 NOT_FROM_RULES = {
@@ -20,8 +19,6 @@ NOT_FROM_RULES = {
     "workflow_has_no_result": "only a query gives it",
 }
 """Refusals that no rule can give, so no log can reach them."""
-MALFORMED_AT_10 = SetOwner("quota:q", ["q", "t"], ["pattern"])
-"""The logs of level 10 record its refusal. It is valid from level 11."""
 
 
 def reachable_at(level):
@@ -52,8 +49,8 @@ def test_golden_logs_replay_with_the_recorded_outcomes_states_and_answers(level)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", LEVELS)
-def test_level_of_admits_every_request_in_the_logs_of_a_level(level):
+@pytest.mark.parametrize("level", range(symbols.LEVEL_SERVED, symbols.LEVEL_MAX + 1))
+def test_level_of_admits_every_request_in_the_logs_of_a_served_level(level):
     requests = (request for log in logs.read(level) for request in logs.requests_in(log.script))
-    refused = [request for request in requests if symbols.level_of(request) > level and request != MALFORMED_AT_10]
+    refused = [request for request in requests if symbols.level_of(request) > level]
     assert not refused[:3], f"A cluster at level {level} accepts these, so `level_of` must not ask for more."

@@ -14,8 +14,8 @@ def test_schema_of_a_released_level_is_unchanged(level):
     schema.check_released(level)
 
 
-@pytest.mark.parametrize("level", range(symbols.LEVEL_MIN, symbols.RELEASED_LEVEL + 1))
-def test_level_of_gates_everything_that_is_newer_than_a_released_level(level):
+@pytest.mark.parametrize("level", range(symbols.LEVEL_SERVED, symbols.LEVEL_MAX))
+def test_level_of_gates_everything_that_is_newer_than_a_served_level(level):
     gates.check(level)
 
 

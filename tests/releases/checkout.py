@@ -45,6 +45,8 @@ class Release:
 
 
 RELEASES = {name: Release(name, **entry) for name, entry in tomllib.loads((HERE / "releases.toml").read_text()).items()}
+LAST_RELEASE = list(RELEASES.values())[-1]
+"""The only release whose nodes can run in one cluster with nodes of the working tree."""
 TESTS_EVERY_RELEASE = os.environ.get("TEST_EVERY_RELEASE") == "1"
 """Set by `make test-upgrades`. Otherwise the costly tests take a sample, so that a release does not lengthen CI."""
 

@@ -1,4 +1,4 @@
-"""A cluster with data shards goes from earlier releases to the working tree one node at a time, under load."""
+"""A cluster with data shards goes from the last release to the working tree one node at a time, under load."""
 
 import signal
 
@@ -8,8 +8,7 @@ from tests.backup.sharded import open_replica
 from tests.chaos.fleet import forbidden_events
 from tests.chaos.load import Load
 from tests.golden.directory import OPTIONS
-from tests.golden.sharded import WITH_SHARDS
-from tests.releases.checkout import RELEASES, TESTS_EVERY_RELEASE, WORKING_TREE, checkout
+from tests.releases.checkout import LAST_RELEASE, WORKING_TREE, checkout
 from tests.releases.data.upgrade import check_replicas, stop
 from tests.releases.rolling import RollingCluster
 from tests.releases.test_rolling_upgrade import HABITS
@@ -18,19 +17,13 @@ from trimaran.cluster.replica.shards.layout import stored_replicas
 from trimaran.storage.levels import LEVEL_MAX, read_level
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended, pytest.mark.alone]
-MIXED = [WITH_SHARDS[position] for position in (-1, -2, -3, 0)]
-"""The releases of n1 to n4. The oldest one is upgraded last, so the level cannot rise earlier."""
-CLUSTERS = {"mixed": MIXED} | {name: [name] * 4 for name in WITH_SHARDS if TESTS_EVERY_RELEASE}
 
 
-@pytest.mark.parametrize("releases", CLUSTERS.values(), ids=CLUSTERS)
-async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them_last(releases, tmp_path):
+async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them_last(tmp_path):
     """n4 has no replica of a data shard and is upgraded last, so its old gateway uses shards that are all upgraded."""
-    holders, level = ["n1", "n2", "n3"], RELEASES[releases[-1]].level
-    cluster = RollingCluster(tmp_path, WORKING_TREE, 4, (*OPTIONS, "--auto-finish-upgrade"))
-    old = dict(zip(cluster.nodes, map(checkout, releases), strict=True))
-    for node, release in old.items():
-        release.install(cluster.nodes[node])
+    holders, level = ["n1", "n2", "n3"], LAST_RELEASE.level
+    old = checkout(LAST_RELEASE.name)
+    cluster = RollingCluster(tmp_path, old, 4, (*OPTIONS, "--auto-finish-upgrade"))
     async with cluster:
         for queue in HABITS.queues:
             await cluster.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": queue in HABITS.fifo_queues})
@@ -45,7 +38,7 @@ async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them
             await cluster.switch(node, WORKING_TREE)
         await cluster.healthy()
         assert (await cluster.status("n4"))["level"] == level
-        await cluster.switch("n2", old["n2"])
+        await cluster.switch("n2", old)
         await cluster.healthy()
         await cluster.switch("n2", WORKING_TREE)
         await cluster.switch("n4", WORKING_TREE)
