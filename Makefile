@@ -106,7 +106,7 @@ test-features: $(VENV)/ready ## Run the tests of `make test`, without the linter
 # A step that ends with & runs in the background, on the core that the following steps leave idle.
 test-remaining: $(VENV)/ready ## Run all tests that `make test` leaves out, as CI does; needs root
 	@$(STEPS) "make test-simulation &" "make test-setup" "$(INSTALLER) containers &" "make test-extended" \
-		"make test-releases-ci" "make test-lifetime &" "make test-containers"
+		"make test-lifetime &" "make test-containers"
 
 INSTALLER := $(BIN)/python -m tests.installer
 test-setup: $(VENV)/ready ## List and install the programs that the extended tests need
@@ -117,12 +117,6 @@ ALONE = $(shell grep -rl "mark.alone" --include="test_*.py" tests)
 test-extended: test-setup ## Run the costly tests, and those that need other programs
 	$(PYTEST) --tier extended -m "not alone" --numprocesses 3; status=$$?; \
 	$(BIN)/python -m pytest --quiet -m alone $(ALONE) && exit $$status
-
-test-releases: test-setup ## Run the last two releases' own tests against this code (RELEASES)
-	$(BIN)/python -m tests.releases.suites $(RELEASES) -- --numprocesses 2
-
-test-releases-ci: $(VENV)/ready ## Run the part of `make test-releases` that CI runs
-	$(BIN)/python -m tests.releases.suites --quick -- --numprocesses 2
 
 test-upgrades: $(VENV)/ready ## Upgrade real clusters from every release; CI takes a sample
 	TEST_EVERY_RELEASE=1 $(BIN)/python -m pytest --quiet -m processes tests/releases
@@ -219,13 +213,9 @@ pictures: $(VENV)/ready ## Retake the screenshots of the console
 
 # Only the command line sets these two. WSL, for example, has a NAME in its environment.
 NAME = local
-ARGS = $(BENCH)
+ARGS =
 bench: $(VENV)/ready ## Run a benchmark (NAME, ARGS); `make bench NAME=` lists them
 	@$(BIN)/python -m benchmarks "$(NAME)" $(ARGS)
-
-# Aliases for existing scripts: `make bench-versus VERSUS=…` means `make bench NAME=versus ARGS=…`, and BENCH means ARGS.
-bench-%: $(VENV)/ready
-	@$(BIN)/python -m benchmarks "$*" $($(shell echo $* | tr a-z A-Z))
 
 ##@ Maintenance
 

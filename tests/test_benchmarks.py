@@ -43,15 +43,7 @@ def test_bench_installs_the_programs_and_passes_the_options_on(monkeypatch):
     ]
 
 
-@pytest.mark.parametrize(
-    ("command", "arguments"),
-    [
-        (["bench", "BENCH=--help"], '"local" --help'),
-        (["bench-versus", "VERSUS=--sync-ms 2"], '"versus" --sync-ms 2'),
-        (["bench-oidc"], '"oidc"'),
-    ],
-)
-def test_former_targets_and_variables_still_run_their_benchmark(command, arguments):
-    argv = ["make", "--dry-run", "--no-print-directory", *command]
+def test_make_bench_passes_the_name_and_the_options_on():
+    argv = ["make", "--dry-run", "--no-print-directory", "bench", "NAME=versus", "ARGS=--sync-ms 2"]
     output = subprocess.check_output(argv, cwd=ROOT, text=True)
-    assert output.strip().endswith(f"-m benchmarks {arguments}")
+    assert output.strip().endswith('-m benchmarks "versus" --sync-ms 2')

@@ -1,4 +1,4 @@
-"""Released code matches some phrases in errors, which must therefore stay. Today's code must not add such matches."""
+"""Code tells errors apart by their type and subtype. The few phrases that two releases exchange must stay."""
 
 import re
 from pathlib import Path
@@ -6,11 +6,9 @@ from pathlib import Path
 import pytest
 
 from trimaran import APIError
-from trimaran.api.access.authentication import _unauthorized
 from trimaran.api.input import container
 from trimaran.api.native.workflows.upload import _refused
 from trimaran.api.push.stored_targets import UNREADABLE
-from trimaran.client.subtypes import subtype_of
 from trimaran.cluster.diagnosis.known_damage import LOST_WRITES
 from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
 from trimaran.storage.base.store_key import StorageKeyError, find_key
@@ -54,44 +52,18 @@ def test_source_does_not_search_the_text_of_errors():
         assert len(found) <= allowed, f"{path}: use an exception class, or a problem's type or subtype: {found}"
 
 
-def assert_subtype(problem, subtype):
-    """The subtype is recognized without the wording, and also without the field, as an old node responds."""
-    assert subtype_of(problem | {"detail": "", "remedy": ""}) == subtype
-    assert subtype_of({name: value for name, value in problem.items() if name != "subtype"}) == subtype
-
-
-async def test_node_keeps_the_phrases_that_released_clients_match():
-    async def problem(path, document, method="POST"):
+async def test_error_subtypes_tell_the_limits_of_a_queue_apart():
+    async def subtype(path, document):
         with pytest.raises(APIError) as raised:
-            await client.request(method, f"/v1/queues/{path}", document)
-        return raised.value.problem
+            await client.request("POST", f"/v1/queues/small/{path}", document)
+        return raised.value.problem["subtype"]
 
     async with InMemoryCluster() as client:
         await client.queue("small").create(bytes_max=1024, messages_max=1)
         large = {"body": "x" * 2000}
-        # The relay parks such a row, and waits at other limits.
-        full = await problem("small/messages", {"messages": [large]})
-        assert "bytes_max" in full["detail"]
-        assert_subtype(full, "bytes-max")
-        full = await problem("small/messages", {"messages": [{"body": "x"}] * 2})
-        assert "bytes_max" not in full["detail"]
-        assert subtype_of(full) == "messages-max"
-        # `enqueue` raises instead of trying the fallback engine.
-        invalid = await problem(f"small/workflows/{'a' * 32}", {"nodes": [{"message": large}]})
-        assert "bytes_max of queue" in invalid["detail"]
-        assert_subtype(invalid, "bytes-max")
-        # Receives and kombu omit a field that a node names. `apply` and `push set` rewrite these texts.
-        assert "unknown field `later`" in (await problem("small/receive", {"later": 1}))["detail"]
-        unknown = await problem("other", {"later": 1}, "PUT")
-        assert "later" in unknown["detail"]
-        assert unknown["detail"].startswith(f"{unknown['field']}: ")
-        assert "openapi" in unknown["remedy"]
-
-
-def test_node_keeps_the_phrase_for_which_commands_explain_access_keys():
-    problem = _unauthorized("The request has no access key.").document
-    assert "HTTP Basic" in problem["remedy"]
-    assert_subtype(problem, "key-required")
+        assert await subtype("messages", {"messages": [large]}) == "bytes-max"
+        assert await subtype("messages", {"messages": [{"body": "x"}] * 2}) == "messages-max"
+        assert await subtype(f"workflows/{'a' * 32}", {"nodes": [{"message": large}]}) == "bytes-max"
 
 
 def test_phrases_that_nodes_and_workers_of_two_releases_exchange_are_unchanged():

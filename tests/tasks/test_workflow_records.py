@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.client.release.__main__ import HERE
+from tests.releases.checkout import checkout
 from tests.tasks.test_waiting_steps import logged
 from tests.tasks.test_workflows import assert_cleans_up, shop
 from tests.waiting import eventually
@@ -200,11 +200,11 @@ print(app.chain(same.bind(2), app.group([same] * 33), total).enqueue().id)
 """
 
 
-@pytest.mark.extended
+@pytest.mark.needs("git")
 def test_workflow_of_release_0_2_0_finishes():
     app, _ = shop()
     with InMemoryCluster(app) as client:
-        command = [sys.executable, "-c", RELEASED_PROGRAM, HERE / "0.2.0.pyz", client.url]
+        command = [sys.executable, "-c", RELEASED_PROGRAM, checkout("f8d3623c", precompile=False).tree, client.url]
         assert app.workflow(subprocess.check_output(command, text=True, timeout=60).strip()).result(60) == 66
 
 

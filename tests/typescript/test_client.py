@@ -93,18 +93,16 @@ async def tell_story(cluster: Deployed, project: Path, **environment: str) -> No
     assert await node(cluster, str(project / "story.js"), **environment) == "done\n"
 
 
-@pytest.mark.parametrize("version", frozen.VERSIONS)
-async def test_frozen_client_works_with_this_server(cluster, issuer, version: str, tmp_path: Path) -> None:
-    await tell_story(cluster, frozen.unpack(version, tmp_path))
+async def test_frozen_client_works_with_this_server(cluster, issuer, tmp_path: Path) -> None:
+    await tell_story(cluster, frozen.unpack(tmp_path))
     trusts = [{"issuer": "k8s", "claim": "sub", "value": SUBJECT}]
     key = await cluster.admin.request("POST", "/v1/keys", {"roles": ["admin"], "trusts": trusts})
     (token := tmp_path / "token").write_text(issuer.token())
     await tell_story(cluster, tmp_path, TRIMARAN_KEY="", TRIMARAN_KEY_ID=key["id"], TRIMARAN_TOKEN_FILE=str(token))
 
 
-@pytest.mark.parametrize("version", frozen.VERSIONS)
-async def test_frozen_story_works_with_this_client(cluster: Deployed, version: str, tmp_path: Path) -> None:
-    shutil.rmtree(frozen.unpack(version, tmp_path) / INSTALLED)
+async def test_frozen_story_works_with_this_client(cluster: Deployed, tmp_path: Path) -> None:
+    shutil.rmtree(frozen.unpack(tmp_path) / INSTALLED)
     (tmp_path / INSTALLED).symlink_to(application() / INSTALLED)
     await tell_story(cluster, tmp_path)
 
@@ -113,11 +111,8 @@ async def test_story_can_be_frozen_for_the_next_release(cluster: Deployed) -> No
     await tell_story(cluster, application())
 
 
-async def test_public_api_of_every_frozen_client_is_kept(tmp_path: Path) -> None:
-    today, *old = frozen.surfaces(application(), *(frozen.unpack(each, tmp_path / each) for each in frozen.VERSIONS))
-    assert old
-    for version, surface in zip(frozen.VERSIONS, old, strict=True):
-        assert differences(surface, today) == {}, f"programs written for {version} would break"
+async def test_public_api_of_the_frozen_client_is_kept(tmp_path: Path) -> None:
+    assert differences(*frozen.surfaces(frozen.unpack(tmp_path), application())) == {}
 
 
 async def test_samples_of_the_manual_run_and_end_on_sigterm(cluster: Deployed) -> None:

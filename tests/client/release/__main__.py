@@ -1,4 +1,4 @@
-"""Freeze today's client with today's story, at a release: python -m tests.client.release"""
+"""Freeze today's client with today's story, in place of the last release's: python -m tests.client.release"""
 
 from __future__ import annotations
 
@@ -24,4 +24,6 @@ def freeze(archive: Path) -> Path:
 if __name__ == "__main__":
     if (target := HERE / f"{__version__}.pyz").exists():
         raise SystemExit(f"The client of release {__version__} is already frozen. Set the new `__version__` first.")
+    for previous in HERE.glob("*.pyz"):
+        previous.unlink()
     freeze(target)

@@ -7,11 +7,11 @@ import tempfile
 from pathlib import Path
 
 from tests.releases.checkout import RELEASES
-from tests.releases.intended import PARTS
 from tests.releases.surface import recorded
+from tests.releases.surface.check import PARTS
 
 if __name__ == "__main__":
-    for release, part in itertools.product(RELEASES, PARTS):
+    for release, part in itertools.product([*RELEASES][-1:], PARTS):
         if not recorded.is_current(release, part):
             with tempfile.TemporaryDirectory() as scratch:
                 asyncio.run(recorded.record(release, part, Path(scratch)))

@@ -6,6 +6,8 @@ from tests.releases.surface.compare import differences
 from tests.releases.surface.live import live_surface, requests_of
 from tests.releases.surface.static import package_surface, probe
 
+PARTS = ("commands", "settings", "errors", "python", "package", "http")
+
 
 async def differences_in(part, releases, later, directory):
     """Map the name of each release to its differences. Except for `http`, one process probes for all releases."""

@@ -8,7 +8,7 @@ from tests.typescript.release import frozen
 
 pytestmark = pytest.mark.extended
 
-# A module of release 0.4.0, a text in its declarations, the replacement, and the difference that this must cause.
+# A module of the frozen client, a text in its declarations, the replacement, and the difference that this must cause.
 CHANGES = [
     ("index", "Handler, ", "", "Handler"),
     ("index", "export { Client }", "export type { Client }", "typeof Client"),
@@ -16,7 +16,7 @@ CHANGES = [
     ("client", "method: string", 'method: "GET"', "Client.request argument 1: types"),
     ("client", "topic<T = unknown>(name: string", "topic<T = unknown>(name: string, x: 1", "Client.topic: requires"),
     ("consumer", "leaseMs?", "lease?", "Queue.consume argument 2.leaseMs"),
-    ("queue", "routingKey?: string;", "routingKey?: string; region: string;", "Topic.publish argument 2: requires"),
+    ("queue", "?: PublishOptions)", "?: PublishOptions & { x: 1 })", "Topic.publish argument 2: requires"),
     ("queue", "Promise<R>", "Promise<string>", "Queue.request result[Promise 0]: returns"),
     ("message", "attempt:", "attempt?:", "Queue.consume argument 1 argument 1.attempt: returns"),
     ("errors", "NoReply extends TrimaranError", "NoReply extends Error", "NoReply: provides"),
@@ -26,9 +26,9 @@ CHANGES = [
 
 
 def test_surface_check_finds_exactly_the_planted_breaks(tmp_path):
-    release, copy = (frozen.unpack("0.4.0", tmp_path / name) for name in ("release", "copy"))
+    release, copy = (frozen.unpack(tmp_path / name) for name in ("release", "copy"))
     for module, text, replacement, _ in CHANGES:
-        path = copy / INSTALLED / f"dist/{module}.d.ts"
+        path = copy / INSTALLED / f"dist/commonjs/{module}.d.ts"
         assert text in path.read_text()
         path.write_text(path.read_text().replace(text, replacement, 1))
     assert sorted(differences(*frozen.surfaces(release, copy))) == sorted(name for *_, name in CHANGES if name)

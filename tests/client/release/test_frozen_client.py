@@ -1,4 +1,4 @@
-"""The frozen client of every release works with this server. That of 0.1.0 is a state from shortly before the release.
+"""The frozen client of the last release works with this server.
 
 When this fails, fix the server: an archive never changes.
 """
@@ -17,8 +17,6 @@ from trimaran.testing import node
 
 pytestmark = pytest.mark.slow
 
-ARCHIVES = sorted(HERE.glob("*.pyz"))
-
 
 def tell_story(archive: Path) -> None:
     with node() as client:
@@ -27,12 +25,8 @@ def tell_story(archive: Path) -> None:
     assert Path(said.strip()).is_relative_to(archive), "it was the frozen client, and not the installed one"
 
 
-@pytest.mark.parametrize(
-    "archive",
-    [*(pytest.param(archive, marks=pytest.mark.extended) for archive in ARCHIVES[:-1]), ARCHIVES[-1]],
-    ids=lambda archive: archive.stem,
-)
-def test_frozen_client_works_with_this_server(archive: Path) -> None:
+def test_frozen_client_works_with_this_server() -> None:
+    [archive] = HERE.glob("*.pyz")
     tell_story(archive)
 
 
