@@ -89,12 +89,11 @@ def _messages(labels: str) -> str:
     """Build the query for the number of messages by state.
 
     If `labels` selects one queue, the query uses the per-queue metric. Otherwise the query uses the metric that has the
-    total of all queues. Release 0.4 does not export that total, so the query falls back to summing the per-queue
-    metric.
+    total of all queues.
     """
     counted = f"sum by (state) (max by (queue, state) ({_series('queue_messages', labels)}))"
     of_all = f"sum by (state) (max by (shard, state) ({_series('messages', labels)}))"
-    return counted if QUEUE in labels else f"{of_all} or {counted}"
+    return counted if QUEUE in labels else of_all
 
 
 _WAIT_BY_QUEUE = f"{_series('queue_oldest_seconds')} unless {_series('queue_is_dead_letter_queue')}"

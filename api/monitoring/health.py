@@ -23,7 +23,6 @@ from trimaran.api.http.request import SETTINGS, choice, respond
 from trimaran.api.native.problems.report import ProblemFoundOut, problem_out
 from trimaran.api.openapi.route import Route, in_query
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.diagnosis.clock_problems import find_clock_problems
 from trimaran.cluster.diagnosis.missing_data import can_get_data, find_missing_data
 from trimaran.cluster.diagnosis.problems import Finding, sort_by_severity
 from trimaran.cluster.diagnosis.rollout import StartupGate, find_unready_replicas
@@ -71,10 +70,6 @@ async def get_readiness(request: web.Request) -> web.Response:
     reasons = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_reasons(request)
     if purpose == "send" and shard.shortage is not None:
         reasons.append(f"shard 0: {shard.shortage}")
-    # A leader of release 0.3.0 refuses sends while it waits for the wall clocks.
-    if purpose == "send":
-        leaders = (client.leader_report() for client in router_of(request).clients.values())
-        reasons += [each.what for each in find_clock_problems(leaders) if each.severity == "critical"]
     # `traffic` is a parameter of its own instead of a value of `for`, because earlier releases reject an unknown value,
     # and one load balancer checks both releases during an upgrade.
     is_for_traffic = purpose == "send" or (purpose == "all" and request.query.get("traffic") in _ENABLED)

@@ -7,36 +7,23 @@ from collections.abc import Iterable, Iterator
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import node_of
-from trimaran.storage.levels import CALENDAR_LEVEL
 
 CHECK = "Check the date on every node, and synchronize the clocks with NTP"
 _UNITS = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 
 
 def find_clock_problems(leaders: Iterable[Report | None]) -> Iterator[Finding]:
-    """Yield a finding for each node whose clock differs from a calendar, and for a leader that waits for the clocks."""
+    """Yield a finding for each node whose clock differs from a calendar, or may be behind."""
     reports = [each for each in leaders if each is not None]
-    skews = {node_of(name): (skew_s, each) for each in reports for name, skew_s in each.clock_skews_s.items()}
-    for node, (skew_s, report) in sorted(skews.items()):
-        remedy = f"{CHECK}. Timestamps, `at` and schedules follow the clocks of a majority"
-        remedy += " within three minutes." if report.level >= CALENDAR_LEVEL else " once you finish the upgrade."
+    skews = {node_of(name): skew_s for each in reports for name, skew_s in each.clock_skews_s.items()}
+    for node, skew_s in sorted(skews.items()):
+        remedy = f"{CHECK}. Timestamps, `at` and schedules follow the clocks of a majority within three minutes."
         what = f"The clock of {node} is {_distance(skew_s)} the cluster's calendar"
         yield Finding("clock-mismatch", "warning", what, remedy, node=node)
     for node in sorted({node_of(each.node) for each in reports if each.may_clock_be_behind}):
         what = f"The clock of {node} may be behind: it was set back, or has not been synchronized since its boot"
         remedy = f"{CHECK}. Until then, a reboot of all machines may make leases, delays and lifetimes end late."
         yield Finding("clock-may-be-behind", "note", what, remedy, node=node)
-    for report in reports:
-        # Only leaders of release 0.3.0 report this field.
-        if (mismatch := report.clock_mismatch) is not None:
-            clocks = f"the nodes' clocks are {_distance(mismatch.ahead_s)} cluster time"
-            remedy = f"{CHECK}. If the date is right, upgrade {node_of(report.node)}, and finish the upgrade."
-            if mismatch.wait_s is None:
-                yield Finding("clock-mismatch", "warning", f"Timestamps may be wrong, because {clocks}", remedy)
-            else:
-                what = f"Sends and receives are refused for up to {mismatch.wait_s} s, because {clocks}"
-                yield Finding("clock-unconfirmed", "critical", what, remedy)
-            return
 
 
 def _distance(ahead_s: int) -> str:

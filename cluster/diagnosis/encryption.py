@@ -9,14 +9,12 @@ from typing import Literal, NamedTuple
 from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY, Finding
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.wire import NodeKeys, SelfChecks
-from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
 from trimaran.storage.records.key_record import KEYS_MAX, NO_RECORD, KeyKind, KeyRecord
 
 ClusterState = Literal["off", "incomplete", "complete"]
 NodeState = Literal["off", "current", "behind", "key-missing", "unknown"]
 
 STATUS = "trimaran encryption status"
-_FINISH = "Run trimaran cluster upgrade finish."
 _KEEP_RUNNING = "Do not stop it until the key is back in its file. If no copy of it exists, take a backup now."
 
 
@@ -58,7 +56,7 @@ class KeyUse:
         raise NotImplementedError
 
     def _unknown(self, name: str) -> Verdict:
-        cause = "is stopped, is refused, is converting its data, or runs an older release"
+        cause = "is stopped, is refused, or is converting its data"
         error = self._connection_errors.get(name)
         return Verdict("unknown", cause, f"The last connection failed: {error}." if error else "")
 
@@ -108,7 +106,7 @@ class Sealing(KeyUse):
         if keys.configured[:1] != [self.key_id]:
             return Verdict("behind", f"lacks the seal key {self.key_id} as the first in its file", copy)
         if checks.seal_fingerprint.hex() != self.key_id:
-            remedy = _FINISH if self.level < KEY_RECORD_LEVEL else "It switches when every node has the new one."
+            remedy = "It switches when every node has the new one."
             return Verdict("behind", f"still seals with the key {checks.seal_fingerprint.hex()}", remedy)
         return Verdict("current")
 
@@ -165,8 +163,6 @@ class Encryption(KeyUse):
             return Verdict("behind", f"{has}, but the current one is {self.key_id}", f"{copy} {restart}")
         if outdated := set(keys.stores.values()) - {self.key_id}:
             cause = f"stores messages {_protection(outdated)}"
-            if "" in outdated and self.level < ENCRYPTION_LEVEL:
-                return Verdict("behind", cause, f"{_FINISH} {restart}")
             attempt = f"At its last start, {keys.conversion_error}. " if keys.conversion_error else ""
             return Verdict("behind", cause, attempt + restart)
         if damaged := {path: key for path, key in keys.damaged.items() if key != self.key_id}:
@@ -181,7 +177,7 @@ class Encryption(KeyUse):
                 yield Finding("encryption-behind", "warning", f"{name} {cause}", remedy, STATUS, node=name)
             elif state == "key-missing":
                 yield Finding("storage-key-missing", "critical", f"{name} {cause}", remedy, STATUS, node=name)
-        if self.state == "complete" and self.record.requires_encryption is None and self.level >= KEY_RECORD_LEVEL:
+        if self.state == "complete" and self.record.requires_encryption is None:
             what = "Encryption is not required, so an empty node without a storage key would store messages readably"
             remedy = "Require it. To keep it optional without this note, add --off."
             yield Finding("encryption-optional", "note", what, remedy, "trimaran encryption require")

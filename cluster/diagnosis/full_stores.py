@@ -39,7 +39,7 @@ def describe_full_stores(reports: Iterable[Report]) -> str:
 
     The returned text does not include the names of the nodes.
     """
-    reasons = {each.full_reason for each in reports if each.full_reason and each.is_at_size_limit is not None}
+    reasons = {each.full_reason for each in reports if each.full_reason}
     return "; ".join(sorted(reasons))
 
 

@@ -16,11 +16,6 @@ from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.readiness import NO_LEADER
 
 _CANNOT_VOTE: tuple[StoreState, ...] = ("partial", "empty", "new", "unusable")
-_WITHOUT_DATA_IN_0_2_0 = ("this replica started empty", "this replica was reset", "is empty and is waiting")
-"""Phrases in `Report.not_ready_reason` which show that a replica of release 0.2.0 cannot vote.
-
-Release 0.2.0 does not report `store_state`, so these phrases are the only way to recognize such a replica.
-"""
 
 
 class Outage(NamedTuple):
@@ -53,7 +48,7 @@ class Outage(NamedTuple):
             if shard == 0:
                 states |= dict.fromkeys(report.blank_peers, "new")
                 states |= dict.fromkeys(report.initialized_peers if report.store_state == "new" else (), "intact")
-        states |= {name: _store_state(report) for name, report in current.items()}
+        states |= {name: (report and report.store_state) or "intact" for name, report in current.items()}
         down = [each.name for each in voters if each.name not in states]
         followers = Counter(node_of(report.leader) for report in current.values() if report and report.leader)
         return cls(
@@ -159,16 +154,6 @@ class Outage(NamedTuple):
             "A majority is connected and is electing a leader. If this persists, the elections time out: check the "
             "nodes for starved CPUs, slow disks and packet loss, or raise --election-min-ms and --election-max-ms."
         ]
-
-
-def _store_state(report: Report | None) -> StoreState:
-    if report is None:
-        return "intact"
-    if report.store_state is not None:
-        return report.store_state
-    reason = report.not_ready_reason or ""
-    lacks_data = any(phrase in reason for phrase in _WITHOUT_DATA_IN_0_2_0)
-    return "partial" if lacks_data else "intact"
 
 
 def _list(names: Iterable[str]) -> str:

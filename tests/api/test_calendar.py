@@ -7,7 +7,6 @@ from datetime import datetime
 
 import pytest
 from aiohttp import ClientSession
-from msgspec.structs import replace
 from yarl import URL
 
 from tests.api.fake_client import Gateway
@@ -15,7 +14,6 @@ from tests.api.test_pause import filled, problem_codes
 from tests.api.test_retry_dead_letter import cli
 from tests.api.validated_requests import ask
 from trimaran.cluster.leader.wall_clocks import LASTING_S
-from trimaran.cluster.network.wire import ClockMismatch
 from trimaran.cluster.raft.clock import STABLE_S
 from trimaran.storage.operations.backup import MarkRestored
 from trimaran.storage.settings import DAY_MS
@@ -98,15 +96,6 @@ async def test_doctor_names_a_schedule_that_has_run_ahead(node, capsys, monkeypa
         for passing_s in (1, STABLE_S, 1, 1):
             await node.client.advance_time(passing_s, [])
     assert ("Schedule daily sends nothing" in await cli(node, capsys, "doctor")) == is_paused
-
-
-async def test_clock_wait_of_an_older_leader_is_a_problem_and_fails_the_readiness_for_sends(node, monkeypatch):
-    replica = node.client._replica
-    report = replace(replica.report(), clock_mismatch=ClockMismatch(9 * 3600, 170))
-    assert (await ask(node, "GET", "/readyz?for=send")).status == 200
-    monkeypatch.setattr(node.client, "leader_report", lambda: report)
-    assert (await ask(node, "GET", "/readyz?for=send")).status == 503
-    assert "clock-unconfirmed" in await problem_codes(node)
 
 
 async def test_resume_warns_of_the_time_since_the_restore_point(node, capsys):

@@ -63,7 +63,7 @@ async def test_blocked_group_behind_a_delayed_retry_is_reported_until_the_messag
     problem = problems["group-blocked"]
     assert (problem["queue"], problem["message_id"]) == ("f", 1)
     assert "has failed once and is delayed until" in problem["what"]
-    assert "trimaran message change f 1 --delay 0" in problem["remedy"]
+    assert "trimaran message set f 1 --delay 0" in problem["remedy"]
     assert "attempts_max" in problem["remedy"]
     assert 'trimaran_queue_blocked_seconds{queue="f"} 12' in await scrape(node)
     assert (await ask(node, "GET", "/v1/queues/f"))["oldest"] == problem["since"]
@@ -84,7 +84,7 @@ async def test_blocked_group_behind_a_long_lease_names_the_consumer(node):
 async def test_blocked_group_behind_a_postponed_message_suggests_delivering_it(node):
     await fifo(node)
     await ask(node, "PATCH", "/v1/queues/f/messages/1", {"delay_ms": DAY_MS})
-    assert (await found(node))["group-blocked"]["command"] == "trimaran message change f 1 --delay 0"
+    assert (await found(node))["group-blocked"]["command"] == "trimaran message set f 1 --delay 0"
 
 
 async def test_blocked_group_in_a_retry_loop_is_reported_once_whether_leased_or_ready(node):

@@ -99,20 +99,20 @@ SCENARIOS = (
         },
     ),
     Scenario(
-        "the leader is killed, and then the majority is lost; the clocks become doubtful meanwhile",
+        "the leader is killed, and then the majority is lost; an unrelated problem begins meanwhile",
         "1m",
         _nodes("up", "1x60", "1x19 0x40", "0x60")
         | _nodes("trimaran_leader", "1x19 0x40")
         | {
             _PROBLEMS.format("bare-majority", "warning"): "1x19 stale",
             _PROBLEMS.format("no-majority", "critical"): "_x20 1x40",
-            _PROBLEMS.format("clock-unconfirmed", "critical"): "_x20 1x40",
+            _PROBLEMS.format("cluster-paused", "critical"): "_x20 1x40",
         },
         {
             ("15m", "TrimaranNodeDown"): [{"instance": "c"}],
             ("15m", "TrimaranProblem"): [],
             ("40m", "TrimaranNoLeader"): [{}],
-            ("40m", "TrimaranProblem"): [{"code": "clock-unconfirmed", "severity": "critical"}],
+            ("40m", "TrimaranProblem"): [{"code": "cluster-paused", "severity": "critical"}],
         },
     ),
     *(

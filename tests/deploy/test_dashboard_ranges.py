@@ -36,6 +36,7 @@ SERIES = {
     ("peer_connected", 'peer="n2"'): (1, 0),
     ("problems", 'code="slow-disk",severity="warning"'): (1, 0),
     ("queue_messages", f'{QUEUE},state="ready"'): (100_000, -1),
+    ("messages", 'state="ready"'): (100_000, -1),
     ("queue_oldest_seconds", QUEUE): (7, 0),
     ("queue_bytes", QUEUE): (7, 0),
     **{("queue_events_total", f'{QUEUE},event="{event}"'): (10**6, 10) for event in ("sent", "acked", "given_up")},

@@ -145,6 +145,7 @@ def test_dashboard_values_stay_correct_while_two_nodes_report_the_same_queue(tmp
         labels = f'job="trimaran",instance="{node}",queue="orders"'
         series[f'trimaran_queue_events_total{{{labels},event="sent"}}'] = sent
         series[f'trimaran_queue_messages{{{labels},state="ready"}}'] = ready
+        series[f'trimaran_messages{{job="trimaran",instance="{node}",state="ready"}}'] = ready
     expected: list[tuple[str, str, float | None]] = [
         (query_of(OVERVIEW, "Ready"), "10m", 600),
         *((query_of(OVERVIEW, "Sent / s"), f"{minute}m", 10) for minute in range(9, 15)),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import urllib.request
 
 import pytest
@@ -31,9 +30,6 @@ def test_hung_task_fails_only_a_strict_doctor_until_it_is_intended_or_ends(stage
     assert "trimaran_schedule_failing{" not in stage.scrape()
     url = stage.client.url
     assert [run(["doctor", "--url", url, *flags]) for flags in ([], ["--strict"])] == [0, 1]
-    request = urllib.request.Request(f"{url}/v1/problems", headers={"User-Agent": "trimaran-python/0.4.0"})
-    with urllib.request.urlopen(request) as response:
-        assert {each["severity"] for each in json.load(response)["problems"]} == {"note"}
     with urllib.request.urlopen(f"{url}/console/schedules") as response:
         assert b">message " in response.read()
     assert run(["queues", "set", "billing", "lease_warning_ms=1h", "--url", url]) == 0

@@ -168,7 +168,7 @@ def blocked_group(queue: str, message: StuckMessage, attempts_max: int) -> Findi
         cause = failed + (f" and is delayed until {timestamp(message.due_ms)}" if message.state == "delayed" else "")
         remedy = "Fix the cause that its history shows, or delete the message."
         if message.state == "delayed":
-            remedy += f" To retry it now, run: trimaran message change {target} --delay 0."
+            remedy += f" To retry it now, run: trimaran message set {target} --delay 0."
         if not attempts_max:
             remedy += (
                 " Set attempts_max on the queue, so that a failing message is dead-lettered and its group resumes."
@@ -180,7 +180,7 @@ def blocked_group(queue: str, message: StuckMessage, attempts_max: int) -> Findi
     else:
         cause = f"is delayed until {timestamp(message.due_ms)}" if message.due_ms else "is not being received"
         remedy = "Deliver it now, or delete it: no later message of the group can overtake it."
-        command = f"trimaran message change {target} --delay 0"
+        command = f"trimaran message set {target} --delay 0"
     what = f"FIFO group {message.group!r} of {queue} is blocked: its first message, {message.message_id}, {cause}"
     return StuckFinding(
         "group-blocked", "warning", what, remedy, command, "", queue, message.since_ms, message.message_id

@@ -25,7 +25,7 @@ INCOMPLETE_RESTORE_REMEDY = (
 
 
 async def read_backup_status(request: web.Request) -> BackupStatus:
-    """Read the status from this node's replica. It is empty below level 8. Raises `ClusterError`."""
+    """Read the status from this node's replica. Raises `ClusterError`."""
     outcome = (await continue_local_read(request, GetBackupStatus())).outcome
     return BackupStatus() if isinstance(outcome, Refused) else outcome
 

@@ -8,12 +8,11 @@ from functools import partial
 from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT
-from trimaran.api.gateway.submit import continue_local_read, router_of
+from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.native.overview.queue_table import Cached
 from trimaran.api.push.stored_targets import SLOWED, UNREADABLE, all_pages
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
-from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.operations.push.queries import ListPushTargets, PushTargetInfo, PushTargetList
 from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
@@ -25,8 +24,6 @@ FAILING_STATES = ("failing", "probing", "disabled")
 
 async def visible_targets(request: web.Request) -> list[PushTarget]:
     """Return the targets that the request's key may see, as recently read from this node. Raises `ClusterError`."""
-    if router_of(request).status().level < PUSH_LEVEL:
-        return []
 
     async def read_after(name: str) -> PushTargetList:
         page = (await continue_local_read(request, ListPushTargets(name))).outcome
@@ -70,7 +67,7 @@ def allow_list_problems(router: ShardRouter, *, has_targets: bool) -> Iterator[F
     nodes: dict[str, list[str]] = {}
     by_options: dict[str, list[str]] = {}
     for name, checks in router.shard_0.self_checks().items():
-        if checks is not None and checks.http_port:  # older releases publish neither the port nor the list
+        if checks is not None:
             nodes.setdefault(checks.push_allow, []).append(name)
             by_options.setdefault(checks.push_options, []).append(name)
     if len(by_options) > 1:

@@ -7,7 +7,6 @@ cluster's problems, which are all that `/readyz?verbose=1` shows. This module an
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -18,7 +17,6 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from trimaran.api.access.seal_check import check_against_targets
 from trimaran.api.gateway.context import CLIENT, CONTEXT
@@ -215,7 +213,7 @@ def _names(names: list[str]) -> str:
 
 
 def _missing_encryption(client: ShardRouter, queues: list[str]) -> Iterator[Finding]:
-    """This is a note, because a warning would change the exit code of `doctor` for clusters of earlier releases."""
+    """Report the `queues` whose SQS attributes ask for encryption, if the cluster has none."""
     if queues and Encryption(client.status(), client.shard_0.self_checks()).state == "off":
         what = f"Server-side encryption was requested for {_names(queues)}, but the storage is not encrypted"
         remedy = "The SQS attributes do not turn it on. Give every node a --storage-key."
@@ -223,7 +221,7 @@ def _missing_encryption(client: ShardRouter, queues: list[str]) -> Iterator[Find
 
 
 def _unenforced_policies(queues: list[str]) -> Iterator[Finding]:
-    """This is a note, for the same reason as `_missing_encryption`."""
+    """Report the `queues` whose SQS policy has a Deny."""
     if queues:
         what = f"The SQS Policy of {_names(queues)} has a Deny, but policies are not enforced"
         remedy = "Limit each client with the grants of its access key, and then remove the Deny."
@@ -319,11 +317,7 @@ async def track_start_times(client: ShardRouter) -> None:
 
 
 def _is_strict_only(found: Finding) -> bool:
-    """Whether a finding makes `trimaran doctor` fail only if it is run with `--strict`.
-
-    Without `--strict`, the command must exit with 0 for these findings, because earlier releases exited with 0 in the
-    same situations.
-    """
+    """Whether a finding makes `trimaran doctor` fail only if it is run with `--strict`."""
     return found.code in STRICT_ONLY or isinstance(found, SlowedBacklog)
 
 
@@ -349,13 +343,7 @@ def problem_out(found: Finding) -> ProblemFoundOut:
 async def get_problems(request: web.Request) -> web.Response:
     """List the current problems, most severe first, each with its start time and a remedy."""
     problems = await find_problems(request, PER_CODE_MAX)
-    worst = problems.worst
-    if re.match(r"trimaran-python/0\.[1-4]\.", request.headers.get("User-Agent", "")):
-        # In releases 0.1 to 0.4, `trimaran doctor` fails for every warning, because it ignores the field `strict_only`.
-        # For these clients, lower the severity of the strict-only findings to "note", so that the command still
-        # succeeds.
-        worst = sort_by_severity(replace(each, severity="note") if _is_strict_only(each) else each for each in worst)
-    return respond(request, ProblemsOut([problem_out(found) for found in worst], problems.more))
+    return respond(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
 
 
 ROUTES = (Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),)

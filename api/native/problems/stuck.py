@@ -12,8 +12,7 @@ Three other problems do not depend on a message's age: a message that has failed
 failing schedule.
 
 A queue is inspected only if its counters show that it could have a stuck message. Even then, only a bounded sample of
-its messages is read (`storage.queries.stuck`). All reads go to this node's own replica. In a cluster that has not been
-upgraded to level 8, the replica refuses these reads, so only `queue-waits` is reported.
+its messages is read (`storage.queries.stuck`). All reads go to this node's own replica.
 """
 
 from __future__ import annotations

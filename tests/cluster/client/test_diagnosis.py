@@ -92,24 +92,6 @@ async def test_advice_for_a_data_shard_protects_every_remaining_copy(router: Off
         assert re.search(rf"{node}[n\d, ]* (is|are) unreachable", found.remedy)
 
 
-@pytest.mark.parametrize(
-    "trouble",
-    [
-        "this replica started empty and is catching up from the other replicas",
-        "this replica was reset after damage and is catching up from the other nodes",
-        "n2.3.3 is empty and is waiting for a leader of the cluster of n3.3.3: start more nodes of that cluster",
-    ],
-)
-async def test_empty_replica_of_release_0_2_0_is_not_taken_for_the_last_copy(
-    router: OfflineRouter, trouble: str
-) -> None:
-    router.stop("n4.3.3")
-    router.report("n2.3.3", **LEADERLESS | {"not_ready_reason": trouble}, store_state=None)
-    router.report("n3.3.3", **LEADERLESS, store_state="intact")
-    assert "Keep the data of n3," in only(router).remedy
-    assert "on n3 run trimaran recover" in only(router).remedy
-
-
 def remove(router: OfflineRouter, *nodes: str) -> None:
     """Take nodes out of shard 0, and leave their replicas in the map."""
     members = [MemberReport(name, address, True, 7) for name, address in NODES.items() if name not in nodes]
@@ -215,9 +197,16 @@ async def test_full_store_is_critical_on_the_leader_or_with_another_node_down(ro
     router.report("n1.1.1", **full(None))
     assert only(router).code == "store-full"
     router.report("n1.1.1")
-    router.report("n2.1.1", full_reason="the disk is full")
+    router.report("n2.1.1", **full(None))
     router.stop("n3.1.1")
-    assert "--store-bytes-max" in only(router).remedy, "release 0.2.0 does not say which limit it has reached"
+    assert only(router).code == "store-full"
+
+
+async def test_full_stores_with_different_limits_get_both_remedies(router: OfflineRouter) -> None:
+    router.report("n2.1.1", **full(None))
+    router.report("n3.1.1", **full(64 << 20))
+    assert "--store-bytes-max" in only(router).remedy
+    assert "disk space" in only(router).remedy
 
 
 async def test_may_stop_allows_the_restart_that_raises_the_limit(router: OfflineRouter) -> None:

@@ -11,10 +11,10 @@ from trimaran.storage.records.key_record import NO_RECORD, KeyHistory, KeyRecord
 PLAIN, OLD, NEW = NodeKeys([], {"s": ""}), NodeKeys(["old"], {"s": "old"}), NodeKeys(["new", "old"], {"s": "new"})
 
 
-def judged(*nodes, level=9, is_reachable=True, record=NO_RECORD):
+def judged(*nodes, is_reachable=True, record=NO_RECORD):
     checks = {f"n{number}": SelfChecks(storage_keys=keys) for number, keys in enumerate(nodes, 1)}
     listed = [SimpleNamespace(name=name, reachable=is_reachable or name == "n1", trouble="a key") for name in checks]
-    return Encryption(SimpleNamespace(level=level, nodes=listed), checks, record)
+    return Encryption(SimpleNamespace(level=12, nodes=listed), checks, record)
 
 
 @pytest.mark.parametrize(
@@ -41,15 +41,11 @@ def test_nodes_that_lag_are_reported_even_as_a_majority(keys, code, said):
 def test_rotation_is_complete_only_if_every_node_is_known():
     cases = [judged(PLAIN, None), judged(NEW, NEW), judged(NEW, None), judged(NEW, NEW, is_reachable=False)]
     assert [each.state for each in cases] == ["off", "complete", "incomplete", "incomplete"]
-    assert not [found for each in cases for found in each.findings()]
+    assert [found.code for each in cases for found in each.findings()] == ["encryption-optional"]
 
 
 def test_refused_node_is_shown_with_the_refusal():
     assert judged(NEW, NEW, is_reachable=False).next_step("n2").endswith("failed: a key.")
-
-
-def test_unfinished_upgrade_is_the_first_step():
-    assert "upgrade finish" in judged(NodeKeys(["new"], {"s": ""}), level=8).verdicts["n1"].remedy
 
 
 def test_replacement_for_a_lost_key_is_current_from_its_first_node_on():
@@ -63,18 +59,17 @@ def test_node_that_could_not_start_again_is_critical():
 
 
 @pytest.mark.parametrize(
-    ("keys", "level", "is_required", "codes"),
+    ("keys", "is_required", "codes"),
     [
-        (NEW, 10, None, ["encryption-optional"]),
-        (NEW, 9, None, []),
-        (NEW, 10, False, []),
-        (NEW, 10, True, []),
-        (PLAIN, 10, None, []),
-        (PLAIN, 10, True, ["encryption-behind"]),
+        (NEW, None, ["encryption-optional"]),
+        (NEW, False, []),
+        (NEW, True, []),
+        (PLAIN, None, []),
+        (PLAIN, True, ["encryption-behind"]),
     ],
 )
-def test_requirement_of_encryption_is_advised_until_it_is_decided(keys, level, is_required, codes):
-    found = judged(keys, level=level, record=KeyRecord(requires_encryption=is_required))
+def test_requirement_of_encryption_is_advised_until_it_is_decided(keys, is_required, codes):
+    found = judged(keys, record=KeyRecord(requires_encryption=is_required))
     assert [each.code for each in found.findings()] == codes
 
 
