@@ -20,12 +20,8 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.storage.base.seal_file import KEY_BYTES
-from trimaran.storage.levels import SEALED_SIGNING_LEVEL
 from trimaran.storage.operations.aws import (
     AddSigningKey,
-    AwsState,
-    CreateSigningKey,
-    GetAwsState,
     ListSigningKeys,
     SigningKeyList,
 )
@@ -94,8 +90,6 @@ class SigningKeys:
 
     async def problems(self) -> list[Finding]:
         """Report the keys in this node's replica that its seal key does not protect. Raises `ClusterError`."""
-        if self._client.status().level < SEALED_SIGNING_LEVEL:
-            return []
         stored = (await self._client.read_local(ListSigningKeys(), timeout_ms=self._timeout_ms)).outcome
         if not isinstance(stored, SigningKeyList):
             return []
@@ -110,18 +104,11 @@ class SigningKeys:
         return []
 
     async def _find_or_create(self, timeout_ms: int) -> SigningKey:
-        can_seal = await self._fetch(timeout_ms)
-        # A second attempt is needed if the level has just been raised, because an unsealed key is then ignored.
-        for _ in range(2):
-            if self._usable_key() is not None:
-                break
+        await self._fetch(timeout_ms)
+        if self._usable_key() is None:
             new = await asyncio.to_thread(generate_key)
-            if can_seal or await self._fetch(timeout_ms):
-                addition = AddSigningKey(self._seal(new), new.certificate)
-                await self._client.submit(addition, timeout_ms=timeout_ms)
-            else:
-                await self._client.submit(CreateSigningKey(new), timeout_ms=timeout_ms)
-            can_seal = await self._fetch(timeout_ms)  # another gateway's key may have been stored first
+            await self._client.submit(AddSigningKey(self._seal(new), new.certificate), timeout_ms=timeout_ms)
+            await self._fetch(timeout_ms)  # another gateway's key may have been stored first
         if (key := self._usable_key()) is None:
             raise ClusterError("not_done", "the key that signs notifications could not be stored")
         return key
@@ -132,15 +119,12 @@ class SigningKeys:
                 return unseal(self._sealer(), key)
         return self._stored.unsealed
 
-    async def _fetch(self, timeout_ms: int) -> bool:
-        """Update the cache, and return whether the cluster's level allows sealed keys."""
+    async def _fetch(self, timeout_ms: int) -> None:
+        """Update the cache. Raises `ClusterError`."""
         listed = (await self._client.submit(ListSigningKeys(), timeout_ms=timeout_ms)).outcome
-        if isinstance(listed, SigningKeyList):
-            self._stored = listed
-            return True
-        state = (await self._client.submit(GetAwsState(), timeout_ms=timeout_ms)).outcome
-        self._stored = SigningKeyList(state.signing_key if isinstance(state, AwsState) else None, [])
-        return False
+        if not isinstance(listed, SigningKeyList):
+            raise ClusterError("not_done", "the keys that sign notifications could not be read")
+        self._stored = listed
 
     def _seal(self, key: SigningKey) -> bytes:
         try:

@@ -19,7 +19,7 @@ class Policy:
 
     def __init__(self, document: dict[str, Any]) -> None:
         self._document = document
-        statements = document.get("Statement", [])
+        statements = document.get("Statement") or []
         self.statements: list[Any] = statements if isinstance(statements, list) else [statements]
 
     def has(self, label: str) -> bool:
@@ -60,7 +60,7 @@ def json_object(text: str) -> dict[str, Any] | None:
 def has_deny(policy: str) -> bool:
     """Whether a stored policy has a `Deny` statement.
 
-    The text may be invalid, because release 0.3.0 stored policies without checking them.
+    The text may be invalid, because old stores hold policies that were never checked.
     """
     statements = Policy(json_object(policy) or {}).statements
     return any(isinstance(each, dict) and each.get("Effect") == "Deny" for each in statements)

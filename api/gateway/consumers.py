@@ -35,7 +35,7 @@ _PROCESS_HEADER = re.compile(r"([0-9]{1,10})@([ -~]{1,64})")
 def process_of(request: web.Request, grant: Grant) -> ClientProcess:
     """Identify the client process that sent a request, from its address, its key and the header `Trimaran-Process`.
 
-    A malformed header is ignored and not refused, because earlier releases accepted such requests.
+    A malformed header is ignored and not refused, because it serves only for display.
     """
     found = _PROCESS_HEADER.fullmatch(request.headers.get("Trimaran-Process", ""))
     host, pid = (found[2], int(found[1])) if found else ("", 0)

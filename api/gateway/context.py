@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-import math
-import time
-
 from aiohttp import web
 
 from trimaran.api.access.sealing import SealFile
 from trimaran.api.access.signing_keys import SigningKeys
 from trimaran.api.gateway.message_ids import MessageIds
+from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.levels import SEQUENCE_NUMBERS_LEVEL
-from trimaran.storage.operations.aws import AwsState, AwsStateWithSequences, GetAwsState
-
-RECHECK_S = 10.0
-"""Interval between queries while the cluster is at level 7. It must be well below `message_ids.SWITCH_DELAY_MS`."""
+from trimaran.storage.operations.aws import AwsStateWithSequences, GetAwsState
 
 
 class GatewayContext:
@@ -30,39 +24,17 @@ class GatewayContext:
         self.seal_file = seal_file
         self.timeout_ms = timeout_ms
         self.signing_keys = SigningKeys(router, seal_file, timeout_ms)
-        self._ids = MessageIds(None)
-        self._ids_expire_s = -math.inf
-        self._awaits_sequences = False
-
-    @property
-    def level(self) -> int:
-        """The cluster's level, as last reported to this process."""
-        return self.router.status().level
-
-    def known_message_ids(self) -> MessageIds | None:
-        """Like `message_ids`, but return None instead of asking the cluster."""
-        is_outdated = self._awaits_sequences and self.level >= SEQUENCE_NUMBERS_LEVEL
-        return self._ids if time.monotonic() < self._ids_expire_s and not is_outdated else None
+        self.known_message_ids: MessageIds | None = None
+        """The result of `message_ids`, or None before its first call."""
 
     async def message_ids(self) -> MessageIds:
-        """Return the id format for a send or receive that is about to be submitted. Raises `ClusterError`."""
-        if (known := self.known_message_ids()) is not None:
-            return known
-        now_s = time.monotonic()
-        state = await self._fetch()
-        if state is not None:
-            sequences_ms = state.sequences_ms if isinstance(state, AwsStateWithSequences) else None
-            self._ids = MessageIds(state.upgraded_ms, sequences_ms)
-            self._ids_expire_s = math.inf
-            self._awaits_sequences = sequences_ms is None
-        else:
-            self._ids_expire_s = max(self._ids_expire_s, now_s + RECHECK_S)
-        return self._ids
-
-    async def _fetch(self) -> AwsState | None:
-        """Query the cluster. Returns None while it is at level 7."""
-        outcome = (await self.router.submit(GetAwsState(), timeout_ms=self.timeout_ms)).outcome
-        return outcome if isinstance(outcome, AwsState) else None
+        """Return the id format, which never changes once the cluster serves requests. Raises `ClusterError`."""
+        if self.known_message_ids is None:
+            state = (await self.router.submit(GetAwsState(), timeout_ms=self.timeout_ms)).outcome
+            if not isinstance(state, AwsStateWithSequences):
+                raise ClusterError("not_done", "the format of message ids could not be read")
+            self.known_message_ids = MessageIds(state.upgraded_ms, state.sequences_ms)
+        return self.known_message_ids
 
 
 CLIENT = web.AppKey("client", ShardRouter)

@@ -1,17 +1,16 @@
 """The `MessageId` of SQS, which is also the `webhook-id` of a push: a UUID that every gateway can derive.
 
-The UUID is a 122-bit hash of the message's queue, native id and send time. Release 0.1.0 used a legacy format with only
-12 bits for the queue, so the copies of one publish could share an id. A message must keep its id across an upgrade, so
-its send time selects the format: an upgraded cluster switches `SWITCH_DELAY_MS` after it reached level 8.
+The UUID is a 122-bit hash of the message's queue, native id and send time. A `SequenceNumber` is a native id plus a
+base, so that it has no leading zeros and differs between a topic and its queues.
 
-A `SequenceNumber` is a native id plus a base, so that it has no leading zeros and differs between a topic and its
-queues. Releases up to 0.2.0 add no base. That format ends in the same way, after level 9, so numbers never decrease.
+A stored message must keep its id and its number across an upgrade, so its send time selects their formats. A message
+that was sent less than `SWITCH_DELAY_MS` after its store reached level 8 has a UUID with only 12 bits for the queue.
+The same rule for level 9 gives a sequence number without a base, so numbers never decrease.
 """
 
 from __future__ import annotations
 
 import hashlib
-import math
 from functools import lru_cache
 
 from trimaran.storage.operations.receive import Delivery
@@ -19,7 +18,7 @@ from trimaran.storage.records import Origin
 from trimaran.storage.settings import MINUTE_MS
 
 SWITCH_DELAY_MS = 5 * MINUTE_MS
-"""Time for all gateways to learn of the upgrade, and for requests that began before that to finish."""
+"""The ids of stored messages depend on this delay, so it never changes."""
 
 _TOPIC_BASE = 10 * 10**18
 _QUEUE_BASE = 18 * 10**18
@@ -28,9 +27,9 @@ _VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 
 
 class MessageIds:
-    """Derives message ids and sequence numbers. The times are those of `AwsState`, or None below their levels."""
+    """Derives message ids and sequence numbers. The times are those of `AwsStateWithSequences`."""
 
-    def __init__(self, upgraded_ms: int | None, sequences_ms: int | None = None) -> None:
+    def __init__(self, upgraded_ms: int, sequences_ms: int) -> None:
         self._switch_ms = _switch_ms(upgraded_ms)
         self._sequence_switch_ms = _switch_ms(sequences_ms)
 
@@ -48,7 +47,7 @@ class MessageIds:
     def of(self, queue: str, message_id: int, sent_ms: int) -> str:
         """Return the id of a message."""
         if sent_ms < self._switch_ms:
-            digits = f"{sent_ms & (1 << 48) - 1:012x}4{_legacy_queue_hash(queue):03x}{1 << 63 | message_id:016x}"
+            digits = f"{sent_ms & (1 << 48) - 1:012x}4{_short_queue_hash(queue):03x}{1 << 63 | message_id:016x}"
         else:
             digits = hashlib.blake2b(f"{queue} {message_id} {sent_ms}".encode(), digest_size=16).hexdigest()
         return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{_VARIANT[digits[16]]}{digits[17:20]}-{digits[20:]}"
@@ -65,10 +64,10 @@ class MessageIds:
         return self.of(dead.queue, dead.message_id + position, dead.sent_ms)
 
 
-def _switch_ms(raised_ms: int | None) -> float:
-    return math.inf if raised_ms is None else raised_ms and raised_ms + SWITCH_DELAY_MS
+def _switch_ms(raised_ms: int) -> int:
+    return raised_ms and raised_ms + SWITCH_DELAY_MS
 
 
 @lru_cache(maxsize=1024)
-def _legacy_queue_hash(queue: str) -> int:
+def _short_queue_hash(queue: str) -> int:
     return int.from_bytes(hashlib.blake2b(queue.encode(), digest_size=2).digest()) & 0xFFF

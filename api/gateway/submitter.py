@@ -29,7 +29,6 @@ from trimaran.api.http.request import SETTINGS
 from trimaran.cluster.client.old_idempotency_keys import Digests, choose_digests
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import ClientProcess
-from trimaran.storage.levels import SEND_KEYS_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.access_keys import CreateAccessKey
@@ -109,9 +108,9 @@ class Submitter:
     def with_keys(self, send: Send, places: list[tuple[int, int]], keys: list[IdempotencyKey]) -> Send | None:
         """Add the idempotency keys of the requests in a combined send, given the position and count of their messages.
 
-        Returns None if the cluster cannot store them together, because an upgrade is not finished or was recent.
+        Returns None while records of store format 2 may exist. Only a request that runs alone looks those up.
         """
-        if self.client.shard_0.has_old_idempotency_keys or self.client.level_for(send.queue) < SEND_KEYS_LEVEL:
+        if self.client.shard_0.has_old_idempotency_keys:
             return None
         owner = self._grant.owner
         principal = self._grant.principal

@@ -44,7 +44,7 @@ class SqsRoute(CachedRoute):
         if type(params) is shapes.DeleteMessage:
             return settle.part_of(params)
         assert type(params) is shapes.SendMessage
-        ids = self.app[CONTEXT].known_message_ids()
+        ids = self.app[CONTEXT].known_message_ids
         return None if ids is None else send.part_of(params, endpoint.read_invocation(self.headers(values), body), ids)
 
     def content(self, part: Part, result: Any) -> Content:

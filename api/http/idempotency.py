@@ -81,10 +81,10 @@ async def read_request_key(request: web.Request) -> RequestKey | None:
 
 
 def _receive_fingerprint(receive: Receive) -> bytes:
-    """Digest a receive without its wait, its token, and the limits that older releases lack.
+    """Digest a receive without its wait, its token, `bytes_max` and `one_per_group`.
 
-    A retry may reach a node of another release, so these bytes never change: they are the encoding of `Receive` at
-    level 7. Append a later field only where it differs from its default.
+    The digest is stored, and a retry may reach a node of another release, so these bytes never change. Append a new
+    field only where it differs from its default.
     """
     fields = (
         *(5, receive.queue, receive.messages_max, receive.lease_ms, 0, 0, receive.consumer),

@@ -14,11 +14,9 @@ from trimaran.api.access.new_keys import has_form_of_id
 from trimaran.api.access.rights import AccessKey
 from trimaran.api.access.sign_ins import SIGN_INS
 from trimaran.api.access.temporary_keys import derive
-from trimaran.api.gateway.context import CLIENT
 from trimaran.api.identity.errors import IdentityError, IssuerUnavailableError, NotTrustedError, show_claim
 from trimaran.api.identity.issuers import ISSUERS, Identity
 from trimaran.storage import records
-from trimaran.storage.levels import KEY_EDITS_LEVEL
 
 REQUEST_BYTES_MAX = 64 * 1024
 """The largest request for an exchange. It is read before its caller is authenticated."""
@@ -44,10 +42,8 @@ def issue(app: web.Application, stored: records.AccessKey, identity: Identity, l
     _log_holder(stored.id, holder.name, identity.claims["sub"])
     lifetime_s = min(lifetime_ms, identity.issuer.settings.lifetime_max_ms) / 1000
     # Put the digest of the `Trust` that the token matches into the temporary key's id. The temporary key then stays
-    # valid if a different trust is removed from the stored key. Older releases cannot read such an id, so the cluster
-    # must have reached `KEY_EDITS_LEVEL`. If the stored key has a revision, the key has been edited, which proves that
-    # the cluster has reached that level.
-    names_trust = stored.revision or (len(stored.trusts) > 1 and app[CLIENT].status().level >= KEY_EDITS_LEVEL)
+    # valid if a different trust is removed from the stored key.
+    names_trust = stored.revision or len(stored.trusts) > 1
     trust = next(filter(identity.matches, stored.trusts)).digest if names_trust else b""
     return derive(app[KEYS].open(stored), holder, math.ceil(time.time() + lifetime_s), trust)
 

@@ -70,8 +70,6 @@ async def get_readiness(request: web.Request) -> web.Response:
     reasons = [f"shard 0: {shard.trouble}"] if shard.trouble is not None else await _seal_key_reasons(request)
     if purpose == "send" and shard.shortage is not None:
         reasons.append(f"shard 0: {shard.shortage}")
-    # `traffic` is a parameter of its own instead of a value of `for`, because earlier releases reject an unknown value,
-    # and one load balancer checks both releases during an upgrade.
     is_for_traffic = purpose == "send" or (purpose == "all" and request.query.get("traffic") in _ENABLED)
     # The data replicas are normally checked only once shard 0 is ready. Until then, the node may not know all of them.
     if purpose == "rollout" or not (is_for_traffic or reasons):

@@ -1,8 +1,7 @@
 """Routes that check the body of a PUT, and change nothing.
 
 A check covers the values, the key's rights, the cluster's level, and that all names are in one shard. It does not look
-at other resources, which the caller may be about to create. These are routes of their own because an older node would
-ignore a query parameter, and make the change.
+at other resources, which the caller may be about to create.
 """
 
 from __future__ import annotations

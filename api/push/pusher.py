@@ -21,7 +21,6 @@ from trimaran.api.push.stored_targets import all_pages
 from trimaran.api.push.target import Target
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.process import cancel_all
-from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.push.queries import GetPushVersion, ListPushTargets, PushTargetInfo
 from trimaran.storage.operations.refusals import Refused
@@ -73,7 +72,7 @@ class Pusher:
         client = self._router.client_of(shard)
         steps = len(self._router.shard_map.steps)
         report = client.leader_report()
-        if report is None or report.level < PUSH_LEVEL:
+        if report is None:
             return
         if not client.is_on_leader or (shard == 0 and self._router.data_shards):
             self._versions.pop(shard, None)

@@ -11,7 +11,6 @@ from typing import TypeVar
 
 from trimaran.api.gateway.context import GatewayContext
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import RETRY_NOW_LEVEL
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.retries import RetryNow
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Extend, Nack
@@ -63,12 +62,8 @@ class Settler:
         return all(await asyncio.gather(*map(self._submit, operations)))
 
     async def retry_now(self, message_ids: list[int]) -> bool:
-        """End the retry delays of these messages. Return False if the cluster did not respond.
-
-        If the cluster's feature level is too low for `RetryNow`, do nothing and return True.
-        """
-        batches = _batches(message_ids) if self._context.level >= RETRY_NOW_LEVEL else ()
-        operations = [RetryNow(self._queue, [(each, 1) for each in batch]) for batch in batches]
+        """End the retry delays of these messages. Return False if the cluster did not respond."""
+        operations = [RetryNow(self._queue, [(each, 1) for each in batch]) for batch in _batches(message_ids)]
         return all(await asyncio.gather(*map(self._submit, operations)))
 
     async def _submit_acks(self) -> None:

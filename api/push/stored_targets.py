@@ -12,8 +12,7 @@ UNREADABLE = "the target was encrypted with another seal key"
 SLOWED = "slowed down: the endpoint responds 429 or 503 at a higher rate"
 """The text that is stored as the `reason` in the health of an active target whose request rate is limited.
 
-Nodes recognize a slowed target by comparing with this exact text, so never change the text. The existing `reason` field
-is used instead of a new field, so that nodes of older releases also show the slowdown.
+Nodes recognize a slowed target by comparing with this exact text, so never change the text.
 """
 
 

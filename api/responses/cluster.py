@@ -218,9 +218,9 @@ class EncryptionOut(TypedDict):
     state: Literal["complete", "incomplete", "off"]
     key_id: str | None
     nodes: list[NodeEncryptionOut]
-    keys: NotRequired[list[RecordedKeyOut]]
-    required_since: NotRequired[str | None]
-    seal: NotRequired[SealKeysOut]
+    keys: list[RecordedKeyOut]
+    required_since: str | None
+    seal: SealKeysOut
 
 
 class GrantOut(TypedDict):

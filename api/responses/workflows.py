@@ -71,5 +71,5 @@ class WorkflowContainerOut(TypedDict):
 
 class WorkflowStepsOut(TypedDict):
     steps: list[WorkflowStepOut]
+    containers: list[WorkflowContainerOut]
     next: NotRequired[int]
-    containers: NotRequired[list[WorkflowContainerOut]]

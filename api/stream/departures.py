@@ -3,8 +3,8 @@
 A lease records the name of its consumer, so the gateway tracks no messages. After the grace period it asks the leader
 for the leases under that name. The leader lists none if the consumer is subscribed again, on any node
 (`cluster.presence`). It therefore does not matter whether this gateway notices the end before or after the consumer
-has reconnected. The leases end as if they had expired, so each counts as an attempt. From level 10, a lease that was
-extended after it was listed stays.
+has reconnected. The leases end as if they had expired, so each counts as an attempt. A lease that was extended after it
+was listed stays.
 
 A *sweep* finds the leases by scanning those of the whole queue. Many consumers may be lost at once, so a queue has one
 sweep at a time, for all consumers whose grace period has ended by then.
@@ -30,8 +30,8 @@ from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.presence import Consumer
 from trimaran.storage.operations.receive import DeactivateConsumer
-from trimaran.storage.operations.search import AbandonedLeases, AbandonedLeasesWithExpiries, FindAbandonedLeases
-from trimaran.storage.operations.settle import SPANS_MAX, EndLeases, Extend, Settled
+from trimaran.storage.operations.search import AbandonedLeasesWithExpiries, FindAbandonedLeases
+from trimaran.storage.operations.settle import SPANS_MAX, EndLeases, Settled
 
 TIMEOUT_MS = 2000
 """The timeout of each step. A step that waited for a leader would not leave the consumer any time to reconnect."""
@@ -137,7 +137,7 @@ class Departures:
         for _ in range(SCANS_MAX):
             query = FindAbandonedLeases(queue, _undecided(batch), start)
             found = (await client.submit(query, timeout_ms=TIMEOUT_MS)).outcome
-            if not isinstance(found, AbandonedLeases):  # the queue is missing, or the level is too low
+            if not isinstance(found, AbandonedLeasesWithExpiries):  # the queue is missing
                 return _decide(batch, is_gone=False)
             _decide({name: batch[name] for name in found.present}, is_gone=False)
             for first in range(0, len(found.claims), SPANS_MAX):
@@ -149,13 +149,11 @@ class Departures:
             start = found.resume
         return _decide(batch, is_gone=True)
 
-    async def _end(self, queue: str, found: AbandonedLeases, part: slice) -> None:
+    async def _end(self, queue: str, found: AbandonedLeasesWithExpiries, part: slice) -> None:
         """End some of the leases that were found, except those that their consumer has extended since."""
-        ending: EndLeases | Extend = Extend(queue, found.claims[part], 0)
-        if isinstance(found, AbandonedLeasesWithExpiries):
-            ending = EndLeases(queue, found.claims[part], found.expiries[part])
+        ending = EndLeases(queue, found.claims[part], found.expiries[part])
         outcome = (await self._client.submit(ending, timeout_ms=TIMEOUT_MS)).outcome
-        if type(ending) is EndLeases and type(outcome) is Settled and outcome.stale:
+        if type(outcome) is Settled and outcome.stale:
             _log.info("kept leases that changed after they were examined", queue=queue, messages=len(outcome.stale))
 
 

@@ -30,7 +30,7 @@ SILENCE_MS_MIN = 10_000
 SILENCE_MS_MAX = 12 * 3600 * 1000
 RETURN_AFTER_MS_MAX = 60_000
 FEATURES = ["one_per_group", "return_after_ms", "silence_ms", "complete", "input", "renew", "ping"]
-"""The fields of a subscription, and the frames, that older releases refuse. With `renew`, `Auth` renews a stream."""
+"""Clients of release 0.6 use these fields and frames only if `hello` lists them."""
 LIMITS = {
     "message_bytes_max": MESSAGE_BYTES_MAX,
     "frames_max": FRAMES_MAX,

@@ -35,7 +35,6 @@ from trimaran.api.native.messages.receive import delivered, lease_fields
 from trimaran.api.stream.callers import Caller, retry_after_s
 from trimaran.api.stream.subscriptions import StreamSubscription
 from trimaran.cluster.runtime.time_slices import time_slice
-from trimaran.storage.levels import UNUSED_QUEUES_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.queues import GetQueue, QueueInfo
 from trimaran.storage.operations.receive import Delivery, Receive, Received
@@ -56,8 +55,8 @@ at the leader, some time before the delivery.
 PAUSED_CHECKS = 2
 """A pool that was paused at this many checks in a row verifies its queue before it receives again."""
 RENEWAL_S = 180
-"""From level 8 on, an idle pool renews its receives this rarely, unless the leader ends them sooner. Each pool does so
-at a whole second of its own: the renewals are spread out, and yet many share a frame.
+"""An idle pool renews its receives this rarely, unless the leader ends them sooner. Each pool does so at a whole second
+of its own: the renewals are spread out, and yet many share a frame.
 """
 PAUSING_PROBLEMS = frozenset({"too-many-requests", "busy"})
 """The problems after which a pool waits and tries again. All others end its subscriptions."""
@@ -122,7 +121,7 @@ class Pool:
 
     def __init__(self, pools: Pools, key: object, source: Source) -> None:
         self._pools = pools
-        self._caller = caller = pools.caller
+        self._caller = pools.caller
         self._key = key
         self._source = source
         self._members: set[StreamSubscription] = set()
@@ -135,9 +134,7 @@ class Pool:
         """The receives that have no reply yet, and so can be cancelled, with the number of messages requested."""
         self._is_starting = False
         self._delivery_lock = asyncio.Lock()
-        self._renewal_phase_s = (
-            random.randrange(RENEWAL_S) if caller.client.status().level >= UNUSED_QUEUES_LEVEL else None
-        )
+        self._renewal_phase_s = random.randrange(RENEWAL_S)
         self._count_max = RECEIVE_MESSAGES_MAX
         """The most messages in one receive. While it is lowered, the receives run one at a time."""
         self._slowdowns = 0
@@ -315,8 +312,6 @@ class Pool:
         return time.monotonic() < until_s
 
     def _wait_ms(self) -> int:
-        if self._renewal_phase_s is None:  # an older leader would let an auto-deleting queue expire during a long wait
-            return WAIT_MS_MAX
         wait_ms = 1000 * RENEWAL_S - int(1000 * (time.monotonic() + self._renewal_phase_s)) % (1000 * RENEWAL_S)
         # A renewed receive loses its place among the waiting ones, so it must not wait less than a long poll.
         return wait_ms if wait_ms >= WAIT_MS_MAX else wait_ms + 1000 * RENEWAL_S

@@ -18,14 +18,11 @@ from trimaran.api.http.public_url import PUBLIC_URL, PublicUrl
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.http.settings import HttpSettings
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.network.wire import SelfChecks
 from trimaran.storage.base.private_files import write_atomically
 from trimaran.storage.base.seal_file import KEY_BYTES, encode
-from trimaran.storage.levels import read_level
 from trimaran.storage.operations.access_keys import CreateAccessKey, ListAccessKeys
-from trimaran.storage.operations.command import level_of
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.queries.answer import answer
 
 NOW_S = START_MS // 1000
@@ -109,8 +106,6 @@ class Node(FakeClient):
         assert len(self.asked) < 100, "the caller is in an endless loop"
         self.timeouts.append(timeout_ms)
         reply = await super().submit(operation, block, timeout_ms=timeout_ms)
-        if level_of(operation) > read_level(self.store):
-            reply = Reply(Refused(UPGRADE_NOT_FINISHED), reply.block)
         number = len(self.asked)
         await asyncio.sleep(0)
         self.after.pop(number, lambda: None)()

@@ -17,8 +17,8 @@ from trimaran.api.access.signing_keys import REFRESH_S, REFRESH_TIMEOUT_MS, RETR
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.base.seal_file import id_of
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.levels import SEALED_SIGNING_LEVEL
-from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey, SigningKeyList
+from trimaran.storage.levels import LEVEL_SERVED, SEALED_SIGNING_LEVEL
+from trimaran.storage.operations.aws import CreateSigningKey, SigningKeyList
 from trimaran.storage.operations.key_record import RecordKeys
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.refusals import Refused
@@ -100,28 +100,19 @@ async def test_signing_with_a_cached_key_does_not_time_out_behind_a_slow_refresh
     assert (await keys.signer(), await earlier) == (FIRST, FIRST)
 
 
-@pytest.mark.parametrize(
-    ("outcome", "kind"), [(SigningKeyList(None, []), AddSigningKey), (Refused(""), CreateSigningKey)]
-)
-async def test_signing_key_creation_is_attempted_twice(node, keys, outcome, kind):
+@pytest.mark.parametrize(("outcome", "cause"), [(SigningKeyList(None, []), "stored"), (Refused(""), "read")])
+async def test_signing_key_that_cannot_be_stored_or_read_is_an_error(node, keys, outcome, cause):
     node.refuses_with = outcome
-    with pytest.raises(ClusterError, match="could not be stored"):
+    with pytest.raises(ClusterError, match=f"could not be {cause}"):
         await keys.signer()
-    assert [*map(type, node.asked)].count(kind) == 2
 
 
 async def test_signing_key_of_an_earlier_level_is_served_and_reported_after_the_upgrade(node, keys):
     node.store = at_level(MemoryStore(), SEALED_SIGNING_LEVEL - 1)
-    assert (await keys.signer(), await keys.certificate(FIRST_PATH), await keys.problems()) == (FIRST, b"1", [])
-    node.change(RaiseLevel(SEALED_SIGNING_LEVEL))
+    node.change(CreateSigningKey(FIRST))
+    node.change(RaiseLevel(LEVEL_SERVED))
+    assert (await keys.signer(), await keys.certificate(FIRST_PATH)) == (FIRST, b"1")
     assert [each.code for each in await keys.problems()] == ["signing-key-unsealed"]
-
-
-async def test_signing_key_is_sealed_if_the_level_rises_while_it_is_generated(node, keys):
-    node.store = at_level(MemoryStore(), SEALED_SIGNING_LEVEL - 1)
-    node.after[2] = lambda: node.change(RaiseLevel(SEALED_SIGNING_LEVEL))
-    assert await keys.signer() == FIRST
-    assert "private" not in repr(node.asked)
 
 
 async def test_signing_key_under_another_seal_key_is_skipped_and_reported(node, keys):

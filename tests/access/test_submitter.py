@@ -20,7 +20,6 @@ from trimaran.api.http.problem import Problem
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
-from trimaran.storage.levels import SEND_KEYS_LEVEL
 from trimaran.storage.operations.access_keys import CreateAccessKey, RevokeAccessKey
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import Keyed
@@ -107,14 +106,14 @@ async def test_idempotency_key_gives_a_receive_the_same_lease_token_in_every_rel
     assert [each.inner.token for each in node.asked] == [8886572637087715857, 8180089423580960821, 72486311431649219]
 
 
-def test_idempotency_keys_join_a_combined_send_only_after_the_upgrade(node):
-    def combined(level, has_old_keys):
-        node.level_for, node.has_old_idempotency_keys = lambda _: level, has_old_keys
+def test_idempotency_keys_join_a_combined_send_unless_keys_of_format_2_may_exist(node):
+    def combined(has_old_keys):
+        node.has_old_idempotency_keys = has_old_keys
         return submitter(node, TEMPORARY).with_keys(SEND, places, [idempotency_key()] * 2)
 
     places = [(0, 1), (1, 2)]
-    assert combined(SEND_KEYS_LEVEL, False).keys == [SendKey(*each, PRINCIPAL, b"new", ADMIN) for each in places]
-    assert (combined(SEND_KEYS_LEVEL, True), combined(SEND_KEYS_LEVEL - 1, False)) == (None, None)
+    assert combined(False).keys == [SendKey(*each, PRINCIPAL, b"new", ADMIN) for each in places]
+    assert combined(True) is None
 
 
 async def test_idempotency_key_of_format_2_is_considered_only_while_such_keys_exist(node, monkeypatch):

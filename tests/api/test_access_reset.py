@@ -12,10 +12,7 @@ from trimaran.api.access import reset_files, sealing
 from trimaran.api.access.reset import AccessReset
 from trimaran.api.access.reset_files import REQUEST_FILE, ResetRequest
 from trimaran.cluster.network.wire import SelfChecks
-from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.levels import GRANTS_LEVEL
 from trimaran.storage.operations.access_keys import ListAccessKeys
-from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.answer import answer
 from trimaran.storage.records import Trust
 
@@ -25,11 +22,11 @@ OLD, SHOP, NEW = "TRIADMINADMINADMIN01", "TRISHOPSHOPSHOPSHOP1", "TRINEWNEWNEWNE
 
 
 class Node(FakeClient):
-    """A level-7 cluster whose keys were sealed with another seal key. It loses the response to operation `fails_at`."""
+    """A cluster whose keys were sealed with another seal key. It loses the response to operation `fails_at`."""
 
     def __init__(self, data, fails_at=0):
         super().__init__()
-        self.store, self.data, self.fails_at, self.reports = MemoryStore(), data, fails_at, {"n1": SelfChecks()}
+        self.data, self.fails_at, self.reports = data, fails_at, {"n1": SelfChecks()}
         sealing.make(SEAL)
         make_key(self, OLD, "secret", "admin")
         make_key(self, SHOP, "secret", "producer", "shop-*")
@@ -84,7 +81,6 @@ async def test_access_reset_changes_nothing_if_expired_or_the_seal_key_may_exist
 @pytest.mark.parametrize("fails_at", [0, 7])
 async def test_access_reset_keeps_grants_and_trusts_and_writes_no_secret_of_a_key_with_a_trust(tmp_path, fails_at):
     node, trusting = Node(tmp_path, fails_at), "TRITRUSTINGTRUSTIN01"
-    node._apply(RaiseLevel(GRANTS_LEVEL))
     make_granted_key(node, trusting, "secret", "consumer:a", "producer:b", trusts=[Trust("k8s", "sub", "shop")])
     before = node.keys()[trusting]
     reset_files.write_request(tmp_path, ResetRequest(NEW, "new", time.time() + 3600, seal_key_lost=True))

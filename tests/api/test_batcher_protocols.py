@@ -28,10 +28,7 @@ from tests.api.wires import (
     together,
     with_headers,
 )
-from tests.storage.harness import at_level
 from tests.stream.peer import connect
-from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.levels import SEND_KEYS_LEVEL
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.send import Send
 
@@ -174,16 +171,6 @@ async def test_batch_with_keys_and_an_unknown_outcome_is_not_repeated(protocol: 
         caller.node.client.fails_with = unknown()
         assert all("the leader fell silent" in str(each) for each in await caller.at_once(A, B))
         assert caller.submitted() == [("keys", 2)]
-
-
-@every_protocol
-async def test_batch_has_no_keys_until_the_upgrade_is_finished(protocol: str) -> None:
-    client = FakeClient()
-    client.store = at_level(MemoryStore(), SEND_KEYS_LEVEL - 1)
-    async with calling(protocol, client) as caller:
-        responses = await caller.at_once(A, B)
-        assert caller.submitted() == [("alone", 1)] * 2
-        assert (await caller.in_turn(A, B), await caller.bodies()) == (responses, "ab")
 
 
 @every_protocol

@@ -8,10 +8,8 @@ import pytest
 
 from tests.api.fake_client import Gateway
 from tests.api.validated_requests import ask, send
-from tests.storage.harness import tick
 from trimaran.api.native.messages.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage import keys
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Extend, Nack
 
@@ -77,12 +75,7 @@ async def test_scattered_receipts_are_split_together_with_their_notes(
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("level", "pieces"), [(8, [SPANS_MAX, 1]), (7, [SPANS_MAX + 1])])
-async def test_ack_of_receipts_in_many_chunks_is_cut_into_smaller_pieces_from_level_8(
-    node: Gateway, level: int, pieces: list[int]
-) -> None:
-    with tick(node.client.store) as store:
-        store.put(keys.LEVEL_KEY, keys.u32(level))
+async def test_ack_of_receipts_in_many_chunks_is_cut_into_smaller_pieces(node: Gateway) -> None:
     receipts = []
     for _ in range(SPANS_MAX + 1):
         await send(node, "jobs", *"x" * CHUNK_MESSAGES_MAX)
@@ -90,4 +83,4 @@ async def test_ack_of_receipts_in_many_chunks_is_cut_into_smaller_pieces_from_le
         receipts.append(found["messages"][0]["receipt"])
     answer = await ask(node, "POST", "/v1/queues/jobs/ack", {"receipts": receipts})
     assert [result["status"] for result in answer["results"]] == ["acked"] * len(receipts)
-    assert [len(each.claims) for each in node.client.asked if isinstance(each, Ack)] == pieces
+    assert [len(each.claims) for each in node.client.asked if isinstance(each, Ack)] == [SPANS_MAX, 1]

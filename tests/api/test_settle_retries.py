@@ -4,43 +4,39 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import pytest
 
-from tests.api.fake_client import Gateway, gateway
+from tests.api.fake_client import FakeClient, Gateway, gateway
 from tests.api.validated_requests import ask
-from tests.aws.test_level_7 import UpgradingClient
 from trimaran.api.gateway.receipts import receipt
 from trimaran.api.native.messages.settle import CLAIMS_PER_OPERATION, NACKS_PER_OPERATION
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.settle_retries import PieceSubmitter
-from trimaran.cluster.network.wire import LocalReadResponse
 from trimaran.storage.block import encode_block
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import SPANS_MAX, Ack
+from trimaran.storage.settings import QueueSettings
 
 FIELDS = {"ack": {}, "extend": {"lease_ms": 60_000}, "nack": {"delay_ms": 60_000}}
 
 
-class Client(UpgradingClient):
-    """Its local replica also refuses queries above its level."""
-
-    async def read_local(self, query: Any, *, timeout_ms: int) -> LocalReadResponse:
-        return LocalReadResponse(1, (await self.submit(query, timeout_ms=timeout_ms)).outcome, b"", 1, 0)
-
-
 @pytest.fixture
 async def node() -> AsyncIterator[Gateway]:
-    """A gateway of a cluster at level 7."""
-    async with gateway(Client()) as node:
-        await ask(node, "PUT", "/v1/queues/jobs", {"lease_ms": 600_000})
+    """A gateway whose store is at level 7, until the test raises it."""
+    client = FakeClient()
+    client.store = MemoryStore()
+    client._apply(PutQueue("jobs", QueueSettings(lease_ms=600_000)))
+    async with gateway(client) as node:
         yield node
 
 
@@ -84,11 +80,11 @@ def failing_after_one_piece(node: Gateway) -> Iterator[None]:
 
 
 @contextmanager
-def earlier_release(*, splits: bool) -> Iterator[None]:
-    """The gateway stores no marker. It splits as 0.2.0 does at level 8, or not at all, as 4dba0a8 does."""
+def earlier_release(release: str) -> Iterator[None]:
+    """The gateway writes the entries of an earlier release, which stores no marker."""
 
     async def choose(self: PieceSubmitter, current: Any, at_level_7: Any) -> Any:
-        return current if splits else [self._whole]
+        return {"format 2": [self._whole], "0.1.0": at_level_7, "0.2.0": current}[release]
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(PieceSubmitter, "choose", choose)
@@ -97,25 +93,26 @@ def earlier_release(*, splits: bool) -> Iterator[None]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("verb", "level", "spans", "per_span", "stale"),
+    ("verb", "spans", "per_span", "stale"),
     [
-        ("ack", 8, SPANS_MAX + 1, 1, slice(0)),
-        ("ack", LEVEL_MAX, SPANS_MAX + 1, 1, slice(None, None, 7)),
-        ("ack", LEVEL_MAX, 2 * SPANS_MAX + 1, 3, slice(CLAIMS_PER_OPERATION)),
-        ("extend", LEVEL_MAX, 2 * SPANS_MAX + 1, 3, slice(None, None, 7)),
-        ("nack", LEVEL_MAX, SPANS_MAX + 1, 2, slice(None, None, 7)),
+        ("ack", SPANS_MAX + 1, 1, slice(0)),
+        ("ack", SPANS_MAX + 1, 1, slice(None, None, 7)),
+        ("ack", 2 * SPANS_MAX + 1, 3, slice(CLAIMS_PER_OPERATION)),
+        ("extend", 2 * SPANS_MAX + 1, 3, slice(None, None, 7)),
+        ("nack", SPANS_MAX + 1, 2, slice(None, None, 7)),
     ],
     ids=["no stale receipt", "some stale receipts", "stale first piece", "extend", "nack"],
 )
 async def test_settlement_keeps_its_response_across_the_raise(
-    node: Gateway, verb: str, level: int, spans: int, per_span: int, stale: slice
+    node: Gateway, verb: str, spans: int, per_span: int, stale: slice
 ) -> None:
     receipts = scattered(node, spans, per_span)
-    if receipts[stale]:
-        await settle(node, "ack", receipts[stale], "other")
     expected = ["stale" if each in receipts[stale] else f"{verb}ed" for each in receipts]
-    assert await settle(node, verb, receipts) == expected
-    node.client._apply(RaiseLevel(level))
+    with earlier_release("0.1.0"):
+        if receipts[stale]:
+            await settle(node, "ack", receipts[stale], "other")
+        assert await settle(node, verb, receipts) == expected
+    node.client._apply(RaiseLevel(LEVEL_SERVED))
     assert [await settle(node, verb, receipts) for _ in range(2)] == [expected] * 2
 
 
@@ -125,25 +122,13 @@ async def test_ack_that_fails_halfway_is_completed_by_its_retry_after_the_raise(
 ) -> None:
     receipts = scattered(node, 2 * SPANS_MAX + 1, 3)
     if is_raised_first:
-        node.client._apply(RaiseLevel(LEVEL_MAX))
-    with failing_after_one_piece(node):
+        node.client._apply(RaiseLevel(LEVEL_SERVED))
+    with nullcontext() if is_raised_first else earlier_release("0.1.0"), failing_after_one_piece(node):
         assert await settle(node, "ack", receipts) == "unknown"
     assert await acked(node) == (3 * SPANS_MAX if is_raised_first else CLAIMS_PER_OPERATION)
-    node.client._apply(RaiseLevel(LEVEL_MAX))
+    node.client._apply(RaiseLevel(LEVEL_SERVED))
     assert Counter(await settle(node, "ack", receipts)) == {"acked": len(receipts)}
     assert await acked(node) == len(receipts)
-
-
-async def test_ack_keeps_its_response_on_a_gateway_that_has_not_heard_of_the_raise(
-    node: Gateway, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    receipts, before = scattered(node, SPANS_MAX + 1), node.client.status()
-    await settle(node, "ack", receipts[-1:], "other")
-    node.client._apply(RaiseLevel(LEVEL_MAX))
-    expected = ["acked"] * SPANS_MAX + ["stale"]
-    assert await settle(node, "ack", receipts) == expected
-    monkeypatch.setattr(node.client, "status", lambda: before)
-    assert await settle(node, "ack", receipts) == expected
 
 
 async def test_ack_through_release_0_2_0_keeps_its_response_in_an_upgraded_cluster(node: Gateway) -> None:
@@ -151,8 +136,9 @@ async def test_ack_through_release_0_2_0_keeps_its_response_in_an_upgraded_clust
     await settle(node, "ack", receipts[-1:], "other")
     node.client._apply(RaiseLevel(8))
     expected = ["acked"] * (SPANS_MAX + 1) + ["stale"]
-    with earlier_release(splits=True):
+    with earlier_release("0.2.0"):
         assert await settle(node, "ack", receipts) == expected
+    node.client._apply(RaiseLevel(LEVEL_SERVED))
     assert await settle(node, "ack", receipts) == expected
 
 
@@ -162,15 +148,16 @@ async def test_settlement_keeps_its_response_across_the_migration_from_format_2(
 ) -> None:
     receipts = scattered(node, 3, 100)[:count]
     node.client._apply(RaiseLevel(8))
-    with earlier_release(splits=False):
+    with earlier_release("format 2"):
         assert Counter(await settle(node, verb, receipts)) == {f"{verb}ed": count}
+    node.client._apply(RaiseLevel(LEVEL_SERVED))
     node.client.has_old_idempotency_keys = True
     assert Counter(await settle(node, verb, receipts)) == {f"{verb}ed": count}
 
 
 async def test_new_ack_in_an_upgraded_cluster_uses_small_pieces_and_counts_once_towards_a_quota(node: Gateway) -> None:
     receipts = scattered(node, SPANS_MAX + 1)
-    node.client._apply(RaiseLevel(LEVEL_MAX))
+    node.client._apply(RaiseLevel(LEVEL_SERVED))
     assert (await ask(node, "PUT", "/v1/quotas/jobs", {"requests_per_s": 1})).status == 201
     assert Counter(await settle(node, "ack", receipts)) == {"acked": len(receipts)}
     acks = [each.operation for each in node.client.asked if isinstance(each, Keyed) and isinstance(each.operation, Ack)]

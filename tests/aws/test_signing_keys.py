@@ -10,12 +10,13 @@ import pytest
 from yarl import URL
 
 from tests.api.fake_client import FakeClient, gateway, unknown
-from tests.aws.test_level_7 import UpgradingClient
 from tests.aws.test_sns_signatures import notifications, services, verify
+from tests.storage.harness import at_level
 from trimaran.api.access import signing_keys
 from trimaran.api.access.sealing import SealFile, make
 from trimaran.api.access.signing import generate_key
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.operations.aws import REPLACED_CERTIFICATE_MS, SIGNING_KEYS_MAX, AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.shards.operations import EndSplit
@@ -98,16 +99,16 @@ async def test_signing_certificate_expires_a_day_after_its_own_rotation(client, 
 
 
 async def test_signing_key_of_level_8_works_until_it_is_rotated(client, seal):
-    now_ms, client = client.now_ms, UpgradingClient()
-    client.now_ms = now_ms
-    client._apply(RaiseLevel(8))
+    key = generate_key()
+    client.store = at_level(MemoryStore(), 8)
+    client._apply(CreateSigningKey(key))
+    client._apply(RaiseLevel(LEVEL_SERVED))
     async with gateway(client, seal_key=seal) as node:
         old = await signed(node)
-        key = queries.aws_state(client.store).signing_key
-        assert key is not None, "gateways of release 0.2.0 read this"
-        assert ((await node.http.post(ROTATE, json={})).status, await notes(node)) == (409, [])
-        client._apply(RaiseLevel(9))
-        assert (await signed(node), await notes(node)) == (old, ["signing-key-unsealed"])
+        assert (await (await node.http.get(old)).read(), await notes(node)) == (
+            key.certificate,
+            ["signing-key-unsealed"],
+        )
         assert await rotate(node) == await signed(node)
         client._apply(CreateSigningKey(key))  # a delayed request
         assert ((await node.http.get(old)).status, await notes(node)) == (200, [])

@@ -13,13 +13,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 from yarl import URL
 
-from tests.api.fake_client import FakeClient, gateway
+from tests.api.fake_client import gateway
 from tests.aws.callers import NEWS, QUEUE, Aws, Caller
 from trimaran.api.access.sealing import make
 from trimaran.api.aws.digests import md5_of_body
-from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey
-from trimaran.storage.operations.levels import RaiseLevel
 
 pytestmark = pytest.mark.slow
 
@@ -148,22 +146,6 @@ async def test_certificate_is_public_but_unsubscribing_needs_an_access_key(tmp_p
         for method in ("GET", "POST"):
             assert (await node.http.request(method, URL(document["UnsubscribeURL"]).path_qs)).status == 403
         assert node.client.store.last_index == applied
-
-
-async def test_notifications_are_signed_only_if_published_at_level_8():
-    client = FakeClient()
-    client.store = MemoryStore()
-    async with gateway(client) as node:
-        aws = services(node)
-        await aws.sqs("CreateQueue", QueueName="jobs")
-        await aws.sns("CreateTopic", Name="news")
-        await aws.subscribe()
-        await aws.publish("old")
-        client._apply(RaiseLevel(8))
-        await aws.publish("new")
-        old, new = await notifications(aws)
-        assert list(old) == ["Type", "MessageId", "TopicArn", "Message", "Timestamp"]
-        await verify(node, new)
 
 
 async def test_notification_is_still_signed_after_its_attributes_are_edited(aws):

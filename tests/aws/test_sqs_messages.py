@@ -270,7 +270,7 @@ def test_native_message_gets_attribute_types() -> None:
 
 @given(st.integers(1, 2**62 - 1), st.integers(0, 2**48 - 1))
 def test_message_ids_are_distinct_uuids(message_id: int, sent_ms: int) -> None:
-    message_uuid = MessageIds(0).of
+    message_uuid = MessageIds(0, 0).of
     first = message_uuid("a", message_id, sent_ms)
     assert str(uuid.UUID(first)) == first
     assert (uuid.UUID(first).version, uuid.UUID(first).variant) == (4, uuid.RFC_4122)

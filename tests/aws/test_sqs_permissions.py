@@ -119,9 +119,17 @@ async def test_invalid_permissions_are_rejected(
     assert result[2].startswith(error_text)
 
 
-async def test_permission_is_added_to_a_policy_of_any_form(sqs_json: Caller) -> None:
-    for policy in ('{"Statement": {"Sid": "x"}}', '{"Statement": ["odd", {"Sid": 7}]}', '{"Statement": null}'):
-        await sqs_json("SetQueueAttributes", QueueUrl="jobs", Attributes={"Policy": policy})
-        arguments = {"QueueUrl": "jobs", "Label": "l", "AWSAccountIds": ["1" * 12], "Actions": ["*"]}
-        await sqs_json("AddPermission", **arguments)
-        await sqs_json("RemovePermission", QueueUrl="jobs", Label="l")
+@pytest.mark.parametrize(
+    ("statement", "others"), [({"Sid": "x"}, [{"Sid": "x"}]), (["odd", {"Sid": 7}], ["odd", {"Sid": 7}]), (None, [])]
+)
+async def test_permission_is_added_to_a_policy_of_any_form(sqs_json: Caller, statement: Any, others: list[Any]) -> None:
+    async def statements() -> list[Any]:
+        found = await sqs_json("GetQueueAttributes", QueueUrl="jobs", AttributeNames=["All"])
+        return json.loads(found["Attributes"]["Policy"])["Statement"] if "Policy" in found["Attributes"] else []
+
+    await sqs_json("SetQueueAttributes", QueueUrl="jobs", Attributes={"Policy": json.dumps({"Statement": statement})})
+    await sqs_json("AddPermission", QueueUrl="jobs", Label="l", AWSAccountIds=["1" * 12], Actions=["*"])
+    *kept, added = await statements()
+    assert (kept, added["Sid"], added["Action"]) == (others, "l", "SQS:*")
+    await sqs_json("RemovePermission", QueueUrl="jobs", Label="l")
+    assert await statements() == others

@@ -10,7 +10,6 @@ from tests.storage.test_machine import Shard
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.levels import read_level
 from trimaran.storage.operations.command import level_of
-from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.queues import PutQueue, QueuePut
 from trimaran.storage.operations.refusals import MALFORMED, Refused
 from trimaran.storage.settings import QueueSettings
@@ -39,8 +38,7 @@ def test_sqs_setting_with_51_members_is_malformed_in_a_log_of_level_7():
     assert isinstance(shard.do(put(50)), QueuePut)
 
 
-async def test_sqs_setting_takes_256_members_at_level_8(node):
-    node.client._apply(RaiseLevel(8))
+async def test_sqs_setting_takes_256_members(node):
     assert (await ask(node, "PUT", "/v1/queues/wide", {"sqs": members(256)})).status == 201
     assert (await ask(node, "GET", "/v1/queues/wide"))["settings"]["sqs"] == members(256)
     refused = await ask(node, "PUT", "/v1/queues/wide", {"sqs": members(257)})

@@ -14,7 +14,6 @@ from trimaran import AsyncClient
 from trimaran.api.access.sealing import make
 from trimaran.api.aws.sns import confirmations
 from trimaran.api.aws.sns.delivery_policies import effective_policy
-from trimaran.api.gateway.context import GatewayContext
 from trimaran.storage.operations.topics import PutTopic
 
 pytestmark = pytest.mark.slow
@@ -340,12 +339,3 @@ async def test_invalid_policy_that_a_release_stored_is_not_shown_as_effective(no
     found = (await node.sns("GetTopicAttributes", TopicArn=TOPIC))["Attributes"]
     effective = json.loads(found["EffectiveDeliveryPolicy"])["http"]["defaultHealthyRetryPolicy"]
     assert (found["DeliveryPolicy"], effective["numRetries"]) == (policy, 3)
-
-
-async def test_subscription_stores_nothing_that_an_earlier_release_would_misread(node, hook, monkeypatch):
-    monkeypatch.setattr(GatewayContext, "level", 9)
-    with pytest.raises(RefusedError, match="lower case"):
-        await subscribe(node, hook.url, DeliveryPolicy='{"healthyRetryPolicy": {"backoffFunction": "LINEAR"}}')
-    await confirmed(node, hook)
-    await node.sns("Publish", TopicArn=TOPIC, Message="x")
-    assert "Token" not in (await hook.wait_for(1)).json["UnsubscribeURL"]

@@ -12,7 +12,6 @@ from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, bodies, connect, counts,
 from tests.waiting import eventually
 from trimaran.api.stream import batches
 from trimaran.api.stream.frames import FEATURES, LIMITS
-from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Ack
 
@@ -39,7 +38,6 @@ async def test_stream_sends_delivers_and_settles(node: Gateway, subprotocol: str
             assert response == {"results": [{"receipt": message["receipt"], "status": status}]}
         [again] = await peer.messages(1, 1)
         assert (again["body"], again["attempt"]) == ("ü", 2)
-    assert max(map(level_of, node.client.asked)) <= 7, "streams work during an upgrade"
 
 
 async def test_stream_carries_bytes_in_both_encodings(node: Gateway) -> None:
@@ -253,5 +251,4 @@ async def test_ping_is_answered_without_the_cluster(node: Gateway, subprotocol: 
         assert "ping" in peer.hello["features"]
         await peer.write(["ping", 0])
         assert await peer.call("ping") == {}
-        assert await peer.call("credit", 0, 0) == {"credit": 0}, "the heartbeat for older nodes"
         assert (peer.frames, node.client.asked) == ([], [])

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import msgspec
 import pytest
 
 from tests.api.fake_client import Gateway, gateway, unknown
@@ -30,18 +29,14 @@ async def test_credit_limits_deliveries_and_only_credit_frames_raise_it(node: Ga
         assert await counts(node) == (1, 3)
 
 
-@pytest.mark.parametrize("level", [7, 8])
-async def test_idle_subscription_waits_long_only_from_level_8(
-    node: Gateway, monkeypatch: pytest.MonkeyPatch, level: int
-) -> None:
-    status = msgspec.structs.replace(node.client.status(), level=level)
-    monkeypatch.setattr(node.client, "status", lambda: status)
+async def test_idle_subscription_waits_longer_than_a_long_poll(node: Gateway) -> None:
     async with connect(node) as peer:
         for number in range(1, 21):
             await peer.subscribe(number, "jobs", consumer=f"worker-{number}")
         await peer.call("credit", 1, 0)
     waits = {each.wait_ms for each in node.client.asked if isinstance(each, Receive)}
-    assert waits == {20_000} if level == 7 else (min(waits) >= 20_000 and 20_000 < max(waits) < 200_000)
+    assert min(waits) >= 20_000
+    assert 20_000 < max(waits) < 200_000
 
 
 async def test_credit_can_be_lowered_while_a_receive_waits(node: Gateway) -> None:

@@ -94,7 +94,7 @@ class EffectivePolicy(_Document, frozen=True):
 
     @property
     def backoff(self) -> Backoff:
-        """The queue's backoff, for its other consumers and for pushers of release 0.3.0. It only doubles."""
+        """The queue's backoff, for its other consumers. It only doubles."""
         retries = self.healthy_retry_policy
         return Backoff("exponential", retries.min_delay_target * SECOND_MS, retries.max_delay_target * SECOND_MS)
 

@@ -25,7 +25,6 @@ from trimaran.api.push.allow_list import ALLOW_REMEDY
 from trimaran.api.push.endpoints import Endpoint, SnsDetails, open_endpoint, parse_url, seal_endpoint
 from trimaran.api.push.stored_targets import CHANGE_ATTEMPTS, UNREADABLE, all_pages
 from trimaran.api.push.webhooks import new_secret
-from trimaran.storage.levels import SNS_ENDPOINTS_LEVEL
 from trimaran.storage.operations.push.commands import PutHttpSubscription, ResumePushTarget
 from trimaran.storage.operations.push.queries import GetPushTarget, ListHttpSubscriptions, PushTargetList
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, SUBSCRIPTION_CHANGED, Refused
@@ -49,8 +48,7 @@ async def subscribe(call: Call, topic_arn: str, queue: str, url: str, attributes
         raise invalid(f"Endpoint Reason: {refusal.value}. {ALLOW_REMEDY}")
     target = await _find_target(call, queue)
     if target is None or open_endpoint(call.context.seal_file, target) is None:
-        is_new = target is None and call.context.level >= SNS_ENDPOINTS_LEVEL
-        details = SnsDetails(topic_arn, call.base, may_unsubscribe=is_new)
+        details = SnsDetails(topic_arn, call.base, may_unsubscribe=target is None)
         target = await change(call, queue, attributes, Endpoint(url, new_secret(), sns=details))
     else:
         check_unchanged(
@@ -84,9 +82,6 @@ async def _operation(call: Call, queue: str, attributes: dict[str, str], new: En
         raise invalid(f"SubscriptionArn Reason: {UNREADABLE}. Subscribe again.") if target else no_subscription()
     own_policy = attributes.get(POLICY, endpoint.sns.delivery_policy)
     policy = effective_policy(own_policy, (await find_topic(call, topic)).labels.get(POLICY, ""))
-    function = effective_policy(own_policy).healthy_retry_policy.backoff_function or "linear"
-    if not function.islower() and call.context.level < SNS_ENDPOINTS_LEVEL:
-        raise invalid(f"{POLICY}: backoffFunction must be in lower case until the cluster's upgrade is finished")
     details = replace(
         endpoint.sns,
         delivery_policy=own_policy,
@@ -123,11 +118,13 @@ async def apply_topic_policy(call: Call, topic: str) -> None:
 
 
 async def targets_of(call: Call, topic: str) -> list[PushTarget]:
-    """Return the targets of a topic's subscriptions. Below their level, there are none."""
+    """Return the targets of a topic's subscriptions. Raises `AwsError`."""
 
     async def read_after(name: str) -> PushTargetList:
         page = (await call.submit_unmetered(ListHttpSubscriptions(topic, name))).outcome
-        return page if isinstance(page, PushTargetList) else PushTargetList([])
+        if isinstance(page, Refused):
+            raise refused(page)
+        return page
 
     return [each.target for each in await all_pages(read_after)]
 

@@ -27,7 +27,6 @@ from trimaran.api.aws.sqs.message_format import UNNUMBERED
 from trimaran.api.gateway.message_ids import MessageIds
 from trimaran.api.gateway.tracing import to_system, trace_in
 from trimaran.storage.block import encode_block
-from trimaran.storage.levels import SNS_LEVEL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.publish import Publish as PublishAll
 from trimaran.storage.operations.publish import Published, originals_of
@@ -88,7 +87,7 @@ async def _publish_all(
     if is_fifo(topic):
         messages = _with_dedup_ids(info, messages)
     numbering = await call.context.message_ids() if is_fifo(topic) else None
-    version = signature_version(info.labels) if call.context.level >= SNS_LEVEL else 0
+    version = signature_version(info.labels)
     ids = dict(zip(messages, _message_ids(call, topic, messages), strict=True))
     pending = list(messages)
     arn = location.topic_arn(topic)
@@ -107,13 +106,10 @@ async def _publish_all(
 
 
 async def _submit(call: Call, operation: PublishAll, block: bytes, message_ids: list[str]) -> Published | Refused:
-    """Submit a publish. From level 8 on, a FIFO topic stores the message ids, and returns them for duplicates."""
+    """Submit a publish. A FIFO topic stores the message ids, and returns them for duplicates."""
     idempotency_key = call.invocation.idempotency_key(f"{operation.topic} {operation.count}")
     if is_fifo(operation.topic):
-        with_ids = msgspec.structs.replace(operation, external_ids=message_ids)
-        outcome = (await call.submit_unmetered(with_ids, block, idempotency_key)).outcome
-        if not (isinstance(outcome, Refused) and outcome.code == refusals.UPGRADE_NOT_FINISHED):
-            return outcome
+        operation = msgspec.structs.replace(operation, external_ids=message_ids)
     return (await call.submit_unmetered(operation, block, idempotency_key)).outcome
 
 

@@ -117,7 +117,7 @@ def check_topic_attribute(name: str, text: str | None, *, fifo: bool) -> str:
 
 
 def _effective_delivery(policy: str) -> Any:
-    """Return the `EffectiveDeliveryPolicy`. An invalid policy, which earlier releases accepted, has no effect."""
+    """Return the `EffectiveDeliveryPolicy`. An invalid policy, which an old store may hold, has no effect."""
     try:
         topic_defaults(policy)
     except ValueError:

@@ -118,10 +118,6 @@ async def _edit_policy(call: Call, arn: str, edit: Callable[[str, str], str]) ->
         outcome = (await call.submit(put)).outcome
         if not isinstance(outcome, Refused):
             return
-        # Level 7 does not support `expected_labels`, so store the policy unconditionally.
-        if outcome.code == refusals.UPGRADE_NOT_FINISHED:
-            await _put_labels(call, name, labels)
-            return
         if outcome.code != refusals.SETTINGS_CHANGED:
             raise refused(outcome)
     raise unavailable("Other requests keep changing the topic's policy. Retry the request.")

@@ -57,6 +57,6 @@ def without_permission(policy: str, arn: str, label: str) -> str:
 
 
 def _read(policy: str, arn: str) -> Policy:
-    """Decode a stored policy. One that is missing, or that release 0.3.0 stored unchecked, counts as empty."""
+    """Decode a stored policy. One that is missing or is not a JSON object counts as empty."""
     document = json_object(policy)
     return Policy({"Version": VERSION, "Id": f"{arn}/SQSDefaultPolicy"} if document is None else document)

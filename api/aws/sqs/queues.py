@@ -26,7 +26,6 @@ from trimaran.api.aws.sqs.queue_attributes import (
     with_attributes,
     with_tags,
 )
-from trimaran.storage.levels import RETROACTIVE_DELAY_LEVEL
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -117,8 +116,7 @@ async def _update_settings(call: Call, name: str, update: Callable[[QueueSetting
     for left in reversed(range(_UPDATE_ATTEMPTS)):
         found = await _get(call, name)
         settings = await update(found.settings)
-        retroactive = settings.fifo and call.context.level >= RETROACTIVE_DELAY_LEVEL
-        put = PutQueue(name, settings, instead_of=found.settings, retroactive_delay=retroactive, by_program=True)
+        put = PutQueue(name, settings, instead_of=found.settings, retroactive_delay=settings.fifo, by_program=True)
         reply = await call.submit(put)
         if not isinstance(reply.outcome, Refused):
             return

@@ -16,16 +16,14 @@ from trimaran.api.access.sealing import SealError
 from trimaran.api.gateway.context import CLIENT, CONTEXT
 from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Time, describe
-from trimaran.api.http.problem import SERVER, Problem, refused
+from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import read, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.admin.key_rotation import KeyRotation, key_uses
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.diagnosis.encryption import STATUS, ClusterState, KeyUse, NodeState
 from trimaran.cluster.network.wire import NodeKeys
-from trimaran.storage.levels import KEY_RECORD_LEVEL
 from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.records.key_record import KeyKind
 from trimaran.storage.rights import Right
 
@@ -62,14 +60,14 @@ class SealKeysOut(msgspec.Struct):
 
 
 class EncryptionOut(msgspec.Struct):
-    """The progress of storage encryption. Release 0.3.0 omits the optional fields."""
+    """The progress of storage encryption."""
 
     state: Annotated[ClusterState, describe("complete: every store on every node has the current key.")]
     key_id: Annotated[str | None, describe("The current key; null if no node has one.")]
     nodes: list[NodeEncryptionOut]
-    keys: Annotated[list[RecordedKeyOut], describe("The cluster's record, the current key first.")] | UnsetType = UNSET
-    required_since: Annotated[Time | None, describe("null if encryption is not required.")] | UnsetType = UNSET
-    seal: SealKeysOut | UnsetType = UNSET
+    keys: Annotated[list[RecordedKeyOut], describe("The cluster's record, the current key first.")]
+    required_since: Annotated[Time | None, describe("null if encryption is not required.")]
+    seal: SealKeysOut
 
 
 class RequirementIn(msgspec.Struct, forbid_unknown_fields=True):
@@ -154,9 +152,7 @@ async def retire_old_keys(request: web.Request) -> web.Response:
 
 
 def _check_complete(use: KeyUse, key_id: str) -> None:
-    """Raise `Problem` unless the cluster has a record, and every node uses only this key."""
-    if use.level < KEY_RECORD_LEVEL:
-        raise refused(Refused(UPGRADE_NOT_FINISHED, KEY_RECORD_LEVEL))
+    """Raise `Problem` unless every node uses only this key."""
     if use.state == "off":
         raise _not_ready(f"No node has a {use.kind} key. A node reads that setting when it starts.")
     if use.state == "incomplete":

@@ -28,7 +28,6 @@ from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.diagnosis.encryption import Encryption, KeyUse, Sealing
 from trimaran.storage.base.seal_file import id_of
-from trimaran.storage.levels import KEY_RECORD_LEVEL
 from trimaran.storage.operations.access_keys import ListAccessKeys
 from trimaran.storage.operations.aws import ListSigningKeys
 from trimaran.storage.operations.command import Returns
@@ -78,8 +77,6 @@ class KeyRotation:
     async def step(self) -> None:
         """Record the keys that have become current, and reseal if that is due. Raises `ClusterError`, `SealError`."""
         storage, seal = key_uses(self._router)
-        if storage.level < KEY_RECORD_LEVEL:
-            return
         if storage.state == "complete":
             await self.record(storage)
         if seal.is_everywhere and seal.key_id != seal.history.current and await self._is_in_use(seal):

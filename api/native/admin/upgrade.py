@@ -16,7 +16,7 @@ from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.raft.names import node_of, shard_of
-from trimaran.storage.levels import LEVEL_MIN, RESYNC_LEVEL
+from trimaran.storage.levels import LEVEL_MIN, LEVEL_SERVED
 from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.rights import Right
@@ -121,8 +121,8 @@ def _check_resync(status: Status, shard: int, source: str) -> None:
     if source not in nodes:
         cause = f"that node has no replica of shard {shard}" if shard else "there is no such member"
         raise invalid("$.source", cause, f"Name one of {', '.join(nodes)}.")
-    if status.not_ready_for(RESYNC_LEVEL):
-        raise _not_ready(status, RESYNC_LEVEL)
+    if status.not_ready_for(LEVEL_SERVED):
+        raise _not_ready(status, LEVEL_SERVED)
     if not any(node.scrub is not None and node.scrub.disagreement is not None for node in status.nodes):
         detail = "No node reports states that differ without a majority."
         remedy = "Compare them: trimaran scrub."

@@ -31,7 +31,6 @@ from trimaran.api.native.problems.stuck import visible_stuck_work
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import ClientProcess, ConsumersRequest, LiveConsumer
-from trimaran.storage.levels import LIVE_CONSUMERS_LEVEL
 from trimaran.storage.operations.search import LeasedMessage, ListHolders, ListLeases
 from trimaran.storage.rights import Need, Right
 
@@ -152,11 +151,7 @@ async def live_consumers(request: web.Request, leased: dict[str, int]) -> LiveCo
 
     The caller must have checked that the key may read these queues.
     """
-    router = router_of(request)
-    # Until the cluster has been upgraded to `LIVE_CONSUMERS_LEVEL`, some nodes may not know the query `ListLeases`. If
-    # the cluster has data shards, the query could be sent to such a node, so no leases are listed.
-    can_list = router.status().level >= LIVE_CONSUMERS_LEVEL or not router.data_shards
-    inspected = [name for name, count in leased.items() if count and can_list]
+    inspected = [name for name, count in leased.items() if count]
     if len(inspected) > LEASING_QUEUES_MAX:
         ages_ms = (await visible_stuck_work(request, time.time_ns() // 1_000_000)).lease_ages_ms
         inspected = nlargest(LEASING_QUEUES_MAX, inspected, key=lambda name: ages_ms.get(name, 0))

@@ -13,16 +13,14 @@ from msgspec import UNSET, UnsetType
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import Arguments, Retrying, State, Task
 from trimaran.api.gateway.message_options import check_text
-from trimaran.api.gateway.submit import query, router_of
+from trimaran.api.gateway.submit import query
 from trimaran.api.http.fields import Count, Id, Time, describe
-from trimaran.api.http.problem import invalid, refused
+from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.native.messages.tasks import has_task_lists, summaries_in
+from trimaran.api.native.messages.tasks import summaries_in
 from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
-from trimaran.storage.levels import TASK_LISTS_LEVEL, TASK_VIEWS_LEVEL
 from trimaran.storage.limits import REASON_BYTES_MAX
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.operations.search import BrowseByState, MessageSummary, TaskSummary
 from trimaran.storage.rights import Right
 
@@ -86,15 +84,7 @@ def selecting_query(
     if source:
         check_existing_name(source, "source")
     is_retrying = _IS_RETRYING_BY_FILTER.get(state)
-    # Filtering by task needs a cluster that has been upgraded to `TASK_VIEWS_LEVEL`. Check that here, because a replica
-    # does not check it when it answers a `BrowseByState` without the leader. During an upgrade, that replica may run an
-    # older release, which would silently ignore the filter.
-    if task is not None and router_of(request).status().level < TASK_VIEWS_LEVEL:
-        raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_VIEWS_LEVEL))
-    if has_task_lists(request, name):
-        dead_only = dead_only and state == "all"
-    elif is_retrying is not None or not dead_only:
-        raise refused(Refused(UPGRADE_NOT_FINISHED, TASK_LISTS_LEVEL))
+    dead_only = dead_only and state == "all"
     stored: Any = "delayed" if is_retrying is not None else "" if state == "all" else state
     return BrowseByState(
         name, stored, reason_type=reason_type, source=source, task=task, dead_only=dead_only, is_retrying=is_retrying

@@ -14,7 +14,7 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant
 from trimaran.api.gateway.message_format import ChangeIn, ListedOut, PackedChangeIn, encode_attributes, listed_message
 from trimaran.api.gateway.message_options import check_due_time, check_text
-from trimaran.api.gateway.submit import continue_local_read, query, router_of, submit
+from trimaran.api.gateway.submit import continue_local_read, query, submit
 from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import encode_document, encode_list
@@ -38,7 +38,6 @@ from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route,
 from trimaran.api.push import failed_responses
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import messages_in
-from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, KEY_BYTES_MAX, WAIT_MS_MAX
 from trimaran.storage.operations.messages import (
     AwaitCompletion,
@@ -274,8 +273,6 @@ async def explain_message(request: web.Request) -> web.Response:
 
 
 async def _push_reasons(request: web.Request) -> list[ReasonOut]:
-    if router_of(request).status().level < PUSH_LEVEL:
-        return []
     try:
         found = (await continue_local_read(request, GetPushTarget(queue_name(request)))).outcome
     except ClusterError:  # this node's replica is down, and the leader has given the other reasons

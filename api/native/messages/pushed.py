@@ -11,14 +11,13 @@ from aiohttp import web
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.context import CONTEXT
-from trimaran.api.gateway.submit import continue_local_read, router_of, submit
+from trimaran.api.gateway.submit import continue_local_read, submit
 from trimaran.api.http.fields import Time, describe
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS
 from trimaran.api.http.times import timestamp
 from trimaran.api.push.failed_responses import open_response
 from trimaran.cluster.client.errors import ClusterError
-from trimaran.storage.levels import ORIGINS_LEVEL
 from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.push.queries import ListOrigins
 from trimaran.storage.operations.refusals import Refused
@@ -37,8 +36,8 @@ class FailedResponseOut(msgspec.Struct):
 
 
 def has_webhook_ids(request: web.Request) -> bool:
-    """Whether push is on, and the cluster records the origins of messages."""
-    return bool(request.config_dict[SETTINGS].push_allow) and router_of(request).status().level >= ORIGINS_LEVEL
+    """Whether messages have webhook ids, which they do if push is on."""
+    return bool(request.config_dict[SETTINGS].push_allow)
 
 
 async def webhook_id_of(request: web.Request, queue: str, message_id: int) -> str:

@@ -49,7 +49,7 @@ LeaseRemaining = Annotated[
     Count,
     describe(
         "The time left on the lease, by the cluster's clock. The node estimates that clock, so the value can be a few "
-        "milliseconds too high. Absent without messages, and if the node or its leader runs release 0.3.0 or older."
+        "milliseconds too high. Absent without messages, and if the node has no estimate yet."
     ),
 ]
 ACK_APPLIED_MS = 1000

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.message_format import Arguments, Retrying, State, Task
 from trimaran.api.gateway.message_options import check_text
-from trimaran.api.gateway.submit import authorize_local_read, continue_local_read, router_of
+from trimaran.api.gateway.submit import authorize_local_read, continue_local_read
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, check_existing_name, integer, respond
@@ -27,13 +27,11 @@ from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import Queues, read_local, visible_queues
 from trimaran.api.native.problems.push import visible_targets
 from trimaran.api.openapi.route import AFTER_ID, Route, in_query
-from trimaran.storage.levels import PATTERN_KINDS_LEVEL
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
 from trimaran.storage.operations.search import FoundMessage, SearchContent, SearchMessages
 from trimaran.storage.rights import Right
-from trimaran.storage.roles import before_kinds
 
 FOUND_MAX = 100
 """The maximum number of results of each kind. More than that calls for a narrower search."""
@@ -149,12 +147,10 @@ async def _find_messages(request: web.Request, text: str) -> list[FoundMessage]:
     if (reference := _MESSAGE_REFERENCE.fullmatch(text)) and 0 < int(reference["id"]) <= MESSAGE_ID_MAX:
         searches.append(SearchMessages(text, "id", int(reference["id"]), reference["queue"] or ""))
     found = list[FoundMessage]()
-    has_kinds = router_of(request).status().level >= PATTERN_KINDS_LEVEL
     for wanted in map(request[GRANT].bound, searches):
-        patterns = wanted.patterns if has_kinds else before_kinds(wanted.patterns)
         start: int | None = wanted.start
         while start is not None and len(found) < FOUND_MAX:
-            page = await read_local(request, replace(wanted, start=start, patterns=patterns))
+            page = await read_local(request, replace(wanted, start=start))
             found += [each for each in page.messages if request[GRANT].may(Right.READ, each.queue)]
             start = page.next_start
     return sorted(found[:FOUND_MAX], key=lambda each: each.queue)

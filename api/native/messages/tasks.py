@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from itertools import repeat
 from typing import Any
 
 from aiohttp import web
 
-from trimaran.api.gateway.submit import continue_local_read, router_of, submit
+from trimaran.api.gateway.submit import continue_local_read, submit
 from trimaran.api.http.problem import Problem
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage
-from trimaran.storage.levels import TASK_LISTS_LEVEL
 from trimaran.storage.operations.search import (
     Browsed,
     BrowsedWithTasks,
@@ -39,21 +37,10 @@ the console counts again each time that it refreshes a page.
 Summary = tuple[MessageSummary, TaskSummary]
 
 
-def has_task_lists(request: web.Request, queue: str) -> bool:
-    """Whether listings of this queue can show each message's task, and can mark the messages that wait for a retry.
-
-    That requires the queue's shard to have been upgraded to `TASK_LISTS_LEVEL`.
-    """
-    return router_of(request).level_for(queue) >= TASK_LISTS_LEVEL
-
-
 def summaries_in(page: Browsed) -> Iterator[Summary]:
-    """Yield each message of a listing with its `TaskSummary`.
-
-    If the queue's shard has not been upgraded to `TASK_LISTS_LEVEL`, every `TaskSummary` is empty.
-    """
-    tasks = page.tasks if isinstance(page, BrowsedWithTasks) else repeat(TaskSummary())
-    return zip(page.messages, tasks, strict=False)
+    """Yield each message of a listing with its `TaskSummary`."""
+    assert isinstance(page, BrowsedWithTasks)
+    return zip(page.messages, page.tasks, strict=True)
 
 
 async def read_summaries(
@@ -71,8 +58,6 @@ async def read_summaries(
     The caller must have checked that the request's access key may read the queue.
     """
     found: dict[int, Summary] = {}
-    if not (message_ids and has_task_lists(request, queue)):
-        return found
     # After an error, the caller can still list its messages without the summaries.
     with suppress(ClusterError, Problem):
         for _ in range(queries_max):

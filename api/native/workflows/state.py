@@ -11,14 +11,13 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.access.rights import Grant
-from trimaran.api.gateway.submit import router_of, submit, submitter_of
+from trimaran.api.gateway.submit import submit, submitter_of
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.openapi.route import KEY, Route, in_query
-from trimaran.storage.levels import WORKFLOW_STRUCTURE_LEVEL
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID, CancelWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow, ListSteps, ListWorkflows, WorkflowInfo
@@ -69,18 +68,14 @@ class WorkflowContainerOut(msgspec.Struct):
     allow_failures: bool
 
 
-_Containers = Annotated[
-    list[WorkflowContainerOut],
-    describe("The chains and groups that overlap this page, by node. Absent until an upgrade is finished."),
-]
-
-
 class WorkflowStepsOut(msgspec.Struct):
     """A page of steps, in the order of their definition. A page may be short or empty even if more pages follow."""
 
     steps: list[WorkflowStepOut]
+    containers: Annotated[
+        list[WorkflowContainerOut], describe("The chains and groups that overlap this page, by node.")
+    ]
     next: Next | UnsetType = UNSET
-    containers: _Containers | UnsetType = UNSET
 
 
 class FailedStepOut(msgspec.Struct):
@@ -146,9 +141,7 @@ async def get_workflow(request: web.Request) -> web.Response:
 async def list_steps(request: web.Request) -> web.Response:
     """List the steps of a workflow, with their states and their messages, and the chains and groups around them."""
     start = integer(request, "start", 0, 0, START_MAX)
-    queue = queue_name(request)
-    with_containers = router_of(request).level_for(queue) >= WORKFLOW_STRUCTURE_LEVEL
-    page = (await submit(request, ListSteps(queue, workflow_id(request), start, with_containers))).outcome
+    page = (await submit(request, ListSteps(queue_name(request), workflow_id(request), start, True))).outcome
     require_on_queues(request, Right.LOOK, page.workflow)
     steps = []
     containers = []
@@ -164,7 +157,7 @@ async def list_steps(request: web.Request) -> web.Response:
             containers.append(
                 WorkflowContainerOut(node.number, node.kind, last_node, node.members, node.allows_failures)
             )
-    return respond(request, WorkflowStepsOut(steps, page.resume or UNSET, containers if with_containers else UNSET))
+    return respond(request, WorkflowStepsOut(steps, containers, page.resume or UNSET))
 
 
 async def cancel_workflow(request: web.Request) -> web.Response:

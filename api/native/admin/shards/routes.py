@@ -9,7 +9,7 @@ from aiohttp import web
 
 from trimaran.api.access.audit import add_details, note_no_change
 from trimaran.api.gateway.submit import router_of
-from trimaran.api.http.problem import Problem, refused
+from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import SETTINGS, integer, read, respond
 from trimaran.api.native.admin.shards.formats import (
     SAMPLE_MS_MAX,
@@ -31,9 +31,6 @@ from trimaran.cluster.shards.errors import ChangeError, Code
 from trimaran.cluster.shards.families import measure_families
 from trimaran.cluster.shards.plans import Goal, cancel_plan, make_plan, start_plan
 from trimaran.cluster.shards.tasks import describe_task
-from trimaran.storage.operations.command import level_of
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.operations.shards.operations import GetShardMap
 from trimaran.storage.rights import Right
 
 CHANGE_REFUSALS: dict[Code, tuple[str, str]] = {
@@ -52,20 +49,12 @@ VERSION_MAX = 2**53 - 1
 
 @contextmanager
 def _changing(request: web.Request) -> Iterator[ShardRouter]:
-    """Yield the router if the cluster's level has shards, and convert a `ChangeError` to a problem."""
-    router = router_of(request)
-    level = level_of(GetShardMap())
-    if router.status().level < level:
-        raise refused(Refused(UPGRADE_NOT_FINISHED, level))
+    """Yield the router, and convert a `ChangeError` to a problem."""
     try:
-        yield router
+        yield router_of(request)
     except ChangeError as error:
-        raise _problem(error) from None
-
-
-def _problem(error: ChangeError) -> Problem:
-    kind, title = CHANGE_REFUSALS[error.code]
-    return Problem(409, kind, title, f"{error.detail}.", remedy=error.remedy)
+        kind, title = CHANGE_REFUSALS[error.code]
+        raise Problem(409, kind, title, f"{error.detail}.", remedy=error.remedy) from None
 
 
 async def get_shards(request: web.Request) -> web.Response:
@@ -120,13 +109,10 @@ async def get_shard_change(request: web.Request) -> web.Response:
 
 async def cancel_shard_change(request: web.Request) -> web.Response:
     """Drop the rest of the plan, and undo the current task unless it has taken effect."""
-    router = router_of(request)
     version = integer(request, "version", 0, 0, VERSION_MAX) if "version" in request.query else None
-    try:
+    with _changing(request) as router:
         if not await cancel_plan(router, version):
             note_no_change(request)
-    except ChangeError as error:
-        raise _problem(error) from None
     return respond(request, describe_change(router))
 
 
