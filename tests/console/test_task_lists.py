@@ -323,3 +323,4 @@ async def test_work_that_is_postponed_for_long_is_scheduled_and_not_retrying(nod
     await fail(node, call("sync", n=1), delay_ms=60_000, failed=False)
     await fail(node, call("sync", n=2), delay_ms=60_001, failed=False)
     assert (await ids(node, "retrying"), await ids(node, "scheduled")) == ([1], [2])
+    assert "scheduled due" in (await Visitor(node).get(PAGE)).text
