@@ -323,4 +323,10 @@ async def test_work_that_is_postponed_for_long_is_scheduled_and_not_retrying(nod
     await fail(node, call("sync", n=1), delay_ms=60_000, failed=False)
     await fail(node, call("sync", n=2), delay_ms=60_001, failed=False)
     assert (await ids(node, "retrying"), await ids(node, "scheduled")) == ([1], [2])
+
+
+async def test_message_that_failed_and_was_then_postponed_is_listed_as_scheduled(node):
+    await fail(node, call("sync"))
+    nack = {"receipts": await receipts(node, "jobs", 1), "delay_ms": HOUR_MS, "failed": False}
+    await ask(node, "POST", f"{JOBS}/nack", nack)
     assert "scheduled due" in (await Visitor(node).get(PAGE)).text
