@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trimaran.api.console.display.bodies import DEPTH_MAX, PIECES_MAX, SHOWN_BYTES, SHOWN_CHARACTERS, format_body
+from trimaran.api.console.display.bodies import DEPTH_MAX, LINES_MAX, SHOWN_BYTES, SHOWN_CHARACTERS, format_body
 from trimaran.api.console.display.formatting import meanings, size, span
 from trimaran.storage.settings import QueueSettings
 
@@ -17,8 +17,28 @@ def test_json_body_keeps_number_digits_and_duplicate_members() -> None:
     assert "&lt;b&gt;" in shown.text
 
 
+def test_json_body_is_indented_and_coloured_and_its_strings_stay_text() -> None:
+    shown = format_body(r'{"a\":":[-1e+999,null,"\u00e9\u202e</q>\\"],"[":{}}', "")
+    assert str(shown.text).replace("&#34;", '"').splitlines() == [
+        "{",
+        r'  <b>"a\":"</b>: [',
+        "    <i>-1e+999</i>,",
+        "    <i>null</i>,",
+        r'    <q>"é\u202e&lt;/q&gt;\\"</q>',
+        "  ],",
+        '  <b>"["</b>: {}',
+        "}",
+    ]
+
+
+@pytest.mark.parametrize("text", ["[" * DEPTH_MAX + "]" * DEPTH_MAX, f'["{"[," * LINES_MAX}"]'], ids=len)
+def test_json_within_the_limits_is_indented(text: str) -> None:
+    assert format_body(text, "").format == "json"
+
+
 @pytest.mark.parametrize(
-    "text", ["{", "7", "[" * (DEPTH_MAX + 9) + "]" * (DEPTH_MAX + 9), "[" * 50_000, "[" + "1," * PIECES_MAX + "1]"]
+    "text",
+    ["{", "7", "[<b>]", "[" * (DEPTH_MAX + 9) + "]" * (DEPTH_MAX + 9), "[" * 50_000, "[" + "1," * LINES_MAX + "1]"],
 )
 def test_invalid_deep_or_huge_json_is_shown_as_text(text: str) -> None:
     assert format_body(text, "json").format == "text"

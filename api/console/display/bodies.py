@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
-from typing import Any, NamedTuple
+import re
+from itertools import accumulate
+from typing import NamedTuple
 
+import msgspec
 from markupsafe import Markup, escape
 
 from trimaran.api.console.display.formatting import visible
@@ -13,8 +16,10 @@ SHOWN_CHARACTERS = 64 * 1024
 SHOWN_BYTES = 4096
 """The display limits for a body. A hex dump shows less, because each byte takes four characters."""
 DEPTH_MAX = 100
-PIECES_MAX = 10_000
+LINES_MAX = 5000
 """JSON beyond these limits of depth and size is shown as text, because indenting it could produce megabytes."""
+_TOKEN = re.compile(r'("(?:[^"\\]|\\.)*")(:?)|[-+.\w]+')
+"""In valid JSON, a string with the colon that makes it a name, or a number, `true`, `false` or `null`."""
 
 
 class Body(NamedTuple):
@@ -25,15 +30,6 @@ class Body(NamedTuple):
     text: str
     bytes: int
     is_truncated: bool
-
-
-class _Number(str):
-    """A JSON number kept as text, so that digits beyond a float's precision are preserved."""
-
-
-_JSON_OPTIONS: dict[str, Any] = {"object_pairs_hook": tuple} | {
-    f"parse_{kind}": _Number for kind in ("int", "float", "constant")
-}
 
 
 def format_body(body: str | bytes, wanted: str) -> Body:
@@ -59,40 +55,21 @@ def _pretty(text: str) -> Markup | None:
     if len(text) > SHOWN_CHARACTERS or text.lstrip()[:1] not in ("{", "["):
         return None
     try:
-        value = json.loads(text, **_JSON_OPTIONS)
-        return Markup("".join(_lines(value, 0)))
-    except (ValueError, RecursionError):
+        compact = msgspec.json.format(text, indent=-1)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
+    marks = _TOKEN.sub("", compact)  # each bracket and each comma ends at most one line
+    if len(marks) > LINES_MAX or max(accumulate((mark in "[{") - (mark in "]}") for mark in marks)) > DEPTH_MAX:
+        return None
+    return Markup(_TOKEN.sub(_coloured, msgspec.json.format(compact, indent=2)))
 
 
-def _lines(value: Any, depth: int) -> list[str]:
-    """Return the markup of a JSON value. Objects are tuples of pairs, so duplicate members are preserved."""
-    if depth > DEPTH_MAX:
-        raise ValueError("the JSON is nested too deeply")
-    if isinstance(value, _Number):
-        return [f"<i>{escape(value)}</i>"]
-    if isinstance(value, str):
-        return [f"<q>{_quoted(value)}</q>"]
-    if not isinstance(value, tuple | list):
-        return [f"<i>{json.dumps(value)}</i>"]
-    opening, closing = "{}" if isinstance(value, tuple) else "[]"
-    if not value:
-        return [opening, closing]
-    pieces = [opening]
-    inner = "\n" + "  " * (depth + 1)
-    for number, each in enumerate(value):
-        pieces.append(f",{inner}" if number else inner)
-        if isinstance(value, tuple):
-            pieces.append(f"<b>{_quoted(each[0])}</b>: ")
-            each = each[1]
-        pieces += _lines(each, depth + 1)
-        if len(pieces) > PIECES_MAX:
-            raise ValueError("the JSON has too many elements")
-    return [*pieces, "\n" + "  " * depth, closing]
-
-
-def _quoted(text: str) -> str:
-    return str(escape(visible(json.dumps(text, ensure_ascii=False))))
+def _coloured(token: re.Match[str]) -> str:
+    string, colon = token.groups()
+    if string is None:
+        return f"<i>{token[0]}</i>"
+    text = escape(visible(json.dumps(json.loads(string), ensure_ascii=False)))  # shows é instead of \u00e9
+    return f"<b>{text}</b>:" if colon else f"<q>{text}</q>"
 
 
 def _hex_dump(data: bytes) -> str:
