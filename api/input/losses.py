@@ -1,8 +1,4 @@
-"""Counts the messages that new queue settings would drop. `docs/use/message-lifetime.md` has the rules.
-
-Normally a node does the counting (`api.native.losses`), for the API, the console and the command line. Nodes older than
-release 0.5.0 lack this feature. With such a node, the command `trimaran apply` uses this module on the client side.
-"""
+"""Counts the messages that new queue settings would drop. `docs/use/message-lifetime.md` has the rules."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ from typing import Literal, get_args, get_origin
 from msgspec.structs import FieldInfo
 
 from docs.generate.markup import bounds, codes, fenced, inline, prose, quantity, table
-from trimaran.node.config import FIELDS, LEGACY_SETTINGS, flag
+from trimaran.node.config import FIELDS, flag
 
 _SECTIONS = {
     "node": "Node and cluster",
@@ -31,8 +31,7 @@ def blocks() -> list[str]:
     for name, field in FIELDS.items():
         if name in _SECTIONS:
             sections.append((_SECTIONS[name], []))
-        if name not in LEGACY_SETTINGS:
-            sections[-1][1].append(_row(field))
+        sections[-1][1].append(_row(field))
     page = [
         "# Configuration",
         "These are the settings of `trimaran serve`. Queues have [their own settings](queue-settings.md).",

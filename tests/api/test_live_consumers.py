@@ -155,7 +155,7 @@ def test_release_passes_the_message_of_a_hung_loop_to_another_consumer(capsys, s
             assert (found["consumer"], found["pid"], len(found["messages"])) == ("", os.getpid(), 1)
             assert run(["consumers", "live", "jobs", *url]) == 0
             assert str(os.getpid()) in capsys.readouterr().out
-            for refused in (["retry"], ["change", "--delay", "0"]):
+            for refused in (["retry"], ["set", "--delay", "0"]):
                 assert run(["message", *refused, "jobs", "1", *url]) == 1
                 assert "message release" in capsys.readouterr().err
             assert [run(["message", "release", "jobs", "1", *url]) for _ in range(2)] == [0, 1]

@@ -142,7 +142,7 @@ async def test_cli_reasons_points_to_the_dead_letter_queue_and_to_other_messages
 
 
 @pytest.mark.parametrize(
-    "command", ["message list dead", "message history q 1", "message get q 1", "redrive reasons dead"]
+    "command", ["message list dead", "message history q 1", "message show q 1", "redrive reasons dead"]
 )
 async def test_cli_output_cannot_be_forged_with_a_newline(node, capsys, command):
     await dead_letters(node, reason="x\nFORGED", key="x\nFORGED")

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
-
 import msgspec
 import pytest
 
-from trimaran.cli import cluster as cli_cluster
 from trimaran.cli.main import run
+from trimaran.cli.terminal.client import Client
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 
 WAITS = "n2 is empty, and waits for a leader of the cluster of n3: start more of its nodes"
@@ -22,13 +19,7 @@ def test_cluster_command_explains_a_missing_leader_and_an_unreachable_node(
     nodes = [NodeStatus("n2", "b:1", True, trouble=WAITS), NodeStatus("n3", "c:1", False, trouble=SHUT_OUT)]
     reported = msgspec.to_builtins(Status("n2", nodes, [ShardStatus(0, None, 0, 1, 1, WAITS)]))
 
-    class Scripted:
-        def __init__(self, url: str) -> None: ...
-
-        def request(self, method: str, path: str, **_: object) -> Any:
-            return reported
-
-    monkeypatch.setattr(cli_cluster, "Client", Scripted)
+    monkeypatch.setattr(Client, "request", lambda *_, **__: reported)
     assert run(["cluster"]) == 1
     output = capsys.readouterr().err.splitlines()
     assert output == [f"trimaran: n2: {WAITS}", f"trimaran: n3 cannot be reached: {SHUT_OUT}"]
@@ -37,9 +28,7 @@ def test_cluster_command_explains_a_missing_leader_and_an_unreachable_node(
 def test_cluster_command_has_an_exit_code_for_every_problem(monkeypatch: pytest.MonkeyPatch) -> None:
     status = Status("n1", [NodeStatus("n1", "a:1", True)], [ShardStatus(0, "n1", 1, 1, 1, None)])
     reported = msgspec.to_builtins(status) | {"warnings": []}
-    monkeypatch.setattr(
-        cli_cluster, "Client", lambda url: SimpleNamespace(request=lambda method, path, returns: reported)
-    )
+    monkeypatch.setattr(Client, "request", lambda *_, **__: reported)
     assert run(["cluster"]) == 0
     reported["warnings"] = ["the disk of n1 is full"]
     assert run(["cluster"]) == 1

@@ -274,9 +274,9 @@ def test_access_keys_are_created_used_and_revoked(
         assert "warning" not in err
         (trusting,) = (key["id"] for key in json.loads(trimaran("keys", "--json")[1])["keys"] if key["trusts"])
         shown = " ".join(trimaran("keys", "show", trusting)[1].split())
-        assert trimaran("keys", "edit", trusting, "--remove-grant", "consumer:c")[0] == 1
+        assert trimaran("keys", "set", trusting, "--remove-grant", "consumer:c")[0] == 1
         flags = ["--remove-grant", "producer:c", "--add-grant", "consumer:queues/d", "--add-trust", "k8s[a=1][b=2]"]
-        _, edited, err = trimaran("keys", "edit", trusting, *flags)
+        _, edited, err = trimaran("keys", "set", trusting, *flags)
         assert " ".join(edited.split()).endswith("k8s:sub=a:b=[c] consumer a, queues/d k8s[a=1][b=2] producer b*")
         assert 'a is "1" and b is "2" can also get this key' in err
         assert "warning: the trusts of k8s test different claims" in err

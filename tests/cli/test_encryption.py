@@ -13,7 +13,7 @@ from trimaran.cli.main import run
 from trimaran.cli.setup import encryption
 from trimaran.cli.setup.init import init
 from trimaran.cli.setup.key_files import KeyFile
-from trimaran.cli.terminal.client import Refused
+from trimaran.cli.terminal.client import Client, Refused
 from trimaran.cli.terminal.output import CommandError
 from trimaran.cluster.diagnosis.encryption import find_exposed_files
 from trimaran.cluster.network.wire import SelfChecks
@@ -31,7 +31,7 @@ class Cluster:
         self.refusal, self.changes, self.problems = refusal, [], []
 
     def request(self, method, path, content=None, *, returns=None):
-        if self.refusal and (method != "GET" or self.refusal == 404):
+        if self.refusal and method != "GET":
             raise Refused(self.refusal, {})
         if method != "GET":
             self.changes.append(content)
@@ -54,7 +54,7 @@ def test_rotation_updates_the_nodes_copies_and_sets_old_keys_aside(certs, monkey
         encryption.new_key(file)
         assert len(KeyFile.read(certs / "n2" / file.name).keys) == 2
         cluster = Cluster(file)
-        monkeypatch.setattr(encryption, "Client", lambda url, cluster=cluster: cluster)
+        monkeypatch.setattr(Client, "request", cluster.request)
         encryption.remove_old_keys(file)
         assert cluster.changes == [{"kind": kind, "key_id": key_id} for key_id in KeyFile.read(file).ids]
     assert {path.read_bytes() for path in certs.glob(f"*/{file.name}")} == {file.read_bytes()}
@@ -89,17 +89,10 @@ def test_mistyped_seal_key_is_refused(certs):
 def test_old_seal_key_stays_in_its_file_unless_the_cluster_retires_it(certs, monkeypatch):
     for name in ("storage.key", "storage.key", "seal.key"):
         encryption.new_key(certs / name)
-    monkeypatch.setattr(encryption, "Client", lambda url: Cluster(Path(url), refusal=403))
-    encryption.remove_old_keys(certs / "storage.key", url=str(certs / "storage.key"))
-    with pytest.raises(Refused):
-        encryption.remove_old_keys(certs / "seal.key", url=str(certs / "seal.key"))
+    for name, code in (("storage.key", 0), ("seal.key", 1)):
+        monkeypatch.setattr(Client, "request", Cluster(certs / name, refusal=403).request)
+        assert run(["encryption", "remove-old-keys", str(certs / name)]) == code
     assert [len(KeyFile.read(certs / name).keys) for name in ("storage.key", "seal.key")] == [1, 2]
-
-
-def test_status_of_a_release_without_encryption_says_so(monkeypatch):
-    monkeypatch.setattr(encryption, "Client", lambda url: Cluster(refusal=404))
-    with pytest.raises(CommandError, match="upgrade it first"):
-        encryption.status()
 
 
 def test_may_stop_refuses_only_the_node_that_lacks_a_key():
@@ -107,7 +100,7 @@ def test_may_stop_refuses_only_the_node_that_lacks_a_key():
     storage, seal = upgrade._missing_keys(lacking, "n1")
     assert "--ignore-missing-key" in storage
     assert ("keys reset" in seal, "empty disk" in seal) == (True, False)
-    for cluster, node in ((lacking, "n2"), (Cluster(state="behind"), "n1"), (Cluster(refusal=404), "n1")):
+    for cluster, node in ((lacking, "n2"), (Cluster(state="behind"), "n1")):
         assert not upgrade._missing_keys(cluster, node)
 
 
@@ -126,11 +119,6 @@ def test_may_stop_refuses_a_node_that_has_lost_a_tls_file(certs, setting):
     assert not upgrade._missing_keys(cluster, "n2")
     away.rename(files[setting])
     assert not check.notices()
-
-
-def test_upgrade_promises_no_rollback_of_an_encrypted_store_to_a_release_without_encryption():
-    assert upgrade._describe_rollback(Cluster(), 8).startswith("n1 cannot go back")
-    assert upgrade._describe_rollback(Cluster(), 9).startswith("Any node can")
 
 
 @pytest.mark.parametrize(

@@ -66,7 +66,7 @@ async def test_help_and_version_are_commands(node, trimaran):
 
 async def test_url_may_precede_the_command(node, trimaran, monkeypatch):
     monkeypatch.setenv("TRIMARAN_URL", "127.0.0.1:1")
-    for line in ("--url {} queues", "queues --url={} ls", "--url {} send jobs --delay-ms 5 -- --tsv"):
+    for line in ("--url {} queues", "queues --url={} ls", "--url {} send jobs --delay 5ms -- --tsv"):
         assert "jobs" in (await trimaran(*line.format(f"127.0.0.1:{node.port}").split()))[1]
 
 

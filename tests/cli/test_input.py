@@ -235,6 +235,7 @@ async def test_queue_settings_are_parsed_by_their_type(trimaran):
         ("30S", 30),
         ("2w", 1_209_600),
         ("1.5h", 5400),
+        (".5", 0.5),
     ],
 )
 def test_duration_forms(text, seconds):
@@ -309,6 +310,6 @@ async def test_count_may_have_leading_zeros_but_no_ambiguous_separator(queue, tr
     await trimaran("queues", "set", "q", "attempts_max=010", "messages_max=10_000")
     for text in ("10,000", "10.000", "true"):
         code, _, err = await trimaran("queues", "set", "q", f"messages_max={text}")
-        assert (code, "write only digits" in err) == (1, True), "the exit code of 0.2.0"
+        assert (code, "write only digits" in err) == (2, True)
     found = await settings(trimaran, "q")
     assert (found["attempts_max"], found["messages_max"]) == (10, 10_000)

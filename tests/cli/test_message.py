@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.fake_client import Gateway, gateway
+from tests.api.fake_client import START_MS, Gateway, gateway
 from tests.api.validated_requests import ask, receipts, send
+from trimaran.api.http.times import timestamp
 from trimaran.cli.main import run
 
 pytestmark = pytest.mark.slow
@@ -55,9 +56,9 @@ async def test_messages_are_listed_searched_and_shown(node: Gateway, trimaran: T
     _, found, _ = await trimaran("message", "list", "jobs", "--key", "order-7", "--json")
     assert [json.loads(line)["message_id"] for line in found.splitlines()] == [1]
     assert (await trimaran("message", "list", "jobs", "--key", "none"))[1] == "queue jobs has no such message\n"
-    assert json.loads((await trimaran("message", "get", "jobs", "2", "--json"))[1])["state"] == "delayed"
+    assert json.loads((await trimaran("message", "show", "jobs", "2", "--json"))[1])["state"] == "delayed"
     await receipts(node, "jobs", consumer="w")  # type: ignore[arg-type]
-    assert "message 1, leased by w until " in (await trimaran("message", "get", "jobs", "1"))[1]
+    assert "message 1, leased by w until " in (await trimaran("message", "show", "jobs", "1"))[1]
 
 
 async def test_message_list_respects_the_requested_count(node: Gateway, trimaran: Trimaran) -> None:
@@ -70,15 +71,15 @@ async def test_message_list_respects_the_requested_count(node: Gateway, trimaran
 async def test_message_is_updated_and_cancelled(node: Gateway, trimaran: Trimaran) -> None:
     await send(node, "jobs", "a")
     tokens = ("--at", "2023-11-14T22:13:21Z", "--ttl", "1000ms", "--priority", "3", "-a", "colour=blue")
-    assert await trimaran("message", "change", "jobs", "1", *tokens) == (0, "message 1 of jobs is changed\n", "")
+    assert await trimaran("message", "set", "jobs", "1", *tokens) == (0, "message 1 of jobs is changed\n", "")
     seen = await ask(node, "GET", "/v1/queues/jobs/messages/1")
     assert (seen["due"], seen["expires"]) == ("2023-11-14T22:13:21.000Z", "2023-11-14T22:13:22.000Z")
     assert (seen["priority"], seen["attributes"]) == (3, {"colour": "blue"})
-    await trimaran("message", "change", "jobs", "1", "--delay", "0")
+    await trimaran("message", "set", "jobs", "1", "--delay", "0")
     assert (await ask(node, "GET", "/v1/queues/jobs/messages/1"))["state"] == "ready"
-    assert (await trimaran("message", "change", "jobs", "1"))[0] == 2
-    assert await trimaran("message", "cancel", "jobs", "1") == (0, "message 1 of jobs is cancelled\n", "")
-    code, _, output = await trimaran("message", "cancel", "jobs", "1")
+    assert (await trimaran("message", "set", "jobs", "1"))[0] == 2
+    assert await trimaran("message", "delete", "jobs", "1") == (0, "message 1 of jobs is cancelled\n", "")
+    code, _, output = await trimaran("message", "delete", "jobs", "1")
     assert (code, output.startswith("trimaran: There is no such message")) == (1, True)
 
 
@@ -95,7 +96,7 @@ async def test_message_shows_its_history_and_why_it_is_waiting(node: Gateway, tr
     tokens = ("--delay", "7", "--reason", "no \x1b wind")
     assert await trimaran("nack", "jobs", receipt, *tokens) == (0, "nacked 1 of 1\n", "")
     assert json.loads((await trimaran("message", "why", "jobs", "1", "--json"))[1])["reasons"][0]["code"] == "delayed"
-    await trimaran("message", "cancel", "jobs", "1")
+    await trimaran("message", "delete", "jobs", "1")
     _, output, _ = await trimaran("message", "history", "jobs", "1")
     reported = [line.partition("  ")[2] for line in output.splitlines()[:-1]]
     assert reported == ["sent", "leased", "nacked, reason no \\x1b wind", "cancelled"]
@@ -161,6 +162,21 @@ async def test_traceback_is_printed_as_text(node: Gateway, trimaran: Trimaran) -
     await trimaran("send", "failing", "x")
     receipt = json.loads((await trimaran("receive", "failing", "--json"))[1])["receipt"]
     await ask(node, "POST", "/v1/queues/failing/nack", {"receipts": [receipt], "traceback": "line 7\nError: \x1b[2J\n"})
-    for verb in ("get", "history"):
+    for verb in ("show", "history"):
         _, output, _ = await trimaran("message", verb, "failing", "1")
         assert output.endswith("  traceback:\n    line 7\n    Error: \\x1b[2J\n")
+
+
+async def test_send_nack_and_extend_take_durations(node: Gateway, trimaran: Trimaran) -> None:
+    async def message() -> dict[str, object]:
+        return await ask(node, "GET", "/v1/queues/jobs/messages/1")
+
+    await trimaran("send", "jobs", "--delay", "5s", "--ttl", "70s", "x")
+    assert (await message())["expires"] == timestamp(START_MS + 5000 + 70_000)
+    await trimaran("message", "set", "jobs", "1", "--delay", "0", "--ttl", "1h")
+    assert (await message())["expires"] == timestamp(START_MS + 3_600_000)
+    receipt = json.loads((await trimaran("receive", "jobs", "--wait", ".5", "--json"))[1])["receipt"]
+    await trimaran("extend", "jobs", receipt, "--lease", "10m")
+    assert (await message())["due"] == timestamp(START_MS + 600_000)
+    await trimaran("nack", "jobs", receipt, "--delay=60000ms")
+    assert (await message())["due"] == timestamp(START_MS + 60_000)

@@ -89,3 +89,12 @@ def test_every_setting_that_takes_json_has_an_example() -> None:
     defaults = msgspec.structs.asdict(QueueSettings())
     not_scalar = {name for name, default in defaults.items() if not isinstance(default, int | str)}
     assert queue_settings.JSON_EXAMPLES.keys() == not_scalar - {"dead_letter_queue"}
+
+
+async def test_queue_create_with_set_changes_only_the_named_settings_of_an_existing_queue(trimaran: Trimaran) -> None:
+    await trimaran("queues", "create", "mails", "--lease", "5s")
+    before = await settings(trimaran, "mails")
+    for changed in (True, False):
+        code, output, error = await trimaran("queues", "create", "mails", "--set", "attempts_max=3", "--json")
+        assert (code, json.loads(output)["changed"], "attempts_max" in error) == (0, changed, changed)
+        assert await settings(trimaran, "mails") == before | {"attempts_max": 3}

@@ -39,7 +39,7 @@ async def test_redrive_inspects_and_moves_dead_letters_and_is_undone(
         assert code == 0
         assert output.index("no wind") < output.index("no fuel")
         hint = "To leave out dead letters with later ids, replace --dry-run with --last-id 3\n"
-        assert await shell("start", "dead", "--of", "cars", "--dry-run") == (0, "1 would move to cars\n", hint)
+        assert await shell("start", "dead", "--source", "cars", "--dry-run") == (0, "1 would move to cars\n", hint)
         assert await shell("start", "dead", "--reason", "no hope", "--dry-run") == (0, "nothing would move\n", "")
         code, output, _ = await shell("start", "dead", "--reason", "no wind", "--per-second", "10", "--json")
         started = json.loads(output)

@@ -35,6 +35,6 @@ async def test_registrations_are_created_listed_and_deleted(
         (reported,) = json.loads((await trimaran("--json"))[1])[f"{kind}s"]
         assert (reported["id"], reported["type"], reported["seen"]) == ("shop 1", "web", None)
         assert await trimaran("unregister", "shop 1") == (0, f"{kind} shop 1 is unregistered\n", "")
-        code, _, output = await trimaran("forget", "shop 1")
+        code, _, output = await trimaran("unregister", "shop 1")
         assert (code, "not registered" in output) == (1, True)
-        assert (await trimaran("forget", ""))[0] == 2
+        assert (await trimaran("unregister", ""))[0] == 2

@@ -26,14 +26,14 @@ async def test_schedule_is_created_shown_paused_resumed_and_deleted(
             return code, output.out, output.err
 
         assert "There are no schedules yet" in (await trimaran())[1]
-        put = ("put", "digest", "mails", "what is new", "--cron", "0 9 * * MON-FRI", "--time-zone", "Europe/Berlin")
+        put = ("set", "digest", "mails", "what is new", "--cron", "0 9 * * MON-FRI", "--time-zone", "Europe/Berlin")
         code, output, _ = await trimaran(*put)
         assert (code, output) == (
             0,
             "schedule digest sends next at 2023-11-15T08:00:00.000Z, "
             "then at 2023-11-16T08:00:00.000Z, 2023-11-17T08:00:00.000Z\n",
         )
-        assert (await trimaran("put", "beat", "jobs", "tick", "--every", "1m", "--overlap", "skip"))[0] == 0
+        assert (await trimaran("set", "beat", "jobs", "tick", "--every", "1m", "--overlap", "skip"))[0] == 0
         node.client.pass_time(0)
         code, output, _ = await trimaran()
         rows = {line.split()[0]: line.split() for line in output.splitlines() if line.strip()}
@@ -53,7 +53,7 @@ async def test_schedule_is_created_shown_paused_resumed_and_deleted(
         assert await trimaran("delete", "beat") == (0, "schedule beat is deleted\n", "")
         code, _, output = await trimaran("show", "beat")
         assert (code, "There is no such schedule" in output) == (1, True)
-        code, _, output = await trimaran("put", "leap", "jobs", "x", "--cron", "0 0 30 2 *")
+        code, _, output = await trimaran("set", "leap", "jobs", "x", "--cron", "0 0 30 2 *")
         assert (code, "never fires" in output) == (1, True)
         code, _, output = await trimaran("pause", "none")
         assert (code, "There is no such schedule" in output) == (1, True)
@@ -70,7 +70,7 @@ async def test_schedule_publishes_to_a_topic(
             output = capsys.readouterr()
             return code, output.out, output.err
 
-        put = ("put", "daily", "what is new", "--topic", "news", "--routing-key", "at.noon", "--cron", "0 12 * * *")
+        put = ("set", "daily", "what is new", "--topic", "news", "--routing-key", "at.noon", "--cron", "0 12 * * *")
         assert (await trimaran(*put))[0] == 0
         reported = json.loads((await trimaran("show", "daily", "--json"))[1])
         assert (reported["topic"], reported["routing_key"], reported["message"]) == (
@@ -78,8 +78,8 @@ async def test_schedule_publishes_to_a_topic(
             "at.noon",
             {"body": "what is new", "attributes": {}},
         )
-        for requested in (("put", "x", "jobs", "tick", "--topic", "news"), ("put", "x", "tick")):
+        for requested in (("set", "x", "jobs", "tick", "--topic", "news"), ("set", "x", "tick")):
             code, _, output = await trimaran(*requested, "--every", "1s")
             assert (code, "--topic" in output) == (2, True)
-        code, _, output = await trimaran("put", "x", "jobs", "tick", "--every", "1s", "--routing-key", "a")
+        code, _, output = await trimaran("set", "x", "jobs", "tick", "--every", "1s", "--routing-key", "a")
         assert (code, "$.routing_key" in output) == (1, True)

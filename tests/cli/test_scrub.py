@@ -11,14 +11,15 @@ import pytest
 from trimaran.cli import scrub as cli_scrub
 from trimaran.cli.main import run
 from trimaran.cli.terminal import polling
-from trimaran.cli.terminal.client import Unavailable
+from trimaran.cli.terminal.client import Client, Unavailable
 
 REQUESTED_MS = 1000
 
 
 def node(name: str, began_ms: int, *, damages: int = 0, reachable: bool = True, **more: Any) -> dict[str, Any]:
     scrub = {"passes": 1, "bytes": 10, "began_ms": began_ms, "damages": damages, "repairs": 0, "ailing": {}}
-    return {"name": name, "reachable": reachable, "scrub": {**scrub, "disagreement": None, **more}}
+    findings = {"disagreement": None, "damaged_messages": 0, "known_finding": None}
+    return {"name": name, "reachable": reachable, "scrub": scrub | findings | more}
 
 
 @pytest.fixture
@@ -26,17 +27,14 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[list[dict[str, Any
     """Script successive responses to `GET /v1/cluster`. The test must consume all of them."""
     reported: list[list[dict[str, Any]]] = []
 
-    class Scripted:
-        def __init__(self, url: str) -> None: ...
+    def request(_: Client, method: str, path: str, **__: object) -> dict[str, Any]:
+        if method == "POST":
+            return {"asked_ms": REQUESTED_MS}
+        if isinstance(nodes := reported.pop(0), Unavailable):
+            raise nodes
+        return {"nodes": nodes, "shards": [{"shard": 0, "term": 1}]}
 
-        def request(self, method: str, path: str, **_: object) -> dict[str, Any]:
-            if method == "POST":
-                return {"asked_ms": REQUESTED_MS}
-            if isinstance(nodes := reported.pop(0), Unavailable):
-                raise nodes
-            return {"nodes": nodes}
-
-    monkeypatch.setattr(cli_scrub, "Client", Scripted)
+    monkeypatch.setattr(Client, "request", request)
     monkeypatch.setattr(polling, "POLL_S", 0)
     yield reported
     assert not reported
@@ -116,12 +114,12 @@ def test_scrub_waits_for_each_shard_by_its_own_clock_and_names_the_shard(
 ) -> None:
     def cluster(began_ms: int, **more: Any) -> dict[str, Any]:
         shards = [{"shard": 1, "replicas": [node("n1", began_ms, **more)]}, {"shard": 2, "replicas": [node("n1", 0)]}]
-        return {"nodes": [node("n1", REQUESTED_MS)], "shards": [{"shard": 0}, *shards]}
+        return {"nodes": [node("n1", REQUESTED_MS)], "shards": [each | {"term": 1} for each in ({"shard": 0}, *shards)]}
 
     started = {"shards": [{"shard": 1, "asked_ms": 5000}], "failures": [{"shard": 2, "cause": "no leader is known"}]}
     found = cluster(5000, disagreement="all differ", ailing={"n2.1.7": "a bad page"})
     responses = [cluster(0), {"asked_ms": REQUESTED_MS, **started}, cluster(4999), found]
-    monkeypatch.setattr(cli_scrub.Client, "request", lambda *_, **options: responses.pop(0))
+    monkeypatch.setattr(Client, "request", lambda *_, **options: responses.pop(0))
     monkeypatch.setattr(polling, "POLL_S", 0)
     assert run(["scrub"]) == 1
     output = capsys.readouterr()
@@ -152,7 +150,7 @@ def test_scrub_repeats_a_request_that_a_replica_may_have_missed(
         shard = {"leader": "n1", "term": 1 + (posts > 0 and cause == "leader changed")}
         return {"nodes": [node("n1", first_ms), node("n2", REQUESTED_MS * has_finished)], "shards": [shard]}
 
-    monkeypatch.setattr(cli_scrub.Client, "request", request)
+    monkeypatch.setattr(Client, "request", request)
     monkeypatch.setattr(polling, "time", SimpleNamespace(monotonic=lambda: 5.0 * len(calls), sleep=lambda _: None))
     assert run(["scrub"]) == 0
     assert calls.count("POST") == requests

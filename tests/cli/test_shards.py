@@ -12,9 +12,9 @@ from trimaran.api.native.admin.shards.formats import FamilyOut, GoalIn, ShardTas
 from trimaran.cli import cluster
 from trimaran.cli.main import run
 from trimaran.cli.shards import change as changing
-from trimaran.cli.shards import command, local
+from trimaran.cli.shards import local
 from trimaran.cli.terminal import polling
-from trimaran.cli.terminal.client import Refused, Unavailable
+from trimaran.cli.terminal.client import Client, Refused, Unavailable
 from trimaran.cli.terminal.output import CommandError
 from trimaran.cluster.raft.membership import VOTERS_MAX
 from trimaran.cluster.shards.families import Family
@@ -46,9 +46,6 @@ class Node:
             raise answer
         return answer
 
-    def close(self):
-        pass
-
     def monotonic(self):
         return self.now_s
 
@@ -72,8 +69,7 @@ class Node:
 @pytest.fixture
 def node(monkeypatch, capsys):
     node = Node(capsys)
-    for module in (cluster, command, changing, local):
-        monkeypatch.setattr(module, "Client", lambda url: node)
+    monkeypatch.setattr(Client, "request", node.request)
     monkeypatch.setattr(polling, "time", node)
     monkeypatch.setattr(sys, "stdin", io.StringIO())
     monkeypatch.setenv("COLUMNS", "120")
@@ -277,8 +273,9 @@ def members(voters, data_shards=0, **learner):
     }
     nodes = [healthy | {"name": f"n{number}"} for number in range(1, voters + 1)]
     nodes += [healthy | {"name": f"n{voters + 1}", "role": "learner"} | learner] if learner else []
-    shards = [{"shard": each, "leader": "n1", "commit_index": 90, "trouble": None} for each in range(data_shards + 1)]
-    return {"cluster": "c", "node": "n1", "nodes": nodes, "shards": shards}
+    led = {"leader": "n1", "term": 1, "commit_index": 90, "applied_index": 90, "trouble": None}
+    shards = [led | {"shard": each} for each in range(data_shards + 1)]
+    return {"cluster": "c", "node": "n1", "nodes": nodes, "shards": shards, "warnings": []}
 
 
 @pytest.mark.parametrize(("count", "has_hint"), [(3, False), (4, True), (8, True)])
@@ -327,11 +324,11 @@ def test_local_creates_only_the_missing_shards(node):
     node.carries_out(plan(SPLIT))
     node.answers[SHARDS] = [two, three]
     for _ in range(2):
-        assert local.create_shards("", 3, lambda: False)[-1] == "shard 3  on n1  has shard3-*"
+        assert local.create_shards("127.0.0.1:1", 3, lambda: False)[-1] == "shard 3  on n1  has shard3-*"
     assert node.sent(PLAN) == [{"kind": "split", "patterns": ["shard3-*"], "sample_ms": 0}]
     node.answers[WATCH] = [change(), change(failure="No port.")]
     with pytest.raises(CommandError, match="No port"):
-        local.create_shards("", 4, lambda: False)
+        local.create_shards("127.0.0.1:1", 4, lambda: False)
 
 
 def test_families_name_the_topic_for_the_queue_of_a_subscription():

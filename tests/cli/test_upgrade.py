@@ -8,18 +8,18 @@ import pytest
 from trimaran.cli import upgrade
 from trimaran.cli.main import run
 from trimaran.cli.terminal import polling
-from trimaran.cli.terminal.client import Refused, Unavailable
+from trimaran.cli.terminal.client import Client, Unavailable
 
 pytestmark = pytest.mark.slow
 
 
 def member(name, **fields):
     healthy = {"reachable": True, "role": "voter", "held_index": 100, "copy_percent": None, "trouble": None}
-    return {"name": name, **healthy, "release": "0.2.0", "level_max": 8} | fields
+    return {"name": name, **healthy, "release": "0.7.0", "level_max": 13} | fields
 
 
-def cluster(*nodes, leader="n1", level=7):
-    return {"node": "n1", "nodes": list(nodes), "shards": [{"leader": leader}], "level": level}
+def cluster(*nodes, leader="n1", level=12):
+    return {"node": "n1", "nodes": list(nodes), "shards": [{"shard": 0, "leader": leader}], "level": level}
 
 
 def three(**n3):
@@ -37,7 +37,7 @@ class Script:
             self.writes.append((method, path, content))
             return content
         if path != "/v1/cluster":
-            raise Refused(404, {})  # these releases have no storage keys
+            return {"key_id": None, "nodes": [], "problems": []}
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         if isinstance(answer, Exception):
             raise answer
@@ -53,7 +53,7 @@ class Script:
 @pytest.fixture
 def script(monkeypatch):
     script = Script()
-    monkeypatch.setattr(upgrade, "Client", lambda url: script)
+    monkeypatch.setattr(Client, "request", script.request)
     monkeypatch.setattr(polling, "time", script)
     return script
 
@@ -88,7 +88,7 @@ def test_may_stop_decides_after_a_new_check_of_the_key_files(script, monkeypatch
         keys = {"key_id": "key", "nodes": [node], "problems": []}
         return three(reachable=script.now_s < n3_fails_s) if path == "/v1/cluster" else keys
 
-    script.request = request
+    monkeypatch.setattr(Client, "request", staticmethod(request))
     monkeypatch.setattr(upgrade, "time", script)
     assert run(["cluster", "may-stop", "n2", "--json"]) == len(reasons)
     assert [each.split()[0] for each in json.loads(capsys.readouterr().out)["reasons"]] == reasons
@@ -128,16 +128,10 @@ def test_may_stop_refuses_without_a_leader(script):
     assert run(["cluster", "may-stop", "n2"]) == 1
 
 
-def from_old_release():
-    nodes = [{k: v for k, v in node.items() if k not in ("release", "level_max")} for node in three()["nodes"]]
-    return {"node": "n1", "nodes": nodes, "shards": [{"leader": "n1"}]}
-
-
 @pytest.mark.parametrize(
     ("answer", "advice"),
     [
-        (from_old_release(), "runs release 0.1.0"),
-        (three(release="0.1.0", level_max=7), "Upgrade n3 next"),
+        (three(release="0.6.0", level_max=12), "Upgrade n3 next"),
         (three(reachable=False, release=None, level_max=None), "Start n3"),
     ],
 )
@@ -148,6 +142,21 @@ def test_upgrade_names_the_next_step_and_does_not_finish_before_it(script, capsy
     assert run(["cluster", "upgrade", "finish", "--yes"]) == 1
     assert advice in capsys.readouterr().err
     assert not script.writes
+
+
+@pytest.mark.parametrize(
+    ("level", "highest", "finished_level", "can_go_back"),
+    [(12, [13, 13, 13], 13, True), (11, [12, 12, 12], 12, False), (11, [13, 12, 12], 12, False)],
+)
+def test_upgrade_promises_a_way_back_only_from_a_level_that_is_served(
+    script, capsys, level, highest, finished_level, can_go_back
+):
+    script.answers = [cluster(*(member(f"n{n}", level_max=each) for n, each in enumerate(highest, 1)), level=level)]
+    assert run(["cluster", "upgrade"]) == 0
+    output = capsys.readouterr().out
+    assert ("go back" in output, "trimaran cluster upgrade finish" in output) == (can_go_back, True)
+    assert run(["cluster", "upgrade", "finish", "--yes"]) == 0
+    assert script.writes == [("PUT", "/v1/cluster/level", {"level": finished_level})]
 
 
 class Terminal(io.StringIO):
@@ -163,13 +172,13 @@ def test_upgrade_finish_needs_a_confirmation(script, monkeypatch, flags, stdin, 
     script.answers = [three()]
     monkeypatch.setattr("sys.stdin", stdin)
     assert run(["cluster", "upgrade", "finish", *flags]) == code
-    assert script.writes == ([] if code else [("PUT", "/v1/cluster/level", {"level": 8})])
+    assert script.writes == ([] if code else [("PUT", "/v1/cluster/level", {"level": 13})])
 
 
 def test_upgrade_finish_may_be_repeated(script, capsys):
-    script.answers = [cluster(*three()["nodes"], level=8)]
+    script.answers = [cluster(*three()["nodes"], level=13)]
     assert run(["cluster", "upgrade", "finish"]) == 0
-    assert (capsys.readouterr().out, script.writes) == ("level 8\n", [])
+    assert (capsys.readouterr().out, script.writes) == ("level 13\n", [])
 
 
 def with_shard(*replicas, leader="n1", **fields):

@@ -23,16 +23,15 @@ LOOPBACK, REMOTE = "n1=127.0.0.1:7800,n2=localhost:7801", "n1=127.0.0.1:7800,n2=
         ({"peers": LOOPBACK, "raft": "0.0.0.0:7800"}, False),
         ({"peers": LOOPBACK, "seal_key": "missing.key"}, False),
         ({"peers": REMOTE}, False),
-        ({"peers": REMOTE, "tls_insecure": True}, True),
         ({"raft": "127.0.0.1:7800"}, False),
     ],
 )
-def test_seal_key_is_optional_only_on_loopback_or_with_tls_insecure(tmp_path, settings, expected):
+def test_seal_key_is_optional_only_on_loopback(tmp_path, settings, expected):
     assert is_unsealed(load({"data": str(tmp_path), **settings})) == expected
 
 
 def test_seal_key_is_used_if_it_exists_and_required_once_it_was_used(tmp_path):
-    config = load({"data": str(tmp_path), "peers": LOOPBACK, "tls_insecure": True})
+    config = load({"data": str(tmp_path), "peers": LOOPBACK})
     make(tmp_path / SEAL_KEY)
     assert not is_unsealed(config)
     (tmp_path / SEAL_KEY).unlink()

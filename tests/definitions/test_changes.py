@@ -1,13 +1,12 @@
 """`trimaran apply` on a cluster that is in use: updates, pruning, and changes that drop messages."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
 from tests.api.keys import make_key
 from tests.api.push_endpoint import subscribe
-from trimaran.cli.definitions import command, losses
+from trimaran.cli.definitions import command
 from trimaran.storage.operations.topics import DeleteSubscription, PutSubscription
 
 pytestmark = pytest.mark.slow
@@ -101,9 +100,8 @@ async def test_apply_accepts_changes_that_another_run_of_the_same_file_has_just_
         ('delete_unused_after = "1d"', 42),
     ],
 )
-async def test_plan_counts_the_messages_that_a_setting_drops(operator, monkeypatch, settings, count):
+async def test_plan_counts_the_messages_that_a_setting_drops(operator, settings, count):
     client = operator.node.client
-    monkeypatch.setattr(losses, "time", SimpleNamespace(time=lambda: client.now_ms / 1000))
     await operator.apply("[queues.a]\n[queues.dead]")
     for sent in (37, 5):
         await operator.send("a", sent)

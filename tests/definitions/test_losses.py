@@ -1,13 +1,9 @@
 """Every front end reports the same number of messages that a change of settings drops."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from tests.api.keys import make_key
 from tests.console.visitor import Visitor
-from trimaran.api.http.problem import Problem
-from trimaran.cli.definitions import losses
 
 LOSS = "drops up to 37 messages older than the retention"
 SHORTER = {"retention_ms": 90 * 60_000}
@@ -83,18 +79,8 @@ async def test_console_undoes_a_harmless_change_at_once(operator):
     assert (await operator.http("GET", "queues/a"))["settings"]["lease_ms"] == 60_000
 
 
-async def test_plan_depends_neither_on_the_local_clock_nor_on_the_right_to_read(operator, monkeypatch):
-    monkeypatch.setattr(losses, "time", SimpleNamespace(time=lambda: 0))
+async def test_plan_counts_the_loss_without_the_right_to_read(operator, monkeypatch):
     make_key(operator.node, "A" * 20, "secret", "admin")
     make_key(operator.node, "M" * 20, "secret", "monitor")
     monkeypatch.setenv("TRIMARAN_KEY", f"{'M' * 20}:secret")
-    assert LOSS in await operator.diff('[queues.a]\nretention = "90m"', code=5)
-
-
-async def test_plan_counts_for_a_node_without_the_route(operator, monkeypatch):
-    async def missing(*_):
-        raise Problem(404, "route-not-found", "No such route", "", remedy="")
-
-    monkeypatch.setattr("trimaran.api.native.queues.loss_of", missing)
-    monkeypatch.setattr(losses, "time", SimpleNamespace(time=lambda: operator.node.client.now_ms / 1000))
     assert LOSS in await operator.diff('[queues.a]\nretention = "90m"', code=5)

@@ -10,10 +10,7 @@ from tests.api.keys import basic, make_key
 from tests.aws.callers import Caller
 from tests.storage.harness import at_level
 from trimaran import AsyncClient
-from trimaran.cluster.client.reply import Reply
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.operations.command import level_of
-from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.tasks import App
 from trimaran.tasks.retries import allow_attempts
 
@@ -47,18 +44,8 @@ async def test_subscription_belongs_to_the_team_of_its_queue(operator):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("level", [9, 10])
 @pytest.mark.parametrize("way", ["by hand", "in the topic's file", "with the topic in both scopes"])
-async def test_subscription_between_teams_as_in_release_0_3_outlasts_both_prunes(operator, monkeypatch, way, level):
-    client, submit = operator.node.client, operator.node.client.submit
-    client.store = at_level(MemoryStore(), level)
-
-    async def as_leader(operation, *arguments, **options):
-        if level_of(operation) > level:
-            return Reply(Refused(UPGRADE_NOT_FINISHED, level_of(operation)), memoryview(b""))
-        return await submit(operation, *arguments, **options)
-
-    monkeypatch.setattr(client, "submit", as_leader)
+async def test_subscription_between_teams_outlasts_both_prunes(operator, way):
     shop, billing = SHOP, BILLING + "[quotas.billing-in]\nqueues = 5\n"
     await operator.apply(billing)
     await operator.apply(shop)

@@ -1,19 +1,13 @@
 """The generated reference pages are current, and list no former names."""
 
-import re
-
 import pytest
 
 from docs.generate import responses
-from docs.generate.metrics import LEGACY_METRICS
 from docs.generate.operator_examples import OPERATOR_EXAMPLES
 from docs.generate.pages import DIRECTORY, PAGES, render
 from tests.api.validated_requests import validator
 from trimaran.api.openapi.document import document, template
 from trimaran.api.routes import ROUTES
-from trimaran.cli.terminal.legacy_flags import RENAMED_FLAGS
-from trimaran.node.config import LEGACY_SETTINGS
-from trimaran.node.config_loading import RENAMED_SETTINGS
 
 pytestmark = pytest.mark.slow
 
@@ -27,13 +21,6 @@ def test_reference_page_is_current(name):
 def test_response_types_are_current():
     committed = {path.name: path.read_text(encoding="utf-8") for path in responses.DIRECTORY.glob("*.py")}
     assert committed == responses.render(), "api/responses/ is stale: run `make reference`"
-
-
-def test_reference_lists_no_former_names():
-    flags = [flag for renamed in RENAMED_FLAGS.values() for flag in renamed]
-    former = {*LEGACY_SETTINGS, *RENAMED_SETTINGS, *LEGACY_METRICS, *flags, "former_type", "GiveUp", "send_all"}
-    for name in PAGES:
-        assert not former & set(re.findall(r"[\w-]+", (DIRECTORY / name).read_text(encoding="utf-8"))), name
 
 
 def test_operator_examples_match_their_schemas():

@@ -80,7 +80,7 @@ def test_top_sorts_ten_thousand_queues_and_reads_them_rarely() -> None:
     assert node.screen(View("-004"))[3].startswith("10 queues")
     assert len(node.screen(View(), height=2)) == 2
 
-    node.queues, node.problems = {}, [{"severity": "critical", "what": "news", "remedy": ""}] * 30
+    node.queues, node.problems = {}, [{"code": "c", "severity": "critical", "what": "news", "remedy": ""}] * 30
     node.readings.read()
     assert len(node.readings.rows) == 10_000
     assert {"critical: news", "and 27 more: trimaran doctor"} <= set(node.screen(View()))
@@ -92,7 +92,7 @@ def test_top_sorts_ten_thousand_queues_and_reads_them_rarely() -> None:
 def test_top_escapes_hostile_text() -> None:
     node, hostile = Node(), "[/red]\x1b[2J\x9b\u202e\r\n\t"
     node.put("!\x1b[2J\n", 1)
-    node.problems = [{"severity": "note", "what": hostile, "remedy": hostile}]
+    node.problems = [{"code": "c", "severity": "note", "what": hostile, "remedy": hostile}]
     node.readings.read()
     screen = "".join(node.screen(View(), trouble=hostile))
     assert screen.isprintable()

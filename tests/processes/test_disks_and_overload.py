@@ -32,7 +32,7 @@ MIB = 1024 * 1024
 
 @pytest.mark.extended
 async def test_full_disk_rejects_publishes_but_allows_receive_and_ack(tmp_path: Path) -> None:
-    extra = ("--store-bytes-max", str(64 * MIB), "--room-reserve-bytes", str(16 * MIB))
+    extra = ("--store-bytes-max", str(64 * MIB), "--disk-reserve-bytes", str(16 * MIB))
     async with Cluster(tmp_path, 1, extra) as cluster:
         await cluster.ok("n1", "PUT", "/v1/queues/q", {})
         batch = {"messages": [{"body": "x" * 100_000}] * 10}
@@ -71,7 +71,7 @@ async def test_full_disk_rejects_publishes_but_allows_receive_and_ack(tmp_path: 
 
 @pytest.mark.extended
 async def test_full_disk_on_leader_causes_handover_and_no_send_fails(tmp_path: Path) -> None:
-    extra = ("--store-bytes-max", str(64 * MIB), "--room-reserve-bytes", str(24 * MIB))
+    extra = ("--store-bytes-max", str(64 * MIB), "--disk-reserve-bytes", str(24 * MIB))
     async with Cluster(tmp_path, 3, extra) as cluster:
         full = await cluster.leader()
         for name in cluster.nodes.keys() - {full}:

@@ -45,8 +45,6 @@ def audit(
     filters = {name: text for name, text in given.items() if text}
     response = _read_entries(client, filters, max_)
     warnings = [f"trimaran: {name} did not respond, so its entries are missing" for name in response["silent"]]
-    if filters and any("outcome" not in change for change in response["changes"]):
-        warnings.append("trimaran: the entries are not filtered, because this node runs an older release; upgrade it")
     columns = ("time", "access key", "source", "action", "result", "details")
     empty = "No entry matches." if filters else "The audit log is empty."
     return Result(response, lambda: print_table(columns, map(_row, response["changes"]), empty=empty), warnings)
@@ -73,11 +71,11 @@ def _row(change: AuditedChangeOut) -> list[str]:
     times = f", {change['times']:,} times" if change["times"] > 1 else ""
     when = change["timestamp"][:19].replace("T", " ")
     where = f"{change['address']} at {change['node']}"
-    key = f"{change['key']} ({change['key_note']})" if change.get("key_note") else change["key"] or "-"
-    if change.get("holder"):
+    key = f"{change['key']} ({change['key_note']})" if change["key_note"] else change["key"] or "-"
+    if change["holder"]:
         key = f"{change['holder']} with {key}"
-    details = "; ".join(map(_detail, change.get("details", ())))
-    result = change["refusal"] or change.get("outcome", "done")
+    details = "; ".join(map(_detail, change["details"]))
+    result = change["refusal"] or change["outcome"]
     return [when, key, where, f"{change['what']} {change['on']}{times}", result, details]
 
 

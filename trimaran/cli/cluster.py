@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import inf
-from typing import Annotated
+from typing import Annotated, Final
 from urllib.parse import quote
 
 from cyclopts import App, Parameter
@@ -66,7 +66,7 @@ def status(client: Client) -> Result:
     response = client.request("GET", "/v1/cluster", returns=Status)
     is_reachable = all(node["reachable"] for node in response["nodes"])
     has_leaders = all(shard["leader"] for shard in response["shards"])
-    is_healthy = is_reachable and has_leaders and not response.get("warnings")
+    is_healthy = is_reachable and has_leaders and not response["warnings"]
     code = Exit.DONE if is_healthy else Exit.FAILED
     return Result(response, lambda: _print_status(response), _status_warnings(response), code)
 
@@ -76,8 +76,8 @@ def _print_status(response: Status) -> None:
     print_line(f"cluster {response['cluster']}, as {response['node']} sees it")
     rows = ([n["name"], n["address"], n["role"], n["reachable"], _log_state(response, n)] for n in response["nodes"])
     print_table(("node", "address", "role", "reachable", "log"), rows)
-    columns = ("shard", "leader", "term", "commit_index", "applied_index")
-    rows = ([shard.get(column) for column in columns] for shard in shards)
+    columns: Final = ("shard", "leader", "term", "commit_index", "applied_index")
+    rows = ([shard[column] for column in columns] for shard in shards)
     print_table(columns, rows, numbers=("shard", *columns[2:]))
     if len(shards) > 1:
         print_line("The roles and logs are those of shard 0. For the data shards' replicas, run: trimaran shards")
@@ -85,7 +85,7 @@ def _print_status(response: Status) -> None:
 
 def _status_warnings(response: Status) -> list[str]:
     """Return the node's own warnings, and explain each shard that has no leader and each node that is unreachable."""
-    warnings = [f"trimaran: {warning}" for warning in response.get("warnings", ())]
+    warnings = [f"trimaran: {warning}" for warning in response["warnings"]]
     for shard in response["shards"]:
         if shard["leader"] is None and shard["trouble"]:
             about = f"{response['node']}, about shard {shard['shard']}" if shard["shard"] else response["node"]

@@ -88,8 +88,8 @@ def _print_list(response: KeysOut) -> None:
         print_line(f"Create the first: trimaran keys create --role admin{'' if in_container() else ' --save'}")
         return
     _print_keys(response["keys"])
-    for name in response.get("silent", ()):
-        print_stderr(f"trimaran: {name} is unreachable or not upgraded, so uses there may be missing")
+    for name in response["silent"]:
+        print_stderr(f"trimaran: {name} is unreachable, so uses there may be missing")
 
 
 @keys.command
@@ -141,10 +141,7 @@ def create(
     with as_usage_error():
         grants += map(read_grant, grant)
         trusts = [read_trust(each) for each in trust]
-    # Send a single grant as the fields `roles` and `queues`, because older nodes do not know `grants`.
-    params: dict[str, Any] = {**grants[0], "note": note} if len(grants) == 1 else {"grants": grants, "note": note}
-    if trusts:
-        params["trusts"] = trusts
+    params = {"grants": grants, "note": note, "trusts": trusts}
     if save_:
         check_can_save(force=force)
     created = connect().request("POST", "/v1/keys", params, returns=CreatedKeyOut)
@@ -169,10 +166,9 @@ def show(client: Client, key: Key, /) -> Result:
     return _key_result(response)
 
 
-@keys.command(name="edit", show=False)  # the command's former name
 @keys.command(name="set")
 @runner
-def edit(
+def set_(
     connect: Connect,
     key: Key,
     /,
@@ -200,8 +196,6 @@ def edit(
         new_trusts = [read_trust(each) for each in add_trust]
     client = connect()
     old = client.request("GET", path_of("key", key), returns=KeyOut)
-    if "revision" not in set(old):
-        raise CommandError("this node's release cannot edit keys: upgrade the cluster first")
     pairs = split_grants(old["grants"])
     old_trusts = [trust_text(each) for each in old["trusts"]]
     absent = [":".join(each) for each in removed if each not in pairs]
@@ -216,7 +210,7 @@ def edit(
         if not params["grants"]:
             raise CommandError("a key needs a grant: add another, or revoke the key")
     edited = client.request("PATCH", path_of("key", key), params, returns=EditedKeyOut)
-    return _key_result(edited, edited.get("warnings", ()))
+    return _key_result(edited, edited["warnings"])
 
 
 @keys.command
@@ -385,18 +379,18 @@ def _deliver(created: _NewKey, grants: str, save_: bool, force: bool, json: bool
 def _print_keys(found: list[KeyOut]) -> None:
     """Print a row for each key, and continue it in further rows for its other grants and trusts."""
     columns = ["id", "roles", "queues", "note", "created", "last used"]
-    if any(key.get("trusts") for key in found):
+    if any(key["trusts"] for key in found):
         columns.append("trusts")
     rows = list[tuple[str, ...]]()
     for key in found:
         cells = (
             [key["id"]],
-            [", ".join(grant["roles"]) for grant in _grants(key)],
-            [", ".join(grant["queues"]) for grant in _grants(key)],
+            [", ".join(grant["roles"]) for grant in key["grants"]],
+            [", ".join(grant["queues"]) for grant in key["grants"]],
             [key["note"]],
             [key["created"][:10]],
-            [(key.get("last_used") or "-")[:16].replace("T", " ")],
-            [trust_text(trust) for trust in key.get("trusts", ())],
+            [(key["last_used"] or "-")[:16].replace("T", " ")],
+            [trust_text(trust) for trust in key["trusts"]],
         )
         rows += zip_longest(*cells[: len(columns)], fillvalue="")
     print_table(columns, rows)
@@ -415,21 +409,16 @@ def _key_result(key: KeyOut, node_warnings: Sequence[str] = ()) -> Result:
 
 def _explain(key: KeyOut) -> None:
     """Describe a key's rights in sentences. Use standard error, because scripts parse the standard output."""
-    for sentence in describe_key(_grants(key), key.get("trusts", [])):
+    for sentence in describe_key(key["grants"], key["trusts"]):
         print_stderr(printable(sentence))
 
 
 def _trust_warnings(key: KeyOut) -> list[str]:
-    return [f"warning: {printable(each)}" for each in trust_warnings(key.get("trusts", []))]
-
-
-def _grants(key: KeyOut) -> list[GrantOut]:
-    """Return a key's grants. An older node lists none."""
-    return key.get("grants") or [{"roles": key["roles"], "queues": key["queues"]}]
+    return [f"warning: {printable(each)}" for each in trust_warnings(key["trusts"])]
 
 
 def _in_words(key: KeyOut) -> str:
-    return "; ".join(f"{' and '.join(grant['roles'])} for {', '.join(grant['queues'])}" for grant in _grants(key))
+    return "; ".join(f"{' and '.join(grant['roles'])} for {', '.join(grant['queues'])}" for grant in key["grants"])
 
 
 def _print_created(created: _NewKey, grants: str) -> None:

@@ -18,7 +18,6 @@ from cyclopts import App, CycloptsError, Group, Parameter, UnknownCommandError, 
 from trimaran import __version__
 from trimaran.api.input.container import with_container_advice
 from trimaran.api.input.secret_values import MASK, given_variables, hide_secrets
-from trimaran.cli.terminal.legacy_flags import translate
 from trimaran.cli.terminal.output import CA_VARIABLE, TSV, CommandError, Exit, UsageError, print_stderr, printable
 from trimaran.cli.terminal.platforms import check_platform
 from trimaran.cli.terminal.streams import run_guarded
@@ -171,9 +170,8 @@ def _app(is_listed: bool) -> App:
         if ca is not None:
             os.environ[CA_VARIABLE] = ca
         try:
-            translated = translate(tokens)
-            _refuse_unknown_flags(app, translated)
-            return int(app(translated, exit_on_error=False, print_error=False) or Exit.DONE)
+            _refuse_unknown_flags(app, tokens)
+            return int(app(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
         except UnusedCliTokensError as error:
             unknown = " ".join(error.unused_tokens or ())
             raise UsageError(f"unexpected argument {printable(unknown)}; see trimaran {tokens[0]} --help") from None
@@ -227,7 +225,7 @@ def command_first(tokens: Sequence[str], build: Callable[[bool], App] = _app) ->
     return [*path, *options, *rest]
 
 
-def _refuse_unknown_flags(app: App, tokens: list[str]) -> None:
+def _refuse_unknown_flags(app: App, tokens: Sequence[str]) -> None:
     """Raise `UsageError` if a mistyped flag would be taken for a message body or a receipt, which may begin with -."""
     if not (TAKE_LEADING_HYPHENS.intersection(tokens[:2]) and any(map(_FLAG.fullmatch, tokens))):
         return

@@ -19,20 +19,11 @@ from trimaran.api.responses import (
     ReasonsOut,
     RetriedOut,
 )
-from trimaran.cli.message_filters import (
-    NEEDS_UPGRADE,
-    DryRun,
-    State,
-    Task,
-    change_matching,
-    has_task_lists,
-    read_filters,
-)
-from trimaran.cli.redrive import require_task_filter
+from trimaran.cli.message_filters import DryRun, State, Task, change_matching, read_filters
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.messages import describe_call, read_attribute, show_message
 from trimaran.cli.terminal.options import Duration
-from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_json, print_line, print_stderr, printable
+from trimaran.cli.terminal.output import Exit, UsageError, print_json, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import Yes
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.streams import has_reader
@@ -89,8 +80,10 @@ def list_(
     if filters and (after or key is not None):
         raise UsageError("--task and --state cannot be combined with --key or --after")
     client = connect()
-    if task is not None or state in ("retrying", "scheduled"):
-        filters |= _task_filter_params(client, state, json=json)
+    if task is not None and json and state is None:
+        print_stderr("With --json, --task lists only dead letters. For the other messages too, add --state all")
+    elif task is not None or state in ("retrying", "scheduled"):
+        filters["dead_only"] = "false"
     listed = _list_matching(client, queue, filters) if filters else _list_by_id(client, queue, key, after, max_)
     found = 0
     for each in islice(listed, max_):
@@ -107,28 +100,6 @@ def list_(
         more = "raise" if filters else f"trimaran message list {printable(queue)} --after {each['message_id']}, or"
         print_line(f"There may be more: {more} --max")
     return Exit.DONE
-
-
-def _task_filter_params(client: Client, state: str | None, *, json: bool) -> dict[str, str]:
-    """Return the query parameter that makes a listing with --task include all messages, and not only dead letters.
-
-    The result is empty if the cluster is too old to support the parameter. It is also empty if --json is given without
-    --state.
-
-    Raises `CommandError` if the cluster is too old to filter by the given `state`, or too old to filter by task at all.
-    """
-    if not has_task_lists(client):
-        if state in ("retrying", "scheduled"):
-            raise CommandError(f"--state {state} {NEEDS_UPGRADE}")
-        require_task_filter(client)
-        print_stderr(f"Only dead letters are listed. Selecting other messages by task {NEEDS_UPGRADE}")
-        return {}
-    if json and state is None:
-        # In earlier releases, --task listed only dead letters. A script that was written for such a release may delete
-        # every listed message. To protect live messages from that script, keep listing only dead letters.
-        print_stderr("With --json, --task lists only dead letters. For the other messages too, add --state all")
-        return {}
-    return {"dead_only": "false"}
 
 
 def _list_by_id(client: Client, queue: str, key: str | None, after: int, count: int) -> Iterator[ListedOut]:
@@ -156,7 +127,6 @@ def _list_matching(client: Client, queue: str, filters: dict[str, str]) -> Itera
                 yield each
 
 
-@message.command(name="get", show=False)  # the command's former name
 @message.command
 @runner
 def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
@@ -170,7 +140,6 @@ def show(client: Client, queue: Queue, message_id: Id, /) -> Result:
     return Result(response, lambda: _show(response))
 
 
-@message.command(name="change", show=False)  # the command's former name
 @message.command(name="set")
 @runner
 def set_(
@@ -207,7 +176,6 @@ def set_(
     return Result(done, f"message {message_id} of {printable(queue)} is changed")
 
 
-@message.command(name="cancel", show=False)  # the command's former name
 @message.command
 @runner
 def delete(

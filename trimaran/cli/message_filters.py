@@ -8,12 +8,11 @@ from typing import Annotated, Any, Literal
 
 from cyclopts import Parameter
 
-from trimaran.api.responses import MatchingOut, QueueOut, Status
+from trimaran.api.responses import MatchingOut, QueueOut
 from trimaran.cli.terminal.client import Client, path_of
 from trimaran.cli.terminal.output import CommandError, Exit, UsageError, print_line, print_stderr, printable
 from trimaran.cli.terminal.prompt import confirm
 from trimaran.cli.terminal.runner import Result
-from trimaran.storage.levels import LEVEL_MIN, TASK_LISTS_LEVEL
 
 State = Annotated[
     Literal["all", "ready", "leased", "delayed", "retrying", "scheduled", "dead"] | None,
@@ -21,13 +20,7 @@ State = Annotated[
 ]
 Task = Annotated[str | None, Parameter(help="Only messages of the task with this name.")]
 DryRun = Annotated[bool, Parameter(help="With --task or --state: count the messages, and change nothing.")]
-NEEDS_UPGRADE = f"needs cluster level {TASK_LISTS_LEVEL}. See: trimaran cluster upgrade"
 _PARTICIPLES = {"retry": "retried", "delete": "deleted"}
-
-
-def has_task_lists(client: Client) -> bool:
-    """Whether the cluster is new enough to filter all messages by task, and by the state `retrying` or `scheduled`."""
-    return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN) >= TASK_LISTS_LEVEL
 
 
 def read_filters(message_id: int | None, state: str | None, task: str | None, *, dry_run: bool) -> dict[str, str]:
@@ -51,8 +44,6 @@ def change_matching(
 
     Unless `yes` or `dry_run` is set, first count the matching messages and ask the user for confirmation.
     """
-    if not has_task_lists(client):
-        raise CommandError(f"selecting messages to {action} {NEEDS_UPGRADE}")
     path = path_of("queue", queue, f"{action}-matching")
     params: dict[str, Any] = dict(filters)
     done = Counter[str]()

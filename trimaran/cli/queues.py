@@ -9,7 +9,7 @@ from typing import Annotated, Any, cast
 
 from cyclopts import App, Parameter
 
-from trimaran.api.input.queue_settings import JSON_EXAMPLES, NotAnIntegerError, field_name, parse_queue_setting
+from trimaran.api.input.queue_settings import JSON_EXAMPLES, field_name, parse_queue_setting
 from trimaran.api.responses import LossOut, PurgedOut, QueueOut, QueuePutOut, RetriedNowOut
 from trimaran.cli.terminal.client import Client, Connect, Refused, path_of
 from trimaran.cli.terminal.options import Duration
@@ -61,7 +61,7 @@ def _print_queues(found: list[QueueOut]) -> None:
     rows = ([queue.get(column) for column in columns] for queue in found)
     empty = "There are no queues yet. Create one: trimaran queues create NAME"
     print_table(columns, rows, numbers=columns[1:-1], empty=empty)
-    if paused := [queue["queue"] for queue in found if queue["settings"].get("paused")]:
+    if paused := [queue["queue"] for queue in found if queue["settings"]["paused"]]:
         print_stderr(f"paused: {printable(', '.join(paused))}")
 
 
@@ -248,8 +248,6 @@ def _setting(text: str) -> tuple[str, Any]:
             for similar in get_close_matches(name, [each.removesuffix("_ms") for each in known], 1):
                 print_stderr(f"trimaran: {printable(name)}: did you mean {similar}?")
         return name, parse_queue_setting(name, value)
-    except NotAnIntegerError as error:  # exit code 1 instead of 2, for compatibility with 0.2.0
-        raise CommandError(f"{printable(name)}: {error}") from None
     except ValueError as error:
         raise UsageError(f"{printable(name)}: {error}") from None
 
@@ -278,16 +276,9 @@ def _change(client: Client, queue: str, settings: dict[str, Any], *, yes: bool) 
     and the node's response warns of any dropped messages.
     """
     if can_cancel(yes=yes):
-        try:
-            loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
-        except Refused as refused:
-            # Skip the check for dropped messages if the access key has no right to run it (403), or if the node is
-            # older than release 0.5.0 and does not have this route (404).
-            if refused.status not in (403, 404):
-                raise
-        else:
-            if loss["messages_dropped"]:
-                wait_for_cancel(f"This {printable(loss['description'])}.", yes=yes)
+        loss = client.request("POST", path_of("queue", queue, "loss", "check"), settings, returns=LossOut)
+        if loss["messages_dropped"]:
+            wait_for_cancel(f"This {printable(loss['description'])}.", yes=yes)
     return client.request("PATCH", path_of("queue", queue), settings, returns=QueuePutOut)
 
 

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, Literal
 
 from cyclopts import App, Parameter, validators
 
-from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut, Status
+from trimaran.api.responses import DeadGroupOut, DeadLettersOut, PreviewOut, QueueOut, RedriveOut, RedrivesOut
 from trimaran.cli.terminal.client import Client, Connect, path_of
 from trimaran.cli.terminal.output import (
     TSV,
@@ -24,14 +24,12 @@ from trimaran.cli.terminal.output import (
 from trimaran.cli.terminal.polling import Poller
 from trimaran.cli.terminal.prompt import is_interactive
 from trimaran.cli.terminal.runner import Result, runner
-from trimaran.storage.levels import LEVEL_MIN, REASON_TYPE_LEVEL, TASK_VIEWS_LEVEL
 
 TASK_PAGES_MAX = 10
 """The maximum number of result pages that `redrive reasons` requests when it groups dead letters by task.
 
 Grouping by task is expensive, because the node must read the body of every message.
 """
-NEEDS_UPGRADE = f"needs cluster level {TASK_VIEWS_LEVEL}. See: trimaran cluster upgrade"
 GroupBy = Annotated[
     Literal["task", "reason_type", "reason"] | None,
     Parameter(help="task groups by task and by type of reason. Default: task in a terminal, and otherwise reason."),
@@ -70,9 +68,6 @@ def reasons(client: Client, queue: Queue, /, *, group_by: GroupBy = None, json: 
     ```
     """
     by = group_by or ("task" if is_interactive() and not json else "reason")
-    if by == "task" and (level := _cluster_level(client)) < TASK_VIEWS_LEVEL:
-        by = "reason_type" if level >= REASON_TYPE_LEVEL else "reason"
-        print_stderr(f"Grouped by {by}, because grouping by task {NEEDS_UPGRADE}")
     path = path_of("queue", queue, "dead-letters")
     after = 0
     groups: dict[tuple[str, ...], DeadGroupOut] = {}
@@ -169,8 +164,6 @@ def start(
         params["last_id"] = last_id
     params |= _rate(per_second)
     client = connect()
-    if task is not None:
-        require_task_filter(client)
     if reason:
         _warn_of_partial_reason(client, queue, reason)
     if dry_run:
@@ -236,19 +229,6 @@ def undo(connect: Connect, queue: Queue, task: Task, /, *, per_second: PerSecond
     return _request_task(connect(), "POST", path, _rate(per_second), wait=wait)
 
 
-def _cluster_level(client: Client) -> int:
-    return client.request("GET", "/v1/cluster", returns=Status).get("level", LEVEL_MIN)
-
-
-def require_task_filter(client: Client) -> None:
-    """Raise `CommandError` if the cluster is too old to select dead letters by task.
-
-    The command must check this itself, because an older node does not report that it lacks the task filter.
-    """
-    if _cluster_level(client) < TASK_VIEWS_LEVEL:
-        raise CommandError(f"--task {NEEDS_UPGRADE}")
-
-
 def _rate(per_second: int | None) -> dict[str, Any]:
     return {} if per_second is None else {"rate": {"messages": per_second, "burst": max(1, per_second // 10)}}
 
@@ -256,7 +236,7 @@ def _rate(per_second: int | None) -> dict[str, Any]:
 def _suggest_other_places(client: Client, queue: str) -> None:
     """For a queue without dead letters, print where they may be, or which other messages it holds."""
     info = client.request("GET", path_of("queue", queue), returns=QueueOut)
-    if target := info["settings"].get("dead_letter_queue"):
+    if target := info["settings"]["dead_letter_queue"]:
         print_line(f"They move to its dead-letter queue: trimaran redrive reasons {target}")
     elif others := info["ready"] + info["leased"] + info["delayed"]:
         print_line(f"Messages in it that are not dead letters: {others:,}. List them: trimaran message list {queue}")
@@ -356,7 +336,7 @@ def _print_task(task: RedriveOut) -> None:
         print_stderr(f"{cause['title']}{which}\n{cause['remedy']}")
     if task["state"] != "done" or "undoes" in task:
         return
-    held = task.get("held", 0)
+    held = task["held"]
     if held:
         print_stderr(f"Messages skipped because they are leased: {held:,}. They can move when their leases end.")
     if not task.get("to") and not task.get("filter"):

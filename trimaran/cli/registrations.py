@@ -61,7 +61,6 @@ def _commands(kind: str) -> App:
     app.command(list_, name="list")
     app.command(register)
     app.command(unregister)
-    app.command(unregister, name="forget", show=False)  # the command's former name
     return app
 
 
@@ -100,7 +99,7 @@ def _print_live(found: LiveConsumersOut) -> None:
     else:
         print_line("No live consumer was found.")
     if found["incomplete"]:
-        print_stderr(f"consumers on {', '.join(found['incomplete'])} may be missing: down, busy, or not yet upgraded")
+        print_stderr(f"consumers on {', '.join(found['incomplete'])} may be missing: down or busy")
     if found["more"]:
         print_stderr(f"{counted(found['more'], 'leased message was', 'leased messages were')} not inspected")
 

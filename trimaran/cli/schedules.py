@@ -55,7 +55,6 @@ def _print_schedules(found: list[ScheduleOut]) -> None:
         print_stderr(f"runs skipped: {printable(', '.join(skips))}")
 
 
-@schedules.command(name="put", show=False)  # the command's former name
 @schedules.command(name="set")
 @runner
 def set_(

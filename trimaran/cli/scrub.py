@@ -73,11 +73,11 @@ def _print_results(replicas: _Replicas) -> None:
 
 def _problems(shard: int, replica: NodeStatus) -> Iterator[str]:
     if scrub := replica["scrub"]:
-        for name, cause in scrub.get("ailing", {}).items():
+        for name, cause in scrub["ailing"].items():
             yield f"{node_of(name)} is damaged: {cause}"
-        if scrub.get("damaged_messages") or scrub.get("known_finding"):
+        if scrub["damaged_messages"] or scrub["known_finding"]:
             yield "there is damage that no repair removes. For the details: trimaran doctor"
-        if scrub.get("disagreement") is not None:
+        if scrub["disagreement"] is not None:
             option = f" --shard {shard}" if shard else ""
             yield f"{scrub['disagreement']}. To resolve it: trimaran cluster resync{option}"
     if not replica["reachable"]:
@@ -90,7 +90,7 @@ def _damaged(replicas: _Replicas) -> set[tuple[int, str]]:
         (shard, node_of(name))
         for (shard, _), replica in replicas.items()
         if replica["scrub"]
-        for name in replica["scrub"].get("ailing", ())
+        for name in replica["scrub"]["ailing"]
     }
 
 
@@ -99,8 +99,8 @@ def _has_finished(replica: NodeStatus, requested_ms: int) -> bool:
     return replica["scrub"] is not None and bool(replica["scrub"]["began_ms"] >= requested_ms)
 
 
-def _terms(cluster: Status) -> list[int | None]:
-    return [shard.get("term") for shard in cluster.get("shards", ())]
+def _terms(cluster: Status) -> list[int]:
+    return [shard["term"] for shard in cluster["shards"]]
 
 
 def _wait(client: Client, requested_ms: dict[int, int], first: Status, timeout_s: int) -> Status:

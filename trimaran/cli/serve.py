@@ -16,7 +16,7 @@ from trimaran.api.input.container import in_container
 from trimaran.api.input.values import format_size
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
 from trimaran.cli.terminal.output import UsageError, print_stderr
-from trimaran.node.config import FIELDS, LEGACY_SETTINGS, Config, ConfigError, admin_key, flag
+from trimaran.node.config import FIELDS, Config, ConfigError, admin_key, flag
 from trimaran.node.config_loading import load
 
 
@@ -91,7 +91,6 @@ def _signature() -> inspect.Signature:
                 annotation=Annotated[
                     kind,
                     Parameter(name=flag(name), help=meta.description, show_default=_default(name, field.default)),
-                    Parameter(show=name not in LEGACY_SETTINGS),
                 ],
             )
         )

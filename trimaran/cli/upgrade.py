@@ -1,7 +1,4 @@
-"""Commands for a rolling upgrade: `cluster may-stop`, `cluster upgrade` and `cluster upgrade finish`.
-
-They treat missing fields and routes as those of release 0.1.0, so they also work against that release.
-"""
+"""Commands for a rolling upgrade: `cluster may-stop`, `cluster upgrade` and `cluster upgrade finish`."""
 
 from __future__ import annotations
 
@@ -12,8 +9,8 @@ from typing import Annotated, TypedDict
 
 from cyclopts import App, Parameter
 
-from trimaran.api.responses import LevelOut, NodeStatus, ProblemsOut, Status
-from trimaran.cli.setup.encryption import read_key_status
+from trimaran.api.responses import EncryptionOut, LevelOut, NodeStatus, ProblemsOut, Status
+from trimaran.cli.setup import encryption
 from trimaran.cli.terminal.client import Client, Unavailable
 from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
@@ -28,24 +25,14 @@ from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
-from trimaran.storage.levels import ENCRYPTION_LEVEL, KEY_RECORD_LEVEL
+from trimaran.storage.levels import LEVEL_SERVED
 
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
-KEY_REPORT_S = 2.5
-"""How long to wait for a node of an older release to check its encryption key files again.
-
-Such a node does not report how many checks it has made, so the wait has a fixed length. A check has usually finished
-within this time.
-"""
 KEY_CHECK_TIMEOUT_S = 10.0
-"""The longest wait for a node to check its encryption key files again, if the node reports a count of its checks."""
+"""The longest wait for a node to check its encryption key files again."""
 KEY_POLL_S = 0.1
-
-FIRST_RELEASE = "0.1.0"
-"""The release of a node that does not report one."""
-FIRST_LEVEL = 7
-"""The level of a node that does not report one."""
+_FINISH = "trimaran cluster upgrade finish"
 
 
 class _Release(TypedDict):
@@ -61,7 +48,6 @@ class _Upgrade(TypedDict):
 
     level: int
     possible_level: int
-    is_complete_view: bool
     nodes: list[_Release]
 
 
@@ -139,16 +125,17 @@ def _wait_for_key_check(client: Client, node: str) -> None:
     """
     began_s = time.monotonic()
     first = 0
-    while (found := read_key_status(client)) is not None:
+    while True:
+        found = client.request("GET", encryption.PATH, returns=EncryptionOut)
         has_keys = found["key_id"] or ("seal" in found and found["seal"]["keys"])
-        number = sum(each.get("check_number", 0) for each in found["nodes"] if each["node"] == node)
-        first = first or number
-        # `number` counts the node's checks. It stays 0 for a node of an older release, which gets a short, fixed wait.
-        timeout_s = KEY_CHECK_TIMEOUT_S if number else KEY_REPORT_S
+        # The count of the node's checks is missing until its first report arrives.
+        numbers = [each.get("check_number", 0) for each in found["nodes"] if each["node"] == node]
+        if not (has_keys and numbers):
+            return
+        first = first or numbers[0]
         # Wait until the count has risen by two. The next check to finish may have read the files before this command
         # started, so only the check after that is certain to see their current state.
-        has_new_check = number >= first + 2
-        if not has_keys or has_new_check or time.monotonic() - began_s >= timeout_s:
+        if numbers[0] >= first + 2 or time.monotonic() - began_s >= KEY_CHECK_TIMEOUT_S:
             return
         time.sleep(KEY_POLL_S)
 
@@ -156,8 +143,7 @@ def _wait_for_key_check(client: Client, node: str) -> None:
 def _missing_keys(client: Client, node: str) -> list[str]:
     """Return why the node could not start again with its key files and certificates."""
     try:
-        if (found := read_key_status(client)) is None:
-            return []
+        found = client.request("GET", encryption.PATH, returns=EncryptionOut)
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:
         return ["its keys could not be checked"]
@@ -240,35 +226,24 @@ def status(client: Client) -> Result:
     ```
     """
     found = _read_upgrade(client)
-    return Result(found, lambda: _print_upgrade(client, found))
+    return Result(found, lambda: _print_upgrade(found))
 
 
-def _print_upgrade(client: Client, found: _Upgrade) -> None:
+def _print_upgrade(found: _Upgrade) -> None:
     level = found["level"]
     possible = found["possible_level"]
     nodes = found["nodes"]
     print_line(f"level {level}" + (f"; all nodes support level {possible}" if possible > level else ""))
     print_table(("node", "release", "highest level"), ([n["name"], n["release"], n["level_max"]] for n in nodes))
-    if not found["is_complete_view"]:
-        print_line(_OLD_NODE_ANSWERED)
-    elif obstacle := _obstacle(found):
+    if obstacle := _obstacle(found):
         print_line(f"{obstacle}.")
+    elif possible > level and level < LEVEL_SERVED:
+        # A node of this release that becomes the leader raises the level by itself, so no way back can be promised.
+        print_line(f"The previous upgrade is not finished. Finish it before you upgrade a node: {_FINISH}")
     elif possible > level:
-        print_line(printable(f"{_describe_rollback(client, level)}. To finish: trimaran cluster upgrade finish"))
+        print_line(f"Any node can still go back to the release of level {level}, but no further. To finish: {_FINISH}")
     else:
         print_line("No upgrade is waiting to be finished.")
-
-
-def _describe_rollback(client: Client, level: int) -> str:
-    """Say which nodes can go back to a release of this level. Their stores or key files may be too new for it."""
-    if (found := read_key_status(client)) is not None:
-        encrypted = [each["node"] for each in found["nodes"] if any(each["stores"].values())]
-        if encrypted and level < ENCRYPTION_LEVEL:
-            return f"{', '.join(encrypted)} cannot go back to release 0.2.0, which opens no encrypted store"
-        rotated = [each["node"] for each in found["seal"]["nodes"] if each["key_ids"][1:]] if "seal" in found else []
-        if rotated and level < KEY_RECORD_LEVEL:
-            return f"{', '.join(rotated)} can go back to the previous release only with a file of one seal key"
-    return "Any node can still go back to the previous release"
 
 
 @upgrade.command
@@ -287,8 +262,6 @@ def finish(client: Client, *, yes: Yes = False) -> Result:
     found = _read_upgrade(client)
     level = found["level"]
     possible = found["possible_level"]
-    if not found["is_complete_view"]:
-        raise CommandError(f"the node that answered still runs release {FIRST_RELEASE}: upgrade every node first")
     if obstacle := _obstacle(found):
         raise CommandError(obstacle)
     if possible > level:
@@ -297,28 +270,15 @@ def finish(client: Client, *, yes: Yes = False) -> Result:
     return Result({"level": level}, f"level {level}")
 
 
-_OLD_NODE_ANSWERED = (
-    f"The node that answered runs release {FIRST_RELEASE}, which does not report the releases of the others. "
-    "Ask an upgraded node with --url."
-)
-
-
 def _read_upgrade(client: Client) -> _Upgrade:
     """Read the cluster's level, and each node's release and highest level."""
     cluster = client.request("GET", "/v1/cluster", returns=Status)
-    nodes = []
-    for node in cluster["nodes"]:
-        release, level_max = (FIRST_RELEASE, FIRST_LEVEL) if node["name"] == cluster["node"] else (None, None)
-        nodes.append(
-            _Release(
-                name=node["name"], release=node.get("release", release), level_max=node.get("level_max", level_max)
-            )
-        )
+    nodes = [_Release(name=n["name"], release=n["release"], level_max=n["level_max"]) for n in cluster["nodes"]]
     if not nodes:
         raise Unavailable(f"{cluster['node']} is still starting: try again in a moment")
-    level = cluster.get("level", FIRST_LEVEL)
+    level = cluster["level"]
     possible = min(node["level_max"] or level for node in nodes)
-    return {"level": level, "possible_level": possible, "is_complete_view": "level" in cluster, "nodes": nodes}
+    return {"level": level, "possible_level": possible, "nodes": nodes}
 
 
 def _obstacle(found: _Upgrade) -> str | None:

@@ -286,10 +286,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     log_format: Annotated[Literal["json", "console"], _setting("Log format: JSON or human-readable.")] = "json"
     log_level: Annotated[Literal["debug", "info", "warning", "error"], _setting("Minimum level to log.")] = "info"
 
-    # See `LEGACY_SETTINGS`.
-    journal_keep_bytes: Annotated[int, _setting("No effect: the log is kept as long as there is free space.", ge=0)] = 0
-    tls_insecure: Annotated[bool, _setting("Start without a seal key even if peers are on other machines.")] = False
-
     @property
     def members(self) -> Mapping[str, str]:
         """The Raft address of every node by name. For a single node, only its own."""
@@ -313,8 +309,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
 HTTPS_FILES = ("https_cert", "https_key")
 FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
-LEGACY_SETTINGS = ("journal_keep_bytes", "tls_insecure")
-"""Settings of earlier releases: accepted as flags, in the environment and in the file, but never listed."""
 
 
 def flag(name: str) -> str:

@@ -23,13 +23,7 @@ from trimaran.api.input.secret_values import hide_secrets
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import parse_bool, parse_by_name, parse_path
 from trimaran.api.push.allow_list import AllowList
-from trimaran.node.config import FIELDS, LEGACY_SETTINGS, Config, ConfigError, check, decode_path, flag
-
-RENAMED_SETTINGS = {"room_reserve_bytes": "disk_reserve_bytes", "under_way_bytes_max": "in_flight_bytes_max"}
-"""Maps the former name of each renamed setting to its current name.
-
-The former names are still accepted, but `--help` does not list them.
-"""
+from trimaran.node.config import FIELDS, Config, ConfigError, check, decode_path, flag
 
 
 def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
@@ -41,13 +35,13 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None,
     """
     given: dict[str, tuple[Any, str]] = {}
     if file is not None:
-        given |= _by_current_name({name: (value, f"{name} in {file}") for name, value in _read(file).items()})
+        given |= {name: (value, f"{name} in {file}") for name, value in _read(file).items()}
     variables = {
         variable.removeprefix("TRIMARAN_").lower(): (value, variable)
         for variable, value in (environment or {}).items()
         if variable.startswith("TRIMARAN_")
     }
-    given |= {name: each for name, each in _by_current_name(variables).items() if name in FIELDS}
+    given |= {name: each for name, each in variables.items() if name in FIELDS}
     given |= {name: (value, flag(name)) for name, value in flags.items()}
     try:
         return _build(given, environment or {})
@@ -69,14 +63,6 @@ def _build(given: Mapping[str, tuple[Any, str]], environment: Mapping[str, str])
     return config
 
 
-def _by_current_name(given: dict[str, tuple[Any, str]]) -> dict[str, tuple[Any, str]]:
-    """Replace former setting names. Raises `ConfigError` if a setting has different values under its two names."""
-    for old, new in RENAMED_SETTINGS.items():
-        if old in given and new in given and given[old][0] != given[new][0]:
-            raise ConfigError(f"{given[old][1]} is the former name of {given[new][1]}: remove one of them")
-    return {RENAMED_SETTINGS.get(name, name): each for name, each in given.items()}
-
-
 def _read(file: Path) -> dict[str, Any]:
     try:
         values = tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))
@@ -88,9 +74,9 @@ def _read(file: Path) -> dict[str, Any]:
         if isinstance(table := values.get(kind), dict):
             del values[kind]
             values |= {f"{kind}_{name}": value for name, value in table.items()}
-    unknown = [name for name in values if name not in FIELDS and name not in RENAMED_SETTINGS]
+    unknown = [name for name in values if name not in FIELDS]
     if unknown:
-        listed = ", ".join(name for name in FIELDS if name not in LEGACY_SETTINGS)
+        listed = ", ".join(FIELDS)
         raise ConfigError(f"{unknown[0]} in {file} is not a setting; the settings are: {listed}")
     return values
 

@@ -30,7 +30,7 @@ def is_allowed(config: Config) -> bool:
     if not config.peers or config.seal_key is not None or config.tls_ca is not None:
         return False
     addresses = (config.raft, *config.peers.values())
-    return config.tls_insecure or all(Address.parse(address).is_loopback for address in addresses)
+    return all(Address.parse(address).is_loopback for address in addresses)
 
 
 async def wait_for_access_key(client: ShardRouter, timeout_ms: int) -> None:

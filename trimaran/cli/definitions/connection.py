@@ -10,8 +10,8 @@ from typing import TypeVar
 import msgspec
 
 from trimaran.cli.definitions.resources import Fields
-from trimaran.cli.terminal.client import Client, Refused
-from trimaran.cli.terminal.output import CommandError, print_stderr
+from trimaran.cli.terminal.client import Client
+from trimaran.cli.terminal.output import print_stderr
 
 REQUESTS_IN_FLIGHT = 32
 RETRY_TIMEOUT_S = 30.0
@@ -19,13 +19,6 @@ PROGRESS_INTERVAL_S = 2.0
 _encode = msgspec.json.Encoder(decimal_format="number").encode
 _T = TypeVar("_T")
 _R = TypeVar("_R")
-
-
-class OldNodeError(CommandError):
-    """A node's release lacks a route or a field that these commands need."""
-
-    def __init__(self) -> None:
-        super().__init__("this needs nodes of release 0.3.0 or later: upgrade them, or name such a node with --url")
 
 
 class RetryingClient(Client):
@@ -39,11 +32,6 @@ class RetryingClient(Client):
         super().__init__(urls, key=key)
         self.request("GET", "/healthz")
         self._nodes.retry_timeout_s = RETRY_TIMEOUT_S
-
-
-def is_unsupported(refused: Refused) -> bool:
-    """Whether a query was refused because its resource has just been deleted, or the cluster is too old to have it."""
-    return refused.status == 404 or refused.slug == "upgrade-not-finished"
 
 
 def as_body(fields: Fields) -> msgspec.Raw:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import NamedTuple
 
 from trimaran.api.responses import WaitingOut, WorkflowsOut, WorkflowSummaryOut
-from trimaran.cli.definitions.connection import Progress, is_unsupported
+from trimaran.cli.definitions.connection import Progress
 from trimaran.cli.terminal.client import Client, Refused, path_of
 
 UNFINISHED = ("uploading", "running", "failed")
@@ -43,7 +43,7 @@ def unfinished_workflows(client: Client, queue: str, statuses: Collection[str] =
             try:
                 page = client.request("GET", path, returns=WorkflowsOut)
             except Refused as refused:
-                if not is_unsupported(refused):
+                if refused.status != 404:  # the queue has just been deleted
                     raise
                 break
             visible |= {each["workflow"]: each for each in page["workflows"] if each["ended"] is None}
@@ -66,11 +66,11 @@ def workflows_with_steps(client: Client, remaining: Collection[str]) -> Counter[
 
 
 def waiting_receives(client: Client, queue: str) -> int | None:
-    """Count the long polls and stream subscriptions of a queue; None if the key or the cluster cannot tell."""
+    """Count the long polls and stream subscriptions of a queue; None if the key may not, or the queue is gone."""
     try:
         found = client.request("GET", path_of("queue", queue, "waiting"), returns=WaitingOut)
     except Refused as refused:
-        if refused.status != 403 and not is_unsupported(refused):
+        if refused.status not in (403, 404):
             raise
         return None
     return found["more"] + sum(each["receives"] for each in found["waiting"])

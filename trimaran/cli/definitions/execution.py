@@ -7,7 +7,7 @@ from itertools import groupby
 
 from trimaran.api.responses import QueueOut
 from trimaran.cli.definitions.changes import Change, changed_fields
-from trimaran.cli.definitions.connection import Progress, as_body, is_unsupported
+from trimaran.cli.definitions.connection import Progress, as_body
 from trimaran.cli.definitions.consumers import unfinished_workflows
 from trimaran.cli.definitions.owners import Owner
 from trimaran.cli.definitions.plan import Plan
@@ -55,11 +55,8 @@ def _record_owners(client: Client, plan: Plan) -> None:
         except Refused as refused:
             # The apply still succeeds if the owner cannot be recorded for one of these reasons:
             # - The access key is read-only (403). Such a key may apply a file that the cluster already matches.
-            # - The resource has just been deleted, or the cluster is too old to record owners.
-            # - The resource is a quota, and the node runs release 0.4.0. That release records no owners for quotas, and
-            #   rejects a quota's identifier as malformed (400).
-            is_quota_on_old_node = resource.kind == "quota" and refused.status == 400
-            if not (refused.status == 403 or is_unsupported(refused) or is_quota_on_old_node):
+            # - The resource has just been deleted (404).
+            if refused.status not in (403, 404):
                 raise CommandError(f"{dotted(resource.table)}: {refused}") from refused
 
     owners = plan.new_owners()

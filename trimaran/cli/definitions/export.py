@@ -54,7 +54,7 @@ def _without_program_settings(state: ClusterState, resource: Resource) -> Fields
     file owns the resource.
     """
     owner = state.owner(resource)
-    if resource.kind == "push" or not state.has_owners or (owner.by_program and not owner.scope):
+    if resource.kind == "push" or (owner.by_program and not owner.scope):
         return state.definitions[resource]
     omitted = {*owner.program_settings, "paused"} - owner.file_settings
     settings = settings_of(resource.kind, state.definitions[resource])

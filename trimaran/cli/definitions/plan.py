@@ -11,7 +11,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from trimaran.cli.definitions.changes import Change, Request, changed_fields, diff_lines
-from trimaran.cli.definitions.connection import OldNodeError, Progress, as_body
+from trimaran.cli.definitions.connection import Progress, as_body
 from trimaran.cli.definitions.consistency import conflicts
 from trimaran.cli.definitions.deletions import Deletions
 from trimaran.cli.definitions.losses import loss_by_update, messages
@@ -150,9 +150,9 @@ class Plan:
 
     @property
     def unowned_deletions(self) -> list[Change]:
-        """The planned deletions of resources that this file does not own. Empty if the cluster records no owners."""
+        """The planned deletions of resources that this file does not own."""
         deletions = [each for each in self.changes if each.action == "delete" and each.resource.kind != "quota"]
-        return [each for each in deletions if self.state.has_owners and not self.scope.owns(each.resource)]
+        return [each for each in deletions if not self.scope.owns(each.resource)]
 
     def keep_resources_in_use(self) -> None:
         """Cancel the deletions of resources that may still be in use. `apply` calls this if it will not ask the user.
@@ -180,7 +180,7 @@ class Plan:
         """
         found = {}
         owned = {*filter(self.scope.owns, self.final), *self.defined} - self.shared
-        for resource in owned if self.state.has_owners else ():
+        for resource in owned:
             old = self.state.owner(resource)
             new = old._replace(scope=self.scope.recorded)
             if resource in self.defined:
@@ -316,8 +316,6 @@ class Plan:
         except UnicodeEncodeError:
             raise InvalidError(resource.table, "a value is not valid Unicode: remove its lone surrogate") from None
         except Refused as refused:
-            if refused.status in (404, 405):
-                raise OldNodeError from refused
             if refused.status not in (400, 403, 409, 413):
                 raise
             error = _as_invalid(resource, body, refused.problem)

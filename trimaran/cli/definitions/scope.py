@@ -91,9 +91,8 @@ class Scope:
         unwanted = lacking.keys() - foreign
         subscriptions = {each for each in lacking if each.kind == "subscription"}
         losing_queue = {each for each in subscriptions if references(lacking[each])["queue"] in unwanted}
-        # In release 0.3.0, a subscription was defined in the same file as its topic, and no owners were recorded. So a
-        # subscription whose topic is outside this file's scope may belong to another file. Keep such a subscription,
-        # unless this file owns the subscription or is about to delete the subscription's queue.
+        # A subscription whose topic is outside this file's scope may belong to the topic's file, although no owner is
+        # recorded. Keep it, unless this file owns the subscription or is about to delete the subscription's queue.
         foreign |= {each for each in subscriptions - losing_queue if not (self.covers(each.name) or self.owns(each))}
         foreign |= with_dependencies(foreign - losing_queue, lacking)
         return unwanted - foreign, foreign

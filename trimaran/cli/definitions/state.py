@@ -6,23 +6,20 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
-from typing import TypeVar
 
 from trimaran.api.responses import OwnerOut, QueueOut, QuotasOut, TopicOut
-from trimaran.cli.definitions.connection import OldNodeError, Progress, is_unsupported
+from trimaran.cli.definitions.connection import Progress
 from trimaran.cli.definitions.owners import Owner
 from trimaran.cli.definitions.push import exported_target
 from trimaran.cli.definitions.resources import Fields, Kind, Resource, definition, references
 from trimaran.cli.definitions.topics import fields_of_labels
 from trimaran.cli.terminal.client import Client, Refused, path_of
-from trimaran.cli.terminal.output import CommandError
 from trimaran.storage.subscription_queues import is_subscription_queue
 from trimaran.tasks.retries import DEFAULT_ATTEMPTS_TAG, AttemptLimits
 from trimaran.tasks.schedules import periodic_task
 
 SNS_QUEUES = "queues of such subscriptions"
 TASK_SCHEDULES = "schedules of periodic tasks"
-_R = TypeVar("_R")
 
 
 class ClusterState:
@@ -48,20 +45,15 @@ class ClusterState:
         """The kinds of resource that the access key may not list."""
         self.quota_usage: dict[Resource, Fields] = {}
         self._add_queues()
-        with self._unless_forbidden("push"):
-            self._add_push_targets()
-        if "push" in self.hidden:
-            raise CommandError("this node's release needs a manager key for this: use one, or upgrade the nodes")
+        self._add_push_targets()
         self._add_topics()
         with self._unless_forbidden("schedule"):
             self._add_schedules()
         with self._unless_forbidden("quota"):
             self._add_quotas()
         # Owners are read last, so that a resource which a program creates meanwhile is not taken for a manual one.
-        owners = self._list("/v1/owners", "resource", OwnerOut)
-        self.has_owners = owners is not None
-        """Whether the cluster records owners, which it does from level 10."""
-        self._owners = {each["resource"]: Owner.of(each) for each in owners or ()}
+        owners = client.pages("/v1/owners", "resource", returns=OwnerOut)
+        self._owners = {each["resource"]: Owner.of(each) for each in owners}
         # Definitions files normally ignore the schedule of a periodic task, so it is in `unmanaged`. If a file has
         # applied such a schedule, take the schedule out of `unmanaged`, so that --prune can delete it.
         self.unmanaged = {
@@ -111,7 +103,7 @@ class ClusterState:
             # Task workers raise attempts_max for tasks with a limit of their own, and keep the queue's in a tag.
             tags = {tag: text for tag, text in settings["tags"].items() if tag != DEFAULT_ATTEMPTS_TAG}
             fields = settings | {"attempts_max": AttemptLimits.of(settings).default, "tags": tags}
-            is_temporary = settings.get("delete_unused_after_ms") and name not in targets
+            is_temporary = settings["delete_unused_after_ms"] and name not in targets
             reason = "queues that delete themselves" if is_temporary else ""
             self._add(Resource("queue", name), fields, SNS_QUEUES if is_subscription_queue(name) else reason)
 
@@ -124,8 +116,6 @@ class ClusterState:
         names = [topic["topic"] for topic in topics if topic["subscriptions"]]
         for subscriptions in Progress("topics read", len(names)).run(self._read_subscriptions, names):
             for each in subscriptions:
-                if "sns_envelope" not in each:
-                    raise OldNodeError
                 reason = ""
                 if is_subscription_queue(each["queue"]):
                     reason = "SNS subscriptions of HTTP endpoints"
@@ -138,7 +128,12 @@ class ClusterState:
                 self._add(Resource("subscription", each["topic"], each["subscription"]), each, reason)
 
     def _read_subscriptions(self, topic: str) -> list[Fields]:
-        return self._list(path_of("topic", topic, "subscriptions"), "subscription", dict) or []
+        try:
+            return self._client.pages(path_of("topic", topic, "subscriptions"), "subscription", returns=dict)
+        except Refused as refused:
+            if refused.status != 404:  # the topic has just been deleted
+                raise
+            return []
 
     def _add_schedules(self) -> None:
         for each in self._client.pages("/v1/schedules", "schedule", returns=dict):
@@ -148,7 +143,7 @@ class ClusterState:
             self._add(Resource("schedule", each["schedule"]), each, reason)
 
     def _add_push_targets(self) -> None:
-        for each in self._list("/v1/push-targets", "queue", dict) or ():
+        for each in self._client.pages("/v1/push-targets", "queue", returns=dict):
             resource = Resource("push", each["queue"])
             queue = Resource("queue", each["queue"])
             if queue in self.definitions and not is_subscription_queue(queue.name):
@@ -170,12 +165,3 @@ class ClusterState:
             if refused.status != 403:
                 raise
             self.hidden.add(kind)
-
-    def _list(self, path: str, key: str, entry: type[_R]) -> list[_R] | None:
-        """Read a list; None if its topic has just been deleted, or if the cluster is too old to have it."""
-        try:
-            return self._client.pages(path, key, returns=entry)
-        except Refused as refused:
-            if not is_unsupported(refused):
-                raise
-            return None

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Annotated
 from cyclopts import App, Parameter
 
 from trimaran.api.responses import EncryptionOut, NodeEncryptionOut, RecordedKeyOut, SealKeysOut
-from trimaran.cli.terminal.client import Client, Refused
+from trimaran.cli.terminal.client import Client, Connect, Refused
 from trimaran.cli.terminal.files import UserPath
-from trimaran.cli.terminal.options import DEFAULT_URL, Duration, Url
+from trimaran.cli.terminal.options import Duration
 from trimaran.cli.terminal.output import (
     CommandError,
     Exit,
@@ -81,7 +81,6 @@ def _print_new_key(file: Path, before: KeyFile, after: KeyFile, copies: Sequence
     _print_copies(copies)
     if after.kind == "seal":
         print_line("Copy it over the seal key of every node. The nodes switch to the new key when all of them have it.")
-        print_line("First finish any upgrade: releases up to 0.3.0 cannot read a file with several seal keys.")
         return
     print_line("Keep a copy apart from the data. If you lose every copy, only a backup brings the messages back.")
     if not before.keys:
@@ -199,15 +198,14 @@ def require(
 
     Exit code 1: not every node is encrypted yet.
     """
-    if "required_since" not in _fetch(client, wait, lambda found: off or found["state"] == "complete"):
-        raise CommandError("the node that answered cannot require encryption: upgrade every node first")
+    _fetch(client, wait, lambda found: off or found["state"] == "complete")
     client.request("PUT", PATH, {"required": not off})
     return Result({"required": not off}, f"Encryption is {'not ' if off else ''}required.")
 
 
 @encryption.command
 @runner
-def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL) -> Result:
+def remove_old_keys(connect: Connect, file: File, /, *, wait: Wait = 0) -> Result:
     """Retire all keys but the first in a file of storage keys or seal keys, after checking that nothing needs them.
 
     The cluster stops accepting them at once, even from the nodes' own files. They move to FILE.retired. Earlier backups
@@ -228,7 +226,7 @@ def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL) ->
         use = found if before.kind == "storage" else found.get("seal")
         return use is not None and (use["state"], use["key_id"]) == ("complete", key_id)
 
-    client = Client(url)
+    client = connect()
     if not is_in_use(_fetch(client, wait, is_in_use)):
         raise CommandError(
             f"not every node uses the key {key_id} yet, so nothing was removed: run trimaran encryption status"
@@ -253,32 +251,21 @@ def remove_old_keys(file: File, /, *, wait: Wait = 0, url: Url = DEFAULT_URL) ->
 
 
 def _retire(client: Client, file: KeyFile) -> bool:
-    """Retire the old keys in the cluster. Old storage keys can be removed from a file without that, as in 0.3.0."""
+    """Retire the old keys in the cluster. Old storage keys can be removed from a file without an admin key."""
     try:
         client.request("POST", f"{PATH}/retire", {"kind": file.kind, "key_id": file.ids[0]})
     except Refused as error:
-        if file.kind == "seal" or (error.status not in (403, 404) and error.slug != "upgrade-not-finished"):
+        if file.kind == "seal" or error.status != 403:
             raise
-        print_stderr("warning: the cluster has not recorded this: that needs an admin key, and a finished upgrade")
+        print_stderr("warning: the cluster has not recorded this: that needs an admin key")
         return False
     return True
-
-
-def read_key_status(client: Client) -> EncryptionOut | None:
-    """Return the nodes' keys, or None if the node that responds is too old to have storage keys."""
-    try:
-        return client.request("GET", PATH, returns=EncryptionOut)
-    except Refused as error:
-        if error.status != 404:
-            raise
-    return None
 
 
 def _fetch(client: Client, wait_ms: int, is_final: Callable[[EncryptionOut], bool]) -> EncryptionOut:
     deadline_s = time.monotonic() + max(wait_ms / 1000, FIRST_REPORT_S)
     while True:
-        if (found := read_key_status(client)) is None:
-            raise CommandError("the node that answered runs a release without encryption: upgrade it first")
+        found = client.request("GET", PATH, returns=EncryptionOut)
         if time.monotonic() > deadline_s or is_final(found):
             return found
         time.sleep(POLL_S)

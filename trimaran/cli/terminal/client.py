@@ -15,7 +15,6 @@ from trimaran.cli.terminal.similar_names import locate, queue_outside_path, simi
 from trimaran.client import errors
 from trimaran.client.background import in_background
 from trimaran.client.credentials import KEY_VARIABLE, TOKEN_FILE_VARIABLE
-from trimaran.client.subtypes import subtype_of
 
 RESPONSE_TIMEOUT_S = 30.0
 """Response timeout, in addition to a request's own wait. It is longer than a node holds any request."""
@@ -83,7 +82,7 @@ class Refused(CommandError):
                 problem["detail"] = f"{name}, in {problem['field']}" if is_step else name
         elif (slug, status) == ("http", 404):
             problem = problem | {"remedy": "Check --url. If it is right, this command needs a node of a newer release."}
-        elif slug == "unauthorized" and (subtype_of(problem) == "key-required" or "remedy" not in problem):
+        elif slug == "unauthorized" and problem.get("subtype") == "key-required":
             problem = problem | {"remedy": missing_key_remedy()}
         super().__init__(explain(status, problem))
         self.status = status

@@ -53,7 +53,7 @@ def show_message(message: ListedOut | DeliveredOut, *, with_body: bool = True) -
         origin = f"message {dead['message_id']} of {printable(dead['queue'])}"
         why = f"{printable(dead['reason'])}, after {counted(dead['attempts'], 'attempt')}"
         print_line(f"  dead-lettered {dead['given_up']}, as {origin}: {why}")
-    for name, value in (message.get("attributes") or {}).items():
+    for name, value in message["attributes"].items():
         print_line(f"  {printable(name)}: {printable(str(value))}")
     if not with_body:
         return

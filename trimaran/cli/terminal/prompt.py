@@ -29,9 +29,7 @@ def can_cancel(*, yes: bool) -> bool:
 def wait_for_cancel(consequence: str, *, yes: bool) -> None:
     """In a terminal, print the consequence and wait a few seconds for Ctrl-C, unless `yes` is set.
 
-    Use this instead of `confirm` if the command asked for no confirmation in earlier releases. Existing scripts do not
-    expect a question from such a command. A script can also run in a terminal, where a new question would block the
-    script forever.
+    Unlike the question of `confirm`, the wait cannot block a script that runs in a terminal.
     """
     if can_cancel(yes=yes):
         print_stderr(f"{consequence} Continuing in {CANCEL_WAIT_S} seconds. Ctrl-C cancels, and --yes skips the wait.")

@@ -64,19 +64,16 @@ def runner(command: Callable[..., Result | Exit]) -> Callable[..., Exit]:
     A command that has no `--json`, such as `trimaran top`, does not use this decorator.
     """
     parameters = inspect.signature(command).parameters
+    needs_client = "client" in parameters or "connect" in parameters
 
     @wraps(command)
     def run(*arguments: Any, json: bool = False, **options: Any) -> Exit:
-        if "client" in parameters:
-            # Take the client's class from the annotation of `client`, which is evaluated in the command's module. A
-            # test can therefore replace `Client` in that module with a fake.
-            client_class = inspect.get_annotations(command, eval_str=True)["client"]
-            arguments = (client_class(options.pop("url", DEFAULT_URL)), *arguments)
-        elif "connect" in parameters:
+        if needs_client:
             # Imported here, so that commands that need no client do not pay for the import.
             from trimaran.cli.terminal.client import Client
 
-            arguments = (partial(Client, options.pop("url", DEFAULT_URL)), *arguments)
+            connect = partial(Client, options.pop("url", DEFAULT_URL))
+            arguments = (connect() if "client" in parameters else connect, *arguments)
         if "json" in parameters:
             options["json"] = json
         result = command(*arguments, **options)
@@ -88,7 +85,7 @@ def runner(command: Callable[..., Result | Exit]) -> Callable[..., Exit]:
     # The argument parser builds the flags from a function's signature and annotations. Give the wrapper a signature
     # that has only the parameters which the user can set, in the order in which `--help` should show them.
     visible = [each for each in parameters.values() if each.name not in ("client", "connect", "json")]
-    if "client" in parameters or "connect" in parameters:
+    if needs_client:
         visible.append(_URL_FLAG)
     visible.append(_JSON_FLAG)
     run.__signature__ = inspect.Signature(visible)  # type: ignore[attr-defined]

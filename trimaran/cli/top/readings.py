@@ -81,7 +81,7 @@ class Readings:
         cluster = self._request("/v1/cluster", Status)
         self.problems = self._request("/v1/problems", ProblemsOut)
         self.cluster = cluster
-        if any(problem.get("code") == "queues-unknown" for problem in self.problems["problems"]):
+        if any(problem["code"] == "queues-unknown" for problem in self.problems["problems"]):
             self.rows = []
             return
         began_s = self._monotonic()
