@@ -24,7 +24,7 @@ from tests.chaos.run import VERDICT, Plan, Verdict, print_progress, summary
 from tests.chaos.safeguards import untriggered
 from tests.chaos.table import table, triggered
 from tests.chaos.tools import in_sandbox, obstacle
-from tests.releases.checkout import RELEASES, WORKING_TREE, missing_history
+from tests.releases.checkout import LAST_RELEASE, WORKING_TREE, missing_history
 
 SKIPPED = 77
 """Exit code when chaos cannot run here."""
@@ -44,7 +44,7 @@ def parse() -> argparse.Namespace:
         help="upgrade three nodes, grow to six, balance, and drain back; with --faults '', no request may fail",
     )
     parser.add_argument(
-        "--upgrade-every", type=int, default=3, metavar="N", help="every Nth run starts on an earlier release; 0: none"
+        "--upgrade-every", type=int, default=3, metavar="N", help="every Nth run starts on the last release; 0: none"
     )
     parser.add_argument("--seed", default="1")
     parser.add_argument("--once", action="store_true", help="each fault once and briefly, as many as --seconds allow")
@@ -71,12 +71,10 @@ def first_release(number: int, every: int) -> str:
     """Return the release on which run `number` (from 1) starts, or "" for the working tree."""
     if not every or number % every:
         return ""
-    releases = [release for release in RELEASES.values() if release.rolling_upgrade]
-    release = releases[-(number // every) % len(releases)]
-    if reason := missing_history(release):
+    if reason := missing_history(LAST_RELEASE):
         print_progress(f"the upgrade in run {number} is skipped: {reason}")
         return ""
-    return release.name
+    return LAST_RELEASE.name
 
 
 def main() -> int:

@@ -24,8 +24,6 @@ class Fault:
     runs_alone = False
     keeps_majority = True
     """Whether the cluster can accept writes during the fault."""
-    needs_newest_level = False
-    """Whether the fault must wait until an upgrade is finished, because earlier releases do not survive it."""
     hold_s = (2.0, 8.0)
 
     def __init__(self, fleet: Fleet, rng: random.Random) -> None:

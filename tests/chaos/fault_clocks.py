@@ -44,7 +44,7 @@ class StepAll(Fault):
     Their clocks are then set to the majority's.
     """
 
-    name, layer, needs_newest_level = "step-all-clocks", "clock", True
+    name, layer = "step-all-clocks", "clock"
     how = "all wall clocks step by 5 s to two years, in either direction, and stay there"
 
     async def victims(self) -> list[str]:
@@ -167,7 +167,7 @@ class PausedMachines(StepAll):
 class WrongClockAtStart(Fault):
     """After a reboot of all machines, a bare majority starts, and one of its clocks is wrong."""
 
-    name, layer, needs_newest_level = "wrong-clock-at-start", "clock", True
+    name, layer = "wrong-clock-at-start", "clock"
     how = "all machines reboot, and a bare majority starts first, with one wall clock 10 hours behind or ahead"
     runs_alone, keeps_majority = True, False
     errors_s = (10 * HOUR_S, -10 * HOUR_S)

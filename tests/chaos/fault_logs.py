@@ -25,7 +25,7 @@ class CutLog(Fault):
 
     name = "cut-log"
     how = "a minority is down or cut off, the others get SIGKILL, and one's newest log file is cut short"
-    runs_alone = needs_newest_level = True
+    runs_alone = True
     keeps_majority = False
     hold_s = (4.0, 8.0)
 

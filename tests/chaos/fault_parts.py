@@ -17,7 +17,7 @@ class FrozenProcess(Fault):
     """One process stops for good. Its node must exit, so that it is restarted."""
 
     name, how = "frozen-process", "SIGSTOP to one gateway, replica or supervisor, and no SIGCONT"
-    runs_alone = needs_newest_level = True
+    runs_alone = True
     hold_s = (0.0, 0.0)
 
     async def inject(self) -> str:
@@ -41,7 +41,7 @@ class DeletedFiles(Fault):
     """A clean-up job runs on one node or on all. They must write the files back, without an exit."""
 
     name, how = "deleted-files", "the log files, or all files of the store, are deleted on one running node or on all"
-    runs_alone = needs_newest_level = True
+    runs_alone = True
     keeps_majority = False
 
     async def inject(self) -> str:

@@ -54,7 +54,7 @@ class SwitchBySnapshot(SwitchRelease):
 
     def _count_installs(self) -> int:
         log = self.fleet.nodes[self.hit[0]].log.read_text(errors="replace")
-        return log.count("snapshot installed") + log.count("state was installed")  # the wording of release 0.1.0
+        return log.count("snapshot installed")
 
 
 SWITCHES = (SwitchRelease.name, SwitchBySnapshot.name)

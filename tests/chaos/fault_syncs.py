@@ -15,7 +15,7 @@ class SlowDisks(Fault):
     """All disks are slow, and the leader is killed. The others must elect a leader before their disks recover."""
 
     name, how = "slow-disks", "each sync on every node takes 100 to 500 ms longer, and the leader gets SIGKILL"
-    runs_alone = needs_newest_level = True
+    runs_alone = True
     hold_s = (0.0, 3.0)
 
     async def inject(self) -> str:
@@ -39,7 +39,7 @@ class SlowLeaderDisk(Fault):
     """Only the leader's disk is slow. It must hand over, once, and `doctor` must name its node."""
 
     name, how = "slow-leader-disk", "each sync of the leader takes 150 to 500 ms longer"
-    runs_alone = needs_newest_level = True
+    runs_alone = True
     hold_s = (4.0, 10.0)
 
     async def inject(self) -> str:

@@ -17,12 +17,11 @@ partitioned. A fault that waits for nodes to become ready also runs alone.
 - Keys: half of the runs are encrypted; one node gets a new storage key, and loses power during its conversion.
 - Clocks: one wall clock jumps by an hour and back; one, most or all step by 5 s to two years, also before a restart or
   reboot of all nodes; all are behind until a reboot; machines are paused; a bare majority starts with one wrong clock.
-- Releases: every third run starts on an earlier release, switches nodes both ways, and finishes the upgrade.
+- Releases: every third run starts on the last release, switches nodes both ways, and finishes the upgrade.
 
-Damaged logs, failed parts, slow syncs and all clock faults but the jump wait until an upgrade is finished. Clocks,
-reboots and slow syncs are patched into the nodes' processes (`tests/chaos/inside/`), and the calendar follows a step
-forward after 10 s instead of three minutes. No clock counts as synchronized. OpenSSL reads the real clock and the load
-signs no requests, so a step invalidates no certificate or signature.
+Clocks, reboots and slow syncs are patched into the nodes' processes (`tests/chaos/inside/`), and the calendar follows a
+step forward after 10 s instead of three minutes. No clock counts as synchronized. OpenSSL reads the real clock and the
+load signs no requests, so a step invalidates no certificate or signature.
 """
 
 from __future__ import annotations

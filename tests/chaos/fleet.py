@@ -33,8 +33,6 @@ DISK_BYTES = 512 * MIB
 DISK_RESERVE_BYTES = 32 * MIB
 RECOVERY_S = 90.0
 """How long a healed cluster may take until every node serves."""
-SCRUB_REPEAT_S = 30.0
-"""The time after which a node of an earlier release is taken to have skipped a requested scrub pass."""
 COMPACTED_ENTRIES = 300
 """The number of entries after which some of the log has been compacted away."""
 FORBIDDEN_EVENTS = frozenset(
@@ -48,13 +46,10 @@ FORBIDDEN_EVENTS = frozenset(
         "the replicas' states differ",
         "other replicas differ from the majority",
         "disconnecting peer: its log or term conflicts with ours",
-        # The same events, as release 0.1.0 words them.
-        "the replicas differ",
-        "a replica contradicts what is certain here, and is left",
     }
 )
 """Log events that no fault may cause. Each indicates a bug that a restart could otherwise hide."""
-SETTINGS = ("--insecure-listen", "--room-reserve-bytes", str(DISK_RESERVE_BYTES))
+SETTINGS = ("--insecure-listen", "--disk-reserve-bytes", str(DISK_RESERVE_BYTES))
 
 
 class Fleet(Cluster):
@@ -129,7 +124,7 @@ class Fleet(Cluster):
         """Make a node run `release` from its next start on."""
         node, self.releases[name] = self.nodes[name], release
         release.install(node)
-        node.environment["CHAOS_MACHINE"] = str(self._machine_file(name)) if release is WORKING_TREE else ""
+        node.environment["CHAOS_MACHINE"] = str(self._machine_file(name))
         paths = filter(None, (str(INSIDE), release.environment.get("PYTHONPATH")))
         node.environment |= {"PYTHONPATH": os.pathsep.join(paths), "PYTHONSAFEPATH": "1"}
 
@@ -393,7 +388,6 @@ class Fleet(Cluster):
             ):
                 return False
             last_ms = max(scrub["began_ms"] for scrub in before.values())
-            requested_s = time.monotonic()
 
             def is_repaired(now: dict[str, Any]) -> bool:
                 """Return whether a node was repaired between two polls, which also discards its current pass."""
@@ -404,12 +398,7 @@ class Fleet(Cluster):
 
             async def has_ended() -> bool:
                 now = await scrubs()
-                if now is None or is_repaired(now) or not behind(now):
-                    return True
-                # A node of an earlier release skips a pass that starts while it reads a span of the previous one.
-                # Only those nodes get a second request.
-                may_have_skipped = all(self.releases[name] is not WORKING_TREE for name in behind(now))
-                return may_have_skipped and time.monotonic() > requested_s + SCRUB_REPEAT_S
+                return now is None or is_repaired(now) or not behind(now)
 
             await eventually(has_ended, "a pass of the scrub ends", RECOVERY_S)
             now = await scrubs()

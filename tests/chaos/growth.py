@@ -93,8 +93,6 @@ class ShardedFleet(Fleet):
         await eventually(are_ready, "all shards recover after healing", RECOVERY_S, state=lambda: unready)
 
     async def _unready(self) -> list[Any]:
-        if any(release is not WORKING_TREE for release in self.releases.values()):
-            return []
         status, document = await self.ask("GET", "/v1/shards")
         if status != 200:
             return [status, document]
@@ -174,7 +172,7 @@ class GrowthRun(Run):
             fleet.serving.append(name)
 
     async def _await_links(self, fleet: ShardedFleet) -> None:
-        """Wait until every kind of transaction has run since the upgrade, because earlier ones left no links."""
+        """Wait until every kind of transaction has run, and so has linked its queues."""
 
         async def are_linked() -> bool:
             status, document = await fleet.ask("GET", "/v1/shards/families")

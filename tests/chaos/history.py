@@ -23,7 +23,7 @@ from math import inf
 from trimaran.storage.limits import ID_END
 
 SLEW = 0.01
-"""The fraction by which a duration may end early, because the cluster time of earlier releases can run fast."""
+"""The fraction by which a duration may end early, because cluster time can run fast to make up for drift."""
 SHOWN_MAX = 5
 """The maximum number of examples in a violation."""
 

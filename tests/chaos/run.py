@@ -214,11 +214,11 @@ class Run:
         if RotateKey.name in left and not fleet.is_encrypted:
             left.remove(RotateKey.name)
         await self._pause(load)
+        await self.subscribers.start()
+        await self.timers.start()
+        await self.returning.start()
         if self.plan.release:
-            later = [name for name in left if FAULTS[name].needs_newest_level]
-            left = [name for name in left if name not in later]
             await self._faults(fleet, load, left, MIXED_SHARE * self.plan.seconds)
-            left += later
             await finish_upgrade(fleet)
             print_progress(
                 f"  [{time.monotonic() - self.began_s:5.0f} s] the upgrade from {self.plan.release} is finished"
@@ -226,9 +226,6 @@ class Run:
             for name in fleet.nodes if self.plan.is_encrypted else ():
                 await adopt_encryption(fleet, name)
             switches = [name for name in left if name in SWITCHES]
-        await self.subscribers.start()  # not before the upgrade, because earlier releases waste attempts
-        await self.timers.start()
-        await self.returning.start()
         left = [name for name in left if name not in SWITCHES]
         for name in self.plan.first:
             if time.monotonic() < self.began_s + self.plan.seconds:

@@ -79,7 +79,7 @@ class Streams:
         self._streams: dict[str, Stream] = {}
 
     async def to(self, http: aiohttp.ClientSession, url: str) -> Stream | None:
-        """Return an open stream, or None if the node is unreachable or of a release without streams."""
+        """Return an open stream, or None if the node is unreachable."""
         if url not in self._streams or not self._streams[url].is_open:
             try:
                 async with asyncio.timeout(OPEN_TIMEOUT_S):

@@ -101,7 +101,7 @@ class Subscribers:
             return status == 200 and not queue["ready"] + queue["leased"]
 
         try:
-            await eventually(has_arrivals, "the subscribers get a message")  # an upgrade may have used all the time
+            await eventually(has_arrivals, "the subscribers get a message")
             self._is_producing = False
             await eventually(is_empty, "the subscribers have acked all messages", DRAIN_S)
         finally:

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.containers.terminal import Terminal, block, header
-from tests.containers.trees import PREVIOUS_RELEASE
+from tests.releases.checkout import LAST_RELEASE
 from trimaran.storage.levels import LEVEL_MAX
 
 PAGE = "docs/operate/containers.md"
@@ -153,7 +153,7 @@ def test_compose_first_use_and_a_killed_node(terminal):
 
 
 def test_compose_upgrade_encryption_backup_and_restore(terminal):
-    terminal.check_out(PREVIOUS_RELEASE.commit)
+    terminal.check_out(LAST_RELEASE.commit)
     released = str(terminal.folder / PAGE)
     terminal.type(block(released, "Containers", "export") + block(released, "Docker Compose", "up --build"))
     bodies = [f"readable message {number}" for number in range(200)]

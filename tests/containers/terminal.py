@@ -41,8 +41,7 @@ class Terminal:
         packed = f"git archive {commit}" if commit else "git ls-files -co --exclude-standard | tar -cT -"
         self.docker.ok(f"rm -rf {self.folder}/*; {packed} | tar -xC {self.folder}", ROOT)
         for file in self.folder.glob("deploy/compose/*.yaml"):
-            # An earlier release asks for more open files than some engines allow.
-            file.write_text(self.renamed(file.read_text()).replace("nofile: 65536", "nofile: 16384"))
+            file.write_text(self.renamed(file.read_text()))
 
     def attempt(self, commands: str) -> Result:
         script = f"source {self._variables}\n{self.renamed(commands)}\nexport -p > {self._variables}"

@@ -9,11 +9,9 @@ from functools import cached_property
 from pathlib import Path
 
 from tests import programs
-from tests.releases.checkout import RELEASES, REPOSITORY
+from tests.releases.checkout import LAST_RELEASE, REPOSITORY
 
 HOME = programs.HOME / "trees"
-PREVIOUS_RELEASE = list(RELEASES.values())[-1]
-"""The base image can also build the Dockerfile of this release."""
 
 
 def pins(lock: str) -> dict[str, str]:
@@ -38,8 +36,9 @@ class Tree:
         locks = []
         if self.has_wheels:
             locks.append((REPOSITORY / "requirements-node.lock").read_text())
-        if self.has_current_pip:  # a shallow clone gives no text, and its tests of upgrades are skipped
-            show = ["git", "-C", REPOSITORY, "show", f"{PREVIOUS_RELEASE.commit}:requirements-node.lock"]
+        # The base image also builds the last release. A shallow clone gives no text, and skips its tests of upgrades.
+        if self.has_current_pip:
+            show = ["git", "-C", REPOSITORY, "show", f"{LAST_RELEASE.commit}:requirements-node.lock"]
             locks.append(subprocess.run(show, capture_output=True, text=True).stdout)
         found = [("".join(pins(lock).values()), "wheels") for lock in dict.fromkeys(locks) if lock]
         if self.has_current_pip:

@@ -17,7 +17,7 @@ from tests.processes.nodes import Cluster
 from trimaran.storage.base.cipher import StorageKey
 from trimaran.storage.base.key_file import read_keys, write_keys
 
-OPTIONS = ("--store-bytes-max", str(64 << 20), "--room-reserve-bytes", str(16 << 20), "--gateways", "1")
+OPTIONS = ("--store-bytes-max", str(64 << 20), "--disk-reserve-bytes", str(16 << 20), "--gateways", "1")
 QUEUES = {"plain": {}, "ordered": {"fifo": True}, "copies": {}, "dead": {}, "failing": {"dead_letter_queue": "dead"}}
 ATTEMPTS_MAX = 10
 UNAPPLIED_MIN = 5

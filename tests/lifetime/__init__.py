@@ -29,9 +29,10 @@ The checks are:
   empty replicas.
 
 The run has limits. Clocks and slow syncs are simulated inside the nodes' processes. It restores no backup from before a
-step of the clocks, which would count as downtime. Earlier releases seldom compact before their upgrade, and those
-before 0.3.0 get no empty bodies, which they take for damage. It checks no signatures of SNS, has no S3, no systemd and
-no control groups, and at most 290 days pass, because OpenSSL reads the real clock.
+step of the clocks, which would count as downtime. Releases before the last one seldom compact before their upgrade.
+They get only the traffic that every release serves, and no empty bodies, which the oldest take for damage. The run
+checks no signatures of SNS, has no S3, no systemd and no control groups, and at most 290 days pass, because OpenSSL
+reads the real clock.
 
 `--production` is a run without a seed and without compressed time (`tests.lifetime.production`). It starts from 1.5
 million idempotency keys, 200,000 dedup ids, a backlog of a million messages of 256 bytes, and 1,000 queues. The last

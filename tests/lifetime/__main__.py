@@ -45,7 +45,6 @@ def parse() -> argparse.Namespace:
     parser.add_argument(
         "--prefer", nargs="+", default=[], choices=PROCEDURES, metavar="NAME", help="draw these first, where they apply"
     )
-    parser.add_argument("--release", default="", choices=RELEASES, help="test a release instead of the working tree")
     parser.add_argument("--first-release", choices=("", *RELEASES), help="the release to upgrade from; '' for none")
     parser.add_argument("--shards", action=argparse.BooleanOptionalAction, help="default: the seed decides")
     parser.add_argument(
@@ -53,20 +52,17 @@ def parse() -> argparse.Namespace:
         action=argparse.BooleanOptionalAction,
         help="many queues, a long backlog, default thresholds, limited CPU and memory; default: seeds 10, 30, …",
     )
-    parser.add_argument(
-        "--no-empty-bodies", action="store_true", help="look past the first fault of release 0.2.0, which they cause"
-    )
     parser.add_argument("--jobs", type=int, default=1, help="the number of runs at a time; each can use a core")
     parser.add_argument("--results", type=Path, help="file to which each run's result is added, as a line of JSON")
     return parser.parse_args()
 
 
 def plan_of(seed: int, preferred: list[str], arguments: argparse.Namespace) -> Plan:
-    plan = Plan.draw(seed, arguments.length, arguments.release, arguments.first_release)
+    plan = Plan.draw(seed, arguments.length, arguments.first_release)
     shards = plan.shards if arguments.shards is None else arguments.shards
     large = plan.large if arguments.large is None else arguments.large
-    chosen = {"procedures": tuple(arguments.procedures), "empty_bodies": not arguments.no_empty_bodies}
-    return msgspec.structs.replace(plan, shards=shards, large=large, preferred=tuple(preferred), **chosen)
+    chosen = {"procedures": tuple(arguments.procedures), "preferred": tuple(preferred)}
+    return msgspec.structs.replace(plan, shards=shards, large=large, **chosen)
 
 
 def one(plan: Plan, results: Path | None) -> Verdict:

@@ -31,6 +31,9 @@ YEAR_DAYS, SQS_RETENTION_DAYS = 366, 4
 
 
 class Application:
+    needs_recent_release = False
+    """Whether it waits while `Site.is_outdated`."""
+
     def __init__(self, client: Client, rng: random.Random, *queues: Queue) -> None:
         self.client, self.rng, self.queues = client, rng, queues
         self.steps = 0
@@ -101,7 +104,7 @@ class Concurrent(Application):
 
     async def step(self) -> None:
         (queue,), rng = self.queues, self.rng
-        bodies = ("" if self.client.sends_empty_bodies else "x", b"\0", rng.randbytes(4 * KIB))
+        bodies = ("x" if self.client.site.is_outdated else "", b"\0", rng.randbytes(4 * KIB))
         contents = [Content(rng.choice(bodies), {TAG: rng.randbytes(8).hex()}) for _ in range(12)]
         messages = list(map(queue.message, contents))
         results = await self.client.send_concurrently(f"{queue.path}/messages", contents, is_keyed=rng.random() < 0.5)
@@ -164,6 +167,8 @@ class Failing(Application):
 class Dying(Application):
     """Consumers that take messages for hours, and die. Their leases end at once, unless their node is lost too."""
 
+    needs_recent_release = True
+
     def __init__(self, queue: Queue) -> None:
         super().__init__(queue.client, queue.rng, queue)
         self._abandoned: dict[int, float] = {}
@@ -176,10 +181,6 @@ class Dying(Application):
         self.returned += sum(queue.now_s() < self._abandoned.pop(each, 0.0) - HOUR_S for each in received)
         await queue.ack(received)
         await queue.send([{} for _ in self.batch()])
-        if self.client.site.has_level_9:
-            await self._take_and_die(queue)
-
-    async def _take_and_die(self, queue: Queue) -> None:
         request = {"lease_ms": UNCONFIRMED_LEASE_S * 1000, "credit": 3, "return_after_ms": 0}
         async with self.client.subscribe_and_die(queue.name, request) as delivered:
             for each in delivered:
@@ -216,6 +217,8 @@ class Pipeline(Application):
 class Relaying(Application):
     """Commits messages to an outbox, and relays them with a new relay for each attempt."""
 
+    needs_recent_release = True
+
     async def create(self) -> None:
         await super().create()
         self._shop = Shop(f"sqlite:///{self.client.site.workstation.home}/shop.db")
@@ -242,10 +245,12 @@ class Relaying(Application):
 class Orchestrating(Application):
     """Runs one stage of a workflow in each step, so that its held messages and results outlast several procedures."""
 
+    needs_recent_release = True
+
     async def step(self) -> None:
         if self.queues[0].model.workflow is not None:
             await self._run_stage(self.queues[0].model.workflow)
-        elif self.client.site.has_level_9:
+        else:
             await self._upload()
 
     async def finish(self) -> str:
@@ -332,7 +337,7 @@ class SqsWorker(Application):
         await (queue.consume() if self.rng.random() < 0.4 else self._receive_and_delete(queue))
 
     async def _send(self, queue: Queue) -> None:
-        is_large = self.client.site.is_upgraded and not self._topic
+        is_large = not (self.client.site.is_outdated or self._topic)
         content = aws_content(self.rng, (1024 if is_large else 256) * KIB)
         options = grouped(self.rng, self.steps) if queue.model.is_fifo else {}
         message, arguments = queue.message(content, options), {"MessageAttributes": encode_attributes(content)}

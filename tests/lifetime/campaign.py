@@ -37,5 +37,5 @@ def completed(verdicts: list[Verdict], run: Callable[[int, list[str]], Verdict])
 
 
 def _campaign_runs(verdicts: list[Verdict]) -> list[Verdict]:
-    runs = [each for each in verdicts if not each.plan.procedures and not each.plan.release]
+    runs = [each for each in verdicts if not each.plan.procedures]
     return runs if len(runs) >= CAMPAIGN_SEEDS else []

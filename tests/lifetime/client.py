@@ -19,10 +19,8 @@ from tests.lifetime.checks import cluster_problems
 from tests.lifetime.contents import Content
 from tests.lifetime.machine import Machine
 from tests.lifetime.model import Observed
-from tests.lifetime.site import Site, level_of
+from tests.lifetime.site import Site
 from tests.lifetime.violation import POLL_S, Violation
-from tests.releases.checkout import WORKING_TREE
-from trimaran.storage.levels import PUSH_LEVEL
 
 UNEXPLAINED_S = 20.0
 """How long requests may fail on nodes whose `doctor` reports nothing."""
@@ -53,18 +51,11 @@ async def _await_delivery(frames: asyncio.Queue[Any]) -> None:
 
 
 class Client:
-    def __init__(self, site: Site, *, sends_empty_bodies: bool) -> None:
-        self.site, self._has_empty_bodies = site, sends_empty_bodies
+    def __init__(self, site: Site) -> None:
+        self.site = site
         self.requests = Counter[str]()
         """Successful requests by protocol."""
         self._streams: dict[aiohttp.ClientSession, Streams] = {}
-
-    @property
-    def sends_empty_bodies(self) -> bool:
-        """Releases before 0.3.0 take one for damage when they compact. They get some only if they are under test."""
-        site = self.site
-        has_old_node = any(level_of(machine.release) < PUSH_LEVEL for machine in site.members)
-        return self._has_empty_bodies and not (has_old_node and site.release is WORKING_TREE)
 
     async def request(
         self,
@@ -115,8 +106,8 @@ class Client:
                 return response["messages"][0]["message_id"]
             if status not in (0, 503) and not (status == 507 and self.site.are_disks_full):
                 raise Violation(f"POST {path} on {machine.name} returned {status}: {response}")
-            # At earlier levels, a delayed copy of a refused operation could still take effect.
-            return response.get("outcome", "not_done") if status and self.site.has_level_9 else "unknown"
+            # In the oldest releases, a delayed copy of a refused operation could still take effect.
+            return response.get("outcome", "not_done") if status and not self.site.is_outdated else "unknown"
 
         async def send(content: Content) -> int | str:
             if not is_keyed:

@@ -8,7 +8,6 @@ from tests.chaos.fault import wait_for
 from tests.lifetime.applications import Application
 from tests.lifetime.queues import HOUR_S, UNCONFIRMED_LEASE_S
 from tests.lifetime.violation import Violation
-from trimaran.storage.levels import END_LEASES_LEVEL, LIVE_CONSUMERS_LEVEL
 
 CONSUMERS = 4
 GRACE_S = 0.2
@@ -19,28 +18,29 @@ PRESENT_S = 1.4
 class Competing(Application):
     """Several consumers receive at once, on any nodes. Each holds its messages until the others have received again."""
 
+    needs_recent_release = True
+
     async def step(self) -> None:
         (queue,) = self.queues
         await queue.send([{} for _ in range(CONSUMERS + 1)])
         held = {number for number, message in queue.model.messages.items() if message.receipt}
         batches = await asyncio.gather(*(queue.receive(may_subscribe=False, count=2) for _ in range(CONSUMERS)))
         await queue.ack(sorted(held.difference(*batches)))
-        if batches[0] and self.client.site.level >= LIVE_CONSUMERS_LEVEL:
+        if batches[0]:
             await queue.release(batches[0][0])
 
 
 class Returning(Application):
     """A consumer with `return_after_ms` comes back near the end of its grace period, and extends its leases."""
 
+    needs_recent_release = True
+
     async def step(self) -> None:
-        if self.client.site.has_level_9:
-            await self.come_back(lambda: wait_for(GRACE_S * self.rng.uniform(0.7, 1.1)), lambda: wait_for(0.1))
+        await self.come_back(lambda: wait_for(GRACE_S * self.rng.uniform(0.7, 1.1)), lambda: wait_for(0.1))
 
     async def come_back(self, away: Callable[[], Awaitable[None]], back: Callable[[], Awaitable[None]]) -> None:
         """Take messages, do `away` without a stream, extend, and do `back`. A rival must get no extended message."""
         (queue,), consumer = self.queues, {"consumer": f"{self.rng.getrandbits(64):x}"}
-        # At level 9, the leader may end a lease that was extended after it had examined it.
-        is_guaranteed = self.client.site.level >= END_LEASES_LEVEL
         await queue.send([{}, {}])
         request = {"lease_ms": UNCONFIRMED_LEASE_S * 1000, "credit": 2, "return_after_ms": int(GRACE_S * 1000)}
         async with self.client.subscribe_and_die(queue.name, consumer | request) as delivered:
@@ -55,6 +55,6 @@ class Returning(Application):
             await back()
             taken = await queue.receive(may_subscribe=False, count=30)
             was_present = await has_lasted() and time.monotonic() < began_s + PRESENT_S
-        if is_guaranteed and was_present and (both := {*extended} & {*taken}):
+        if was_present and (both := {*extended} & {*taken}):
             raise Violation(f"queue {queue.name}: early: the extended messages {sorted(both)} went to another consumer")
         await queue.ack(sorted({*extended, *taken}))

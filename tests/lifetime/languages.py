@@ -16,7 +16,6 @@ from tests.lifetime.contents import Content
 from tests.lifetime.model import Observed
 from tests.lifetime.queues import UNCONFIRMED_LEASE_S, Queue
 from tests.lifetime.violation import Violation, until_none
-from tests.releases.checkout import WORKING_TREE
 from tests.scenarios import driver
 
 RETRY_TIMEOUT_MS = 2000
@@ -28,13 +27,14 @@ STOP_S = 10
 class DrivenService(Application):
     """Sends and consumes through a client's driver, which is restarted only if its URLs, key or CA change."""
 
+    needs_recent_release = True
+
     def __init__(self, queue: Queue) -> None:
         super().__init__(queue.client, queue.rng, queue)
         self._stack, self._settings, self._acked = AsyncExitStack(), (), 0
 
     async def step(self) -> None:
-        site = self.client.site
-        if site.has_level_9 and site.members:
+        if self.client.site.members:
             await self._start_if_outdated()
             self._driver.events.clear()
             await asyncio.gather(*(self._send(f"{self.rng.getrandbits(64):x}") for _ in self.batch()))
@@ -42,7 +42,7 @@ class DrivenService(Application):
             await self._consume()
 
     async def finish(self) -> str:
-        if self.client.site.has_level_9 and not self._acked:
+        if not self._acked:
             await self.step()
             return "the driven client has acked no message"
         await self._stack.aclose()
@@ -101,15 +101,16 @@ class DrivenService(Application):
 class Tracing(Application):
     """Sends with an X-Ray header. The message must keep that trace in its W3C form."""
 
+    needs_recent_release = True
+
     async def step(self) -> None:
-        (queue,), site = self.queues, self.client.site
-        if site.is_upgraded and site.release is WORKING_TREE:
-            trace, span = self.rng.randbytes(16).hex(), self.rng.randbytes(8).hex()
-            message = queue.message(Content("x", {"traceparent": f"00-{trace}-{span}-01"}))
-            headers = {"X-Amzn-Trace-Id": f"Root=1-{trace[:8]}-{trace[8:]};Parent={span};Sampled=1"}
-            sent = await self.client.request("POST", f"{queue.path}/messages", {"body": "x"}, headers=headers)
-            queue.model.sent(sent["messages"][0]["message_id"], message)
-            await queue.consume()
+        (queue,) = self.queues
+        trace, span = self.rng.randbytes(16).hex(), self.rng.randbytes(8).hex()
+        message = queue.message(Content("x", {"traceparent": f"00-{trace}-{span}-01"}))
+        headers = {"X-Amzn-Trace-Id": f"Root=1-{trace[:8]}-{trace[8:]};Parent={span};Sampled=1"}
+        sent = await self.client.request("POST", f"{queue.path}/messages", {"body": "x"}, headers=headers)
+        queue.model.sent(sent["messages"][0]["message_id"], message)
+        await queue.consume()
 
 
 def language_applications(client: Client, seed: str) -> list[Application]:

@@ -15,7 +15,7 @@ from tests.lifetime.procedures.backups import DESTINATIONS
 from tests.lifetime.push import SEALED
 from tests.lifetime.violation import Violation
 
-KINDS = {"body", "attribute", "result", "reason", "schedule"}
+KINDS = {"body", "attribute", "result", "reason", "traceback", "schedule"}
 QUEUE, SCHEDULE = "/v1/queues/markers", "/v1/schedules/markers"
 _MARKER = re.compile(rb"confidential ([a-z]+)!")
 _OTHER_SECRETS = SEALED | {
@@ -38,9 +38,7 @@ async def plant(client: Client) -> None:
     received = await client.request("POST", f"{QUEUE}/receive", {"max": 2})
     acked, failed = (each["receipt"] for each in received["messages"])
     await client.request("POST", f"{QUEUE}/ack", {"receipts": [acked], "notes": {acked: _marker("result")}})
-    nack = {"receipts": [failed], "reason": _marker("reason")}
-    # Older releases refuse the traceback, so it is not among the `KINDS` that must be found.
-    await client.request("POST", f"{QUEUE}/nack", nack | {"traceback": _marker("traceback")}, allowed=(400,))
+    nack = {"receipts": [failed], "reason": _marker("reason"), "traceback": _marker("traceback")}
     await client.request("POST", f"{QUEUE}/nack", nack)
     schedule = {"every_ms": 86_400_000, "queue": "markers", "message": {"body": _marker("schedule")}}
     await client.request("PUT", SCHEDULE, schedule)

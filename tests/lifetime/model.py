@@ -26,8 +26,6 @@ class Message:
     group: str = ""
     at_s: float = 0.0
     """The time of the calendar before which it must not be delivered."""
-    may_be_undated: bool = False
-    """Whether it may have been sent before level 10, which stores an `at` as a delay. No clock steps until then."""
     leased_until_s: float = 0.0
     receipt: str = ""
     deliveries: int = 0

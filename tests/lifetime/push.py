@@ -1,11 +1,10 @@
 """The applications to which the cluster posts: a FIFO queue with a push target, and an HTTP subscription of SNS.
 
-Push starts at level 9, as do the other features of that level. A FIFO queue with a push target and an SNS `http`
-subscription deliver to endpoints inside the sandbox, which reject a tenth of the requests. Every message must be
-accepted, and groups must stay in order. `standardwebhooks` verifies each request of the target, whose secret rotates
-with and without an overlap. Its queue is often paused with a backlog, which then goes through the next procedure. After
-the seal key is replaced, the target is set again with its URL, header and a new secret, and the endpoint is subscribed
-again. From level 10, failed responses are stored, and the backoff is ended with `retry-now`.
+Both deliver to endpoints inside the sandbox, which reject a tenth of the requests. Every message must be accepted, and
+groups must stay in order. `standardwebhooks` verifies each request of the target, whose secret rotates with and without
+an overlap. Its queue is often paused with a backlog, which then goes through the next procedure. After the seal key is
+replaced, the target is set again with its URL, header and a new secret, and the endpoint is subscribed again. Failed
+responses are stored, and the backoff is ended with `retry-now`.
 """
 
 import base64
@@ -27,7 +26,6 @@ from tests.lifetime.contents import BODY_BYTES_MAX, KIB, TAG, Content, aws_conte
 from tests.lifetime.model import TargetModel
 from tests.lifetime.queues import HOUR_S, Queue
 from tests.lifetime.violation import Violation, until_none
-from trimaran.storage.levels import RETRY_NOW_LEVEL
 
 PATH, HEADER, HEADER_VALUE = "/confidential-push-url", "x-api-key", "confidential-push-header"
 SECRET_START, RESPONSE = b"confidential-push-secret", b"confidential-push-response"
@@ -52,6 +50,8 @@ class Post(NamedTuple):
 
 class Receiver(Application):
     """Has an endpoint on the workstation, which records all requests and rejects some."""
+
+    needs_recent_release = True
 
     async def create(self) -> None:
         await super().create()
@@ -79,8 +79,6 @@ class WebhookReceiver(Receiver):
 
     async def step(self) -> None:
         (queue,), site = self.queues, self.client.site
-        if not site.has_level_9:
-            return
         if queue.model.target is None or queue.model.target.seal_key != site.seal_key_number:
             await self._set_target(queue)
         elif self.steps % ROTATION_STEPS == 0:
@@ -108,8 +106,7 @@ class WebhookReceiver(Receiver):
         return ""
 
     async def _retry_remaining(self, queue: Queue) -> object:
-        if self.client.site.level >= RETRY_NOW_LEVEL:
-            await self.client.request("POST", f"{queue.path}/retry-now", {})
+        await self.client.request("POST", f"{queue.path}/retry-now", {})
         return await self.client.listing(queue.name)
 
     async def _send(self, queue: Queue) -> None:
@@ -173,8 +170,6 @@ class SnsReceiver(Receiver):
         """The tags of the notifications, or the type of the confirmation, that the endpoint has yet to accept."""
 
     async def step(self) -> None:
-        if not self.client.site.has_level_9:
-            return
         if self._seal_key != self.client.site.seal_key_number:
             await self._subscribe()
         content = aws_content(self.rng, 256 * KIB)

@@ -9,7 +9,6 @@ from tests.lifetime.clocks import DAY_S
 from tests.lifetime.contents import Content, native_content
 from tests.lifetime.model import Message, QueueModel
 from tests.lifetime.violation import Violation
-from trimaran.storage.levels import CALENDAR_LEVEL
 
 HOUR_S = 3600
 UNCONFIRMED_LEASE_S = 10
@@ -30,12 +29,10 @@ class Queue:
         await self.client.request("PUT", self.path, self.settings)
 
     def protocol(self) -> str:
-        """Choose a protocol. Older releases have no streams."""
-        has_streams = self.client.site.is_upgraded or self.client.site.has_level_9
-        return self.rng.choice(("json", "msgpack", "stream") if has_streams else ("json", "msgpack"))
+        return self.rng.choice(("json", "msgpack") if self.client.site.is_outdated else ("json", "msgpack", "stream"))
 
     def content(self) -> Content:
-        return native_content(self.rng, may_be_empty=self.client.sends_empty_bodies)
+        return native_content(self.rng, may_be_empty=not self.client.site.is_outdated)
 
     def message(self, content: Content, options: dict[str, Any] | None = None) -> Message:
         """Return the model of a message that is about to be sent."""
@@ -44,8 +41,7 @@ class Queue:
         lifetime_s = options["ttl_ms"] / 1000 if "ttl_ms" in options else self.model.retention_s
         self.sent, self.sent_bytes = self.sent + 1, self.sent_bytes + len(content.body)
         at_s = datetime.fromisoformat(options["at"]).timestamp() if "at" in options else 0.0
-        may_be_undated = self.client.site.level < CALENDAR_LEVEL
-        return Message(content, now_s, due_s, due_s + lifetime_s, options.get("group", ""), at_s, may_be_undated)
+        return Message(content, now_s, due_s, due_s + lifetime_s, options.get("group", ""), at_s)
 
     async def send(self, options: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Send a batch of random contents with these options, and return the responses."""
@@ -69,7 +65,7 @@ class Queue:
         began_s, protocol, count = self.now_s(), self.protocol(), count or self.rng.choice((1, 10, 30, 30))
         lease_s = UNCONFIRMED_LEASE_S if protocol == "stream" and may_subscribe else HOUR_S
         request = {"lease_ms": lease_s * 1000, "consumer": "lifetime"}
-        if self.client.site.has_level_9 and self.rng.random() < 0.3 and not is_exact:
+        if not self.client.site.is_outdated and self.rng.random() < 0.3 and not is_exact:
             request |= {"one_per_group": True} if self.model.is_fifo else {}
             request |= {} if lease_s == UNCONFIRMED_LEASE_S else {"bytes_max": self.rng.choice((1, 100_000))}
         if lease_s == UNCONFIRMED_LEASE_S:

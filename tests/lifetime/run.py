@@ -19,14 +19,13 @@ from tests.lifetime.client import Client
 from tests.lifetime.machine import MIB, Size
 from tests.lifetime.procedures import PROCEDURES, Life
 from tests.lifetime.procedures.backups import keep_backups_running, pruned_points
-from tests.lifetime.procedures.deploy import deploy
+from tests.lifetime.procedures.deploy import deploy, knows_https
 from tests.lifetime.procedures.encryption import adopt_encryption
 from tests.lifetime.procedures.upgrades import upgrade_rolling, upgrade_with_outage
 from tests.lifetime.site import Site
 from tests.lifetime.traffic import Traffic
 from tests.lifetime.violation import Violation, until_none
 from tests.releases.checkout import RELEASES, WORKING_TREE, checkout
-from trimaran.storage.levels import LEVEL_MAX
 
 FIRST_SHARDED_LEVEL = 8
 OPENINGS = (
@@ -46,7 +45,7 @@ LOW_SPACE_BYTES = 120 * MIB
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """`first_release` is "" for a new cluster, and `release` is "" for the working tree."""
+    """`first_release` is "" for a new cluster."""
 
     seed: int
     first_release: str
@@ -56,33 +55,29 @@ class Plan(msgspec.Struct, frozen=True):
     length: int
     procedures: tuple[str, ...] = ()
     """The procedures to run, in place of `length` random ones."""
-    release: str = ""
-    empty_bodies: bool = True
     large: bool = False
     preferred: tuple[str, ...] = ()
     """The procedures that are drawn before all others, once each, where they apply."""
 
     @classmethod
-    def draw(cls, seed: int, length: int, release: str = "", first: str | None = None) -> "Plan":
+    def draw(cls, seed: int, length: int, first: str | None = None) -> "Plan":
         """Draw the plan of a seed. `first` overrides the release on which the cluster starts."""
-        rng, names = random.Random(f"plan/{seed}"), list(RELEASES)
-        earlier = names[: names.index(release)] if release else names
+        rng = random.Random(f"plan/{seed}")
         drawn = ""
-        if earlier and rng.random() < 0.5:  # always of three, so that a new release changes few plans
-            later = earlier[1:] or earlier
-            with_raise = [name for name in earlier if RELEASES[name].level != LEVEL_MAX]
+        if rng.random() < 0.5:  # always of three, so that a new release changes few plans
+            oldest, *later = RELEASES
             in_turn = later[(seed - 12) // 3 % len(later)]  # three seeds each; CI's seed 11 always gets the newest
-            drawn = rng.choice((earlier[0], in_turn, with_raise[-1]))
+            drawn = rng.choice((oldest, in_turn, later[-1]))
         first = drawn if first is None else first
-        predates_https = bool(first) and not RELEASES[first].rolling_upgrade
+        predates_https = bool(first) and not knows_https(first)
         https = rng.random() < 0.5 and not predates_https
         ca = https or predates_https or rng.random() < 0.3
-        return cls(seed, first, https, ca, rng.random() < 0.6, length, release=release, large=seed % 20 == 10)
+        return cls(seed, first, https, ca, rng.random() < 0.6, length, large=seed % 20 == 10)
 
     @property
     def is_encrypted(self) -> bool:
         """Odd seeds are, from their start or from their upgrade on."""
-        return self.seed % 2 == 1 and not self.release
+        return self.seed % 2 == 1
 
     def describe(self) -> str:
         tls = "HTTPS" if self.https else "HTTP, a CA" if self.ca else "HTTP, no CA"
@@ -93,9 +88,8 @@ class Plan(msgspec.Struct, frozen=True):
 
     def weights(self, applicable: list[str], performed: list[str]) -> dict[str, float]:
         """Return the weights for the choice of the next procedure. One that the run has had already is less likely."""
-        names = [name for name in applicable if not (self.release and name in OPENINGS)]  # releases have their faults
-        preferred = {name: 1.0 for name in names if name in self.preferred and name not in performed}
-        return preferred or {name: PROCEDURES[name].weight / (1 + 3 * performed.count(name)) for name in names}
+        preferred = {name: 1.0 for name in applicable if name in self.preferred and name not in performed}
+        return preferred or {name: PROCEDURES[name].weight / (1 + 3 * performed.count(name)) for name in applicable}
 
 
 class Verdict(msgspec.Struct):
@@ -117,12 +111,11 @@ class Verdict(msgspec.Struct):
 class Run:
     def __init__(self, plan: Plan, directory: Path) -> None:
         self._plan, self._began_s, self.verdict = plan, time.monotonic(), Verdict(plan)
-        release = checkout(plan.release) if plan.release else WORKING_TREE
         self._rng = random.Random(f"order/{plan.seed}")
         rng = random.Random(f"site/{plan.seed}")
         size = Size.LARGE if plan.large else Size.SMALL
-        site = Site(directory, rng, release, self._report, https=plan.https, ca=plan.ca, size=size)
-        traffic = Traffic(Client(site, sends_empty_bodies=plan.empty_bodies), str(plan.seed))
+        site = Site(directory, rng, WORKING_TREE, self._report, https=plan.https, ca=plan.ca, size=size)
+        traffic = Traffic(Client(site), str(plan.seed))
         self._watcher = LogWatcher(site)
         self._life = Life(site, traffic, self._watcher)
         self._backlog = Backlog(traffic.client) if plan.large else None
@@ -140,9 +133,8 @@ class Run:
         await asyncio.wait(tasks)
         verdict.counts = self._watcher.counts() | {"pruned backup points": pruned_points()}
         verdict.safeguards = dict(self._watcher.triggered)
-        if site.has_level_9:
-            dying = [each for each in traffic.applications if isinstance(each, Dying)]
-            verdict.counts["returned leases"] = sum(each.returned for each in dying)
+        dying = [each for each in traffic.applications if isinstance(each, Dying)]
+        verdict.counts["returned leases"] = sum(each.returned for each in dying)
         if (error := ended.exception()) is not None:
             while isinstance(error, ExceptionGroup):
                 error = error.exceptions[0]
@@ -164,12 +156,7 @@ class Run:
         first = RELEASES.get(plan.first_release)
         site.is_encrypted = plan.is_encrypted and first is None
         await site.issuer.start()
-        await deploy(
-            site,
-            first and checkout(first.name),
-            knows_plain_http=not first or first.rolling_upgrade,
-            configures_key=self._plan.seed % 3 == 0,
-        )
+        await deploy(site, first and checkout(first.name), configures_key=plan.seed % 3 == 0)
         if self._backlog:
             await self._backlog.create()
         await life.traffic.create()
@@ -177,14 +164,14 @@ class Run:
         if first is not None:
             if plan.shards and (first.level or 0) >= FIRST_SHARDED_LEVEL:
                 await self._perform(PROCEDURES["enable_shards"].run)
-            is_rolling = first.rolling_upgrade and random.Random(f"upgrade/{plan.seed}").random() < 0.7
+            is_rolling = not site.is_outdated and random.Random(f"upgrade/{plan.seed}").random() < 0.7
             await self._perform(upgrade_rolling if is_rolling else upgrade_with_outage)
             if plan.is_encrypted:
                 await self._perform(adopt_encryption)
         await keep_backups_running(site)
         if plan.shards and not life.has_shards:
             await self._perform(PROCEDURES["enable_shards"].run)
-        opening = "" if plan.release else OPENINGS[plan.seed % len(OPENINGS)]
+        opening = OPENINGS[plan.seed % len(OPENINGS)]
         for name in plan.procedures or [opening, *[""] * plan.length][: plan.length]:
             await self._perform(PROCEDURES[name or self._choose()].run)
         if self._backlog:
@@ -239,7 +226,7 @@ class Run:
         if life.site.is_upgraded:
             await keep_backups_running(life.site)
             await doctor_is_silent(life.site)
-        if life.site.is_encrypted or (life.site.has_level_9 and len(self.verdict.procedures) <= 2):
+        if life.site.is_encrypted or (not life.site.is_outdated and len(self.verdict.procedures) <= 2):
             await markers.check(life.traffic.client)
         async with life.traffic.paused():
             if self._backlog:

@@ -5,7 +5,7 @@ from math import inf
 
 from tests.lifetime.applications import Application
 from tests.lifetime.clocks import DAY_S, Clocks
-from tests.lifetime.model import CLOCK_TOLERANCE_S, OCCURRENCE_INTERVAL_S, Message, ScheduleModel
+from tests.lifetime.model import CLOCK_TOLERANCE_S, OCCURRENCE_INTERVAL_S, ScheduleModel
 from tests.lifetime.queues import HOUR_S, KEPT_MAX, Queue
 from tests.lifetime.violation import Violation, until_none
 
@@ -24,14 +24,14 @@ def _seconds(text: str) -> float:
 class Scheduling(Application):
     """The schedule sends even while the applications are paused, so its queue has no model of its contents."""
 
+    needs_recent_release = True
+
     @property
     def _clocks(self) -> Clocks:
         return self.client.site.clocks
 
     async def step(self) -> None:
         (queue,), clocks = self.queues, self._clocks
-        if not self.client.site.has_level_9:
-            return
         if queue.model.schedule is None:
             await self._create_schedule(queue)
         await self._receive_occurrences(queue.model.schedule)
@@ -40,8 +40,7 @@ class Scheduling(Application):
         received = await queue.receive(may_subscribe=False, count=KEPT_MAX)
         for each in received:
             message = queue.model.messages[each]
-            latest_s = max(clocks.calendar_max_s(message.sent_s), clocks.now_s() if message.may_be_undated else 0.0)
-            if (early_s := message.at_s - latest_s) > CLOCK_TOLERANCE_S:
+            if (early_s := message.at_s - clocks.calendar_max_s(message.sent_s)) > CLOCK_TOLERANCE_S:
                 raise Violation(f"queue {queue.name}: early: message {each} came {early_s:.0f} s before its `at`")
         await queue.ack(received)
         for each in self.rng.sample(sorted(queue.model.messages), max(len(queue.model.messages) - KEPT_MAX, 0)):
@@ -81,15 +80,10 @@ class Scheduling(Application):
         await until_none(other_plan, "the calendar follows the wall clocks")
         followed_s = clocks.wall_s() - CLOCK_TOLERANCE_S
 
-        def is_due(message: Message) -> bool:
-            # Below level 10 the calendar lags by earlier downtimes too, which lengthens the delay that stands for `at`.
-            counted_s = followed_s - clocks.error_s - clocks.uncounted_s(since_s=0)
-            return message.at_s < (min(followed_s, counted_s) if message.may_be_undated else followed_s)
-
         async def overdue() -> object:
             if not followed_s <= queue.model.schedule.last_s <= clocks.wall_s() + CLOCK_TOLERANCE_S:
                 return f"the last occurrence is {queue.model.schedule.last_s - clocks.wall_s():+.0f} s from now"
-            return [number for number, message in queue.model.messages.items() if is_due(message)]
+            return [number for number, message in queue.model.messages.items() if message.at_s < followed_s]
 
         await until_none(overdue, "the schedule fires, and messages are delivered at their `at`")
 

@@ -18,16 +18,11 @@ from tests.lifetime.issuer import Issuer
 from tests.lifetime.machine import JUST_BOOTED_S, Computer, Machine, Size, prepare_sandbox
 from tests.lifetime.manual import substitute
 from tests.lifetime.violation import Violation, until_none
-from tests.releases.checkout import RELEASES, WORKING_TREE, Checkout
-from trimaran.storage.levels import LEVEL_MAX, PUSH_LEVEL
+from tests.releases.checkout import Checkout
 
 UNCONFIRMED_DAYS_MAX = 3
 """The longest downtime that the cluster counts without evidence that the wall clocks are right."""
 REQUEST_TIMEOUT_S = 20.0
-
-
-def level_of(release: Checkout) -> int:
-    return LEVEL_MAX if release is WORKING_TREE else RELEASES[release.name].level or 0
 
 
 class Site:
@@ -59,7 +54,6 @@ class Site:
         self.issuer = Issuer()
         self.clocks = Clocks()
         self.set_wall_clocks()
-        self.level = 0
         self.seal_key_number = 1
         """Rises when the seal key is replaced. Applications then give their push endpoints again."""
         self.is_upgraded = False
@@ -94,12 +88,9 @@ class Site:
             machine.destroy()
 
     @property
-    def has_level_9(self) -> bool:
-        """Whether the cluster has the features of release 0.3.0, such as push and workflows."""
-        return self.level >= PUSH_LEVEL
-
-    def note_upgrade(self) -> None:
-        self.is_upgraded, self.level = True, level_of(self.release)
+    def is_outdated(self) -> bool:
+        """Whether a node runs a release before the last one. The traffic then uses only what every release has."""
+        return any(machine.release.is_outdated for machine in self.members)
 
     def release_addresses(self, *machines: Machine) -> None:
         """Let new machines have the addresses of destroyed ones, which the cluster no longer lists as members."""

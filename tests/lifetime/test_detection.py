@@ -1,23 +1,21 @@
-"""The lifetime run detects faults that release 0.2.0 is known to have."""
+"""The lifetime run fails if a node reports damage that no procedure has caused."""
 
-import os
-import subprocess
-import sys
+import json
+from types import SimpleNamespace
 
 import pytest
 
-from tests.chaos.__main__ import SKIPPED
-from tests.chaos.tools import need_sandbox
+from tests.lifetime.checks import DAMAGE_EVENT, LogWatcher
+from tests.lifetime.violation import Violation
 
-pytestmark = [pytest.mark.processes, pytest.mark.extended]
+pytestmark = pytest.mark.slow
 
 
-def test_lifetime_run_detects_that_release_0_2_0_takes_an_empty_message_for_damage(tmp_path):
-    need_sandbox()
-    flags = ("--release", "f8d3623c", "--first-release", "", "--no-shards", "--procedures", *["restart_nodes"] * 12)
-    command = [sys.executable, "-m", "tests.lifetime", *flags]
-    done = subprocess.run(command, env=os.environ | {"TMPDIR": str(tmp_path)}, capture_output=True, text=True)
-    if done.returncode == SKIPPED:
-        pytest.skip(done.stderr)
-    assert done.returncode == 1
-    assert "reports damage, but none was injected" in done.stderr
+def test_lifetime_run_accepts_a_report_of_damage_only_from_a_node_that_it_has_damaged(tmp_path):
+    machine = SimpleNamespace(name="n1", node=None, has_injected_damage=True)
+    site = SimpleNamespace(machines=[machine], logs=tmp_path)
+    (tmp_path / "n1.log").write_text(json.dumps({"event": DAMAGE_EVENT}) + "\n")
+    LogWatcher(site).check()
+    machine.has_injected_damage = False
+    with pytest.raises(Violation, match="n1 reports damage"):
+        LogWatcher(site).check()

@@ -17,7 +17,7 @@ from trimaran.api.http.idempotency import KeyScope
 from trimaran.cluster.election_log import HANDOVERS
 from trimaran.storage import keys, records
 from trimaran.storage.database.disk_store import DiskStore
-from trimaran.storage.levels import APPENDED_IDS_LEVEL
+from trimaran.storage.levels import RELEASED_LEVEL
 from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.queries.summary import find_idempotency_record
@@ -224,7 +224,7 @@ def test_production_history_has_the_documented_size():
 def test_production_history_is_applied_by_the_real_rules(tmp_path):
     with closing(DiskStore(tmp_path, bytes_max=1 << 27)) as store:
         store.begin()
-        store.append(1, 1, encode_entry(1, [encode_item(0, 0, RaiseLevel(APPENDED_IDS_LEVEL))]))
+        store.append(1, 1, encode_entry(1, [encode_item(0, 0, RaiseLevel(RELEASED_LEVEL))]))
         store.commit()
         planting.plant(store, HISTORY, "owner")
         shard = records.decode_shard(store.get(keys.SHARD_KEY))

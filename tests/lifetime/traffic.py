@@ -53,7 +53,8 @@ class Traffic:
             while not self._is_allowed.is_set():
                 await self._is_allowed.wait()
             self._working.add(application)
-            await application.step()
+            if not (application.needs_recent_release and self.client.site.is_outdated):
+                await application.step()
             self._working.remove(application)
             application.steps += 1
             if application.steps >= self._targets[application]:

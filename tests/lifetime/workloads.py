@@ -1,10 +1,10 @@
 """Applications with the least privilege: one has a key with separate grants, and one has only temporary keys.
 
-Grants and temporary keys start at level 10. Two applications consume one queue and send to another in a transaction,
-and must be refused in the other direction. One has a permanent key. The other exchanges tokens of an issuer in the
-sandbox for keys of 3 s, uses each on any node until it is refused, and repeats every transaction under its next key.
-While the clocks are right, a key must expire neither early nor late. In `lose_issuer` a node restarts during an outage
-of the issuer, and in `rotate_issuer_key` the issuer replaces its signing key.
+Both consume one queue and send to another in a transaction, and must be refused in the other direction. One has a
+permanent key. The other exchanges tokens of an issuer in the sandbox for keys of 3 s, uses each on any node until it is
+refused, and repeats every transaction under its next key. While the clocks are right, a key must expire neither early
+nor late. In `lose_issuer` a node restarts during an outage of the issuer, and in `rotate_issuer_key` the issuer
+replaces its signing key.
 """
 
 import copy
@@ -22,7 +22,6 @@ from tests.lifetime.machine import Machine
 from tests.lifetime.queues import Queue
 from tests.lifetime.violation import Violation
 from trimaran.api.identity.issuers import REFETCH_INTERVAL_S
-from trimaran.storage.levels import GRANTS_LEVEL
 
 SUBJECT = "system:serviceaccount:shop:parcels"
 RETRY = 0, None
@@ -33,7 +32,7 @@ class RestrictedClient(Client):
     """Uses a key of its own in place of the admin's. Only for HTTP: a stream would have the admin's key."""
 
     def __init__(self, admin: Client) -> None:
-        super().__init__(admin.site, sends_empty_bodies=False)
+        super().__init__(admin.site)
         self.requests, self._admin = admin.requests, admin
         self._key: dict[str, Any] = {}
         self._seal_key = 0
@@ -126,6 +125,8 @@ class TemporaryClient(RestrictedClient):
 class Forwarding(Application):
     """Consumes one queue and sends to another in one transaction. Its key allows nothing in the other direction."""
 
+    needs_recent_release = True
+
     def __init__(self, admin: Client, worker: RestrictedClient, seed: str, name: str) -> None:
         rng = random.Random(f"{seed}/{name}")
         super().__init__(admin, rng, *(Queue(admin, rng, f"{name}-{end}", YEAR_DAYS) for end in ("new", "done")))
@@ -133,8 +134,6 @@ class Forwarding(Application):
 
     async def step(self) -> None:
         first, second = self.queues
-        if self.client.site.level < GRANTS_LEVEL:
-            return
         await self.worker.prepare(
             [{"roles": ["consumer"], "queues": [first.name]}, {"roles": ["producer"], "queues": [f"{second.name}*"]}]
         )
@@ -172,7 +171,7 @@ class Federated(Forwarding):
     worker: TemporaryClient
 
     async def finish(self) -> str:
-        if self.client.site.level < GRANTS_LEVEL or self.worker.expired:
+        if self.worker.expired:
             return ""
         await self.worker.request("GET", self.queues[0].path)
         return "no temporary key has expired"

@@ -40,7 +40,6 @@ class Release:
     commit: str
     module: str
     store_format: int
-    rolling_upgrade: bool
     level: int | None = None
 
 
@@ -76,6 +75,11 @@ class Checkout:
         The working tree has none, so that its processes can be forked from a preloaded one.
         """
         return {} if self.tree == REPOSITORY else {"PYTHONPATH": str(self.tree), "PYTHONSAFEPATH": "1"}
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether an upgrade from it must stop all nodes."""
+        return self.name in RELEASES and self.name != LAST_RELEASE.name
 
     def install(self, *nodes: Node) -> None:
         """Make the nodes run this code from their next start on."""

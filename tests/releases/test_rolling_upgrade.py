@@ -20,7 +20,7 @@ from tests.releases.rolling import BALLAST, RollingCluster, force_snapshot
 from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.storage.levels import LEVEL_MAX
 
-ROLLING = [name for name, release in RELEASES.items() if release.rolling_upgrade]
+ROLLING = [name for name, release in RELEASES.items() if release.level][-1:]
 pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 HABITS = LoadProfile(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)

@@ -24,7 +24,7 @@ def _offset_s() -> int:
         return int(file.read())
 
 
-# This module hides the one in the checkout of an earlier release (`tests.releases.import_guard`), so it runs that one.
+# This module hides the one in the checkout of a release (`tests.releases.import_guard`), so it runs that one.
 for _folder in os.environ["PYTHONPATH"].split(os.pathsep)[1:]:
     runpy.run_path(str(Path(_folder, "sitecustomize.py")))
 

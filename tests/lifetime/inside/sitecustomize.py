@@ -86,7 +86,7 @@ def tuning(module):
 def machine_clock(module):
     booted_s, uptime_s = float(fact("booted")), module.uptime_s
     replace(module, uptime_s=lambda: uptime_s() - booted_s, is_synchronized=lambda: fact("synchronized") == "True")
-    module.boot_id = lambda: fact("boot-id")  # new after 0.3.0; without it, no downtime would be counted
+    replace(module, boot_id=lambda: fact("boot-id"))
 
 
 def departures(module):

@@ -16,10 +16,8 @@ from tests.lifetime.model import CLOCK_TOLERANCE_S
 from tests.lifetime.procedures.deploy import prepare_cluster, start_nodes
 from tests.lifetime.procedures.life import Backup, Life, procedure
 from tests.lifetime.scheduling import timestamp
-from tests.lifetime.site import Site, level_of
+from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
-from tests.releases.checkout import WORKING_TREE
-from trimaran.storage.levels import KEY_RECORD_LEVEL
 
 PAGE = "backup.md"
 CREATE_KEY, TAKE = commands(PAGE, "Take a backup").splitlines()
@@ -48,9 +46,9 @@ async def keep_backups_running(site: Site) -> None:
     machine = site.members[0]
     if not DESTINATIONS.exists():
         CONTINUOUS.mkdir(parents=True)
-        if site.release is WORKING_TREE:  # the operator starts the backups before the key exists
-            await site.run(CONTINUOUSLY, KEY | {BUCKET: str(CONTINUOUS)}, on=machine, codes=(1,))
-            await doctor_reports(site, machine, "none has succeeded yet")
+        # The operator starts the backups before the key exists.
+        await site.run(CONTINUOUSLY, KEY | {BUCKET: str(CONTINUOUS)}, on=machine, codes=(1,))
+        await doctor_reports(site, machine, "none has succeeded yet")
         await site.run(CREATE_KEY, KEY, on=machine)
     intervals = LARGE_INTERVALS if site.is_large else INTERVALS
     machine.backup = machine.start_service(
@@ -168,8 +166,7 @@ async def fork_onto_laptop(life: Life) -> None:
         await take_backup(life)
     backup = life.backups[-1]
     raft = " --raft 127.0.0.1:7800" if backup.has_shards else ""
-    flag = " --unencrypted" if level_of(site.release) == KEY_RECORD_LEVEL else ""  # only release 0.4.0 demands it
-    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}{flag}", KEY | {BUCKET: backup.destination})
+    await site.run(f"rm -rf fork; {RESTORE_FORK}{raft}", KEY | {BUCKET: backup.destination})
     fork = site.workstation.start_service("fork", SERVE_FORK + raft)
 
     async def difference() -> object:

@@ -6,9 +6,8 @@ import re
 from tests.chaos.network import HTTP_PORT, HUB
 from tests.lifetime.machine import MIB, Machine, Size
 from tests.lifetime.manual import commands
-from tests.lifetime.site import Site, level_of
-from tests.releases.checkout import Checkout
-from trimaran.storage.levels import ENCRYPTION_LEVEL, GRANTS_LEVEL, PUSH_LEVEL
+from tests.lifetime.site import Site
+from tests.releases.checkout import RELEASES, Checkout
 
 PAGE = "deploy.md"
 CREATE_FILES = commands(PAGE, "2. Create and copy the nodes' files")
@@ -20,11 +19,9 @@ CHOOSE_KEY = commands("access-keys.md", "Configure the first key")
 
 SETTINGS = {
     "store_bytes_max": 128 * MIB,  # which makes log files of 1 MiB
-    "room_reserve_bytes": 32 * MIB,  # every release knows this name
+    "disk_reserve_bytes": 32 * MIB,
     "scrub_interval_ms": 10_000,
 }
-EARLIER_RESERVE_BYTES = 16 * MIB
-"""The smallest allowed. With it, earlier releases seldom compact, so they leave that to the release under test."""
 EXAMPLE_NODES = "n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"
 
 
@@ -36,25 +33,28 @@ def node_list(machines: list[Machine]) -> str:
     return " ".join(f"{machine.name}={machine.address}" for machine in machines)
 
 
-def _settings(site: Site) -> dict[str, int | None]:
-    return dict.fromkeys(SETTINGS) if site.is_large else SETTINGS
+def knows_https(release: str) -> bool:
+    """Whether a release has the settings `https` and `plain_http`."""
+    return RELEASES[release].store_format > 2
 
 
-def _allow_calls(site: Site, machine: Machine) -> None:
-    """Let the node call the workstation's push endpoints and issuer. Earlier releases reject the settings."""
-    if site.size is Size.PRODUCTION:
-        return
-    level = level_of(machine.release)
-    machine.configure(oidc=site.issuer.settings if level >= GRANTS_LEVEL else None)
-    machine.configure(
-        push_allow=f"{HUB}/32" if level >= PUSH_LEVEL else None, push_response_bytes=256 if level > PUSH_LEVEL else None
-    )
+def _configure(site: Site, machine: Machine) -> None:
+    """Set the run's sizes and intervals, and let the node call the workstation's push endpoints and issuer."""
+    settings = {} if site.is_large else SETTINGS
+    calls = {}
+    if site.size is not Size.PRODUCTION:
+        calls = {"oidc": site.issuer.settings, "push_allow": f"{HUB}/32", "push_response_bytes": 256}
+    if machine.release.is_outdated:
+        # The oldest releases know only this name. With the smallest reserve, they seldom compact before their upgrade.
+        former = {"disk_reserve_bytes": None, "room_reserve_bytes": 16 * MIB}
+        machine.configure(**settings | former | dict.fromkeys(calls))
+    else:
+        machine.configure(room_reserve_bytes=None, **settings | calls)
 
 
 def adapt_settings(site: Site, machine: Machine) -> None:
     """Add the run's settings to the file that `trimaran init` wrote."""
-    machine.configure(**_settings(site))
-    _allow_calls(site, machine)
+    _configure(site, machine)
     if not site.has_https:
         machine.configure(https=None, plain_http=True)
     if not site.has_ca:
@@ -64,8 +64,7 @@ def adapt_settings(site: Site, machine: Machine) -> None:
 def install(site: Site, machine: Machine, earlier: Checkout | None = None) -> None:
     """Install the release under test, or an earlier one."""
     machine.install(earlier or site.release, is_under_test=earlier is None)
-    machine.configure(**_settings(site) | ({"room_reserve_bytes": EARLIER_RESERVE_BYTES} if earlier else {}))
-    _allow_calls(site, machine)
+    _configure(site, machine)
 
 
 async def copy_files(site: Site, machine: Machine) -> None:
@@ -76,7 +75,7 @@ async def copy_files(site: Site, machine: Machine) -> None:
 async def prepare_cluster(site: Site, init: str = INIT) -> None:
     """Give three new machines the files of a new cluster, and point the clients at them."""
     site.members[:] = machines = [site.new_machine() for _ in range(3)]
-    flag = " --unencrypted" if level_of(site.release) >= ENCRYPTION_LEVEL and not site.is_encrypted else ""
+    flag = "" if site.is_encrypted else " --unencrypted"
     replacements = {INIT: init.strip().replace(EXAMPLE_NODES, node_list(machines) + flag)}
     for number, machine in enumerate(machines, 1):
         replacements |= {f"/n{number}/": f"/{machine.name}/", f"@10.0.0.{number}": f"@{machine.address}"}
@@ -105,17 +104,15 @@ async def _start_with_key_and_definitions(site: Site) -> None:
         machine.configure(admin_key_file=None, apply=None)
 
 
-async def deploy(
-    site: Site, release: Checkout | None, *, knows_plain_http: bool = True, configures_key: bool = False
-) -> None:
+async def deploy(site: Site, release: Checkout | None, *, configures_key: bool = False) -> None:
     """Deploy the release under test, or an earlier release that is to be upgraded."""
     await prepare_cluster(site)
     for machine in site.members if release else ():
         install(site, machine, release)
         machine.configure(raft=machine.raft, http=f"0.0.0.0:{HTTP_PORT}")  # older releases do not know `*`
-        if not knows_plain_http:
+        if not knows_https(release.name):
             machine.configure(plain_http=None)
-    if configures_key and not release and level_of(site.release) > PUSH_LEVEL:
+    if configures_key and not release:
         await _start_with_key_and_definitions(site)
     else:
         await start_nodes(site, *site.members)
@@ -125,4 +122,4 @@ async def deploy(
         site.use_key(created_key(await site.run(CREATE_KEY, on=first)))
         first.install(release or site.release, is_under_test=not release)
     await site.run(SHOW_CLUSTER, {"ID:SECRET": site.key}, codes=(0, 1) if release else (0,))
-    site.is_upgraded, site.level = not release, level_of(release or site.release)
+    site.is_upgraded = not release

@@ -13,7 +13,6 @@ from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import may_stop
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation, until_none
-from tests.releases.checkout import WORKING_TREE
 
 PAGE, ADOPT, ROTATE, SEAL = "encryption.md", "Encrypt a running cluster", "Rotate the key", "Rotate the seal key"
 STATUS = commands(PAGE, "Check the keys")
@@ -56,8 +55,7 @@ async def adopt_encryption(life: Life) -> None:
     site = life.site
     await site.run(NEW_KEY[ADOPT])
     await _convert_nodes(site, ADOPT)
-    if site.release is WORKING_TREE:
-        await site.run(REQUIRE)
+    await site.run(REQUIRE)
     site.is_encrypted = True
 
 
@@ -70,7 +68,7 @@ async def rotate_storage_key(life: Life) -> None:
     await doctor_reports(site, site.members[0], f"{last.name} stores messages under the old key")
     await site.run(REMOVE_OLD_KEYS[ROTATE], NO_WAIT, codes=(1,))
     await _convert_nodes(site, ROTATE)
-    await site.run(REMOVE_OLD_KEYS[ROTATE], None if site.release is WORKING_TREE else NO_WAIT)
+    await site.run(REMOVE_OLD_KEYS[ROTATE])
 
 
 @asynccontextmanager
@@ -100,7 +98,7 @@ async def _no_request_fails(site: Site) -> AsyncIterator[None]:
         await probing
 
 
-@procedure(weight=2, applies=lambda life: life.site.release is WORKING_TREE)
+@procedure(weight=2)
 async def rotate_seal_key(life: Life) -> None:
     """The applications keep their keys and push secrets, and the old key stays in the nodes' files."""
     site = life.site
@@ -127,11 +125,7 @@ async def start_with_wrong_storage_key(life: Life) -> None:
     listing = f"find {DATA} -printf '%p %s %T@\\n' | sort"
     before = await site.run(listing, on=machine)
     await site.run("trimaran encryption new-key wrong.key", on=machine)
-    output = await site.run(
-        f"trimaran serve --config {CONFIG} --storage-key wrong.key",
-        on=machine,
-        codes=(2 if site.release is WORKING_TREE else 1,),
-    )
+    output = await site.run(f"trimaran serve --config {CONFIG} --storage-key wrong.key", on=machine, codes=(2,))
     if "The data is intact" not in output or await site.run(listing, on=machine) != before:
         raise Violation(f"a wrong storage key changed files, or was not reported: {output}")
     await site.start(machine)

@@ -8,7 +8,6 @@ from tests.lifetime.procedures.life import Life, procedure
 from tests.lifetime.procedures.members import may_stop
 from tests.lifetime.violation import Violation, until_none
 from tests.lifetime.workloads import Federated
-from trimaran.storage.levels import GRANTS_LEVEL, KEY_EDITS_LEVEL
 
 PAGE = "single-sign-on.md"
 TRUST = commands(PAGE, "Trust an issuer")
@@ -21,10 +20,6 @@ follows(PAGE, "Trust an issuer", steps=3)
 
 def _key_id(output: str) -> str:
     return re.search(r"\bTRI[A-Z0-9]{17}\b", output)[0]
-
-
-def _has_issuer(life: Life) -> bool:
-    return life.site.level >= GRANTS_LEVEL
 
 
 async def _exchanges(life: Life, goal: str, statuses: dict, token: str = "") -> None:
@@ -54,7 +49,7 @@ async def _edit(life: Life, key_id: str, as_workload: str) -> None:
     await life.traffic.progress()
 
 
-@procedure(weight=0.5, applies=_has_issuer)
+@procedure(weight=0.5)
 async def trust_workload(life: Life) -> None:
     """Create the manual's keys, use a token with curl and the command, edit and revoke. The nodes have the issuer."""
     site, token_file = life.site, life.site.workstation.home / "token"
@@ -65,15 +60,14 @@ async def trust_workload(life: Life) -> None:
     if "corp:billing" not in (output := await site.run(as_workload + EXCHANGE)):
         raise Violation(f"the exchange does not name the holder: {output}")
     await site.run(f"{as_workload}trimaran queues list")
-    if site.level >= KEY_EDITS_LEVEL:
-        await _edit(life, key_id, as_workload)
+    await _edit(life, key_id, as_workload)
     await site.run(f"trimaran keys revoke {key_id}")
     for block in (TRUST_UNKNOWN_ISSUER, CREATE_SUBSCRIBER):
         await site.run(f"trimaran keys revoke {_key_id(await site.run(block))}")
     await site.run(f"{as_workload}trimaran queues list", codes=range(1, 256))
 
 
-@procedure(weight=0.5, applies=_has_issuer)
+@procedure(weight=0.5)
 async def lose_issuer(life: Life) -> None:
     """A node restarts during the outage. It accepts the temporary keys that the others continue to issue."""
     site, restarted = life.site, life.rng.choice(life.site.members)
@@ -91,7 +85,7 @@ async def lose_issuer(life: Life) -> None:
     await _exchanges(life, "all nodes issue temporary keys again", all_issue)
 
 
-@procedure(weight=0.5, applies=_has_issuer)
+@procedure(weight=0.5)
 async def rotate_issuer_key(life: Life) -> None:
     """The issuer keeps publishing its old key, or withdraws it at once as it would after a leak."""
     site, keeps_old_keys = life.site, life.rng.random() < 0.5

@@ -41,7 +41,7 @@ class Life:
 
     async def settle_clocks(self) -> None:
         """Wait until the calendar has followed the last change of the wall clocks, if it had to."""
-        if self.site.clocks.settled_s == inf and self.site.has_level_9:
+        if self.site.clocks.settled_s == inf and not self.site.is_outdated:
             await self.traffic.application(Scheduling).follows_wall_clocks()
             self.site.clocks.settle()
 

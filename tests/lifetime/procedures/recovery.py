@@ -86,7 +86,7 @@ async def lose_power(life: Life) -> None:
     await site.start(*others)
 
 
-@procedure(applies=lambda life: all(machine.is_under_test for machine in life.site.members))
+@procedure()
 async def verify_after_crash(life: Life) -> None:
     """One node verifies every page of its states, as it does after a crash, and must find no damage."""
     site, machine = life.site, life.rng.choice(life.site.members)

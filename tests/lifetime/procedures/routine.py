@@ -9,7 +9,6 @@ from tests.lifetime.procedures.members import restart_nodes
 from tests.lifetime.site import Site
 from tests.lifetime.violation import Violation
 from tests.manual.pages import code_blocks
-from trimaran.storage.levels import ALL_OWNERS_LEVEL, OWNERS_LEVEL, TASK_LISTS_LEVEL
 
 CREATE_APPLICATION = commands("deploy.md", "5. Connect an application", "keys create")
 TRY_APPLICATION = commands("deploy.md", "5. Connect an application", "APP_ID")
@@ -67,8 +66,7 @@ async def apply_definitions(life: Life) -> None:
     if "deletes 1 message" not in (output := await site.run(PRUNE)):
         raise Violation(f"the plan does not count the message: {output}")
     await site.run(f"trimaran queues show {name}", codes=(1,))
-    if site.level >= OWNERS_LEVEL:
-        await share_a_topic(site, name)
+    await share_a_topic(site, name)
 
 
 async def _prune(site: Site, text: str, expected: str) -> None:
@@ -88,11 +86,10 @@ async def share_a_topic(site: Site, name: str) -> None:
             raise Violation(f"a program cannot create its queue: {await response.text()}")
     for text, expected in ((shop, "0 to delete"), (billing, "0 to delete"), (shop, "No changes.")):
         await _prune(site, text, expected)
-    if site.level >= ALL_OWNERS_LEVEL:
-        platform = f'scope = ["{name}-platform-*", "{name}-shop-*"]'
-        quota = f'{platform}\n[quotas."{name}-shop-*"]\nqueues = 9'
-        for text, expected in ((quota, "0 to delete"), (shop, "No changes."), (platform, "1 to delete")):
-            await _prune(site, text, expected)
+    platform = f'scope = ["{name}-platform-*", "{name}-shop-*"]'
+    quota = f'{platform}\n[quotas."{name}-shop-*"]\nqueues = 9'
+    for text, expected in ((quota, "0 to delete"), (shop, "No changes."), (platform, "1 to delete")):
+        await _prune(site, text, expected)
     await site.run(f"trimaran topics delete {topic}")
     for queue in ("shop-tasks", "billing-orders"):
         await site.run(f"trimaran queues delete {name}-{queue} --yes")
@@ -121,8 +118,7 @@ async def follow_runbooks(life: Life) -> None:
         raise Violation(f"{len(returned)} of 8 dead letters returned to their queue")
     for each in (name, f"{name}-dead"):
         await client.request("DELETE", f"/v1/queues/{each}")
-    if site.level >= TASK_LISTS_LEVEL:
-        await _retry_and_delete_by_task(life, f"{name}-nightly")
+    await _retry_and_delete_by_task(life, f"{name}-nightly")
 
 
 async def _retry_and_delete_by_task(life: Life, name: str) -> None:

@@ -124,7 +124,7 @@ async def replace_seal_key(life: Life) -> None:
         site.seal_key_number += 1
 
 
-@procedure(weight=0.5, applies=lambda life: life.site.has_level_9)
+@procedure(weight=0.5)
 async def rotate_signing_key(life: Life) -> None:
     site = life.site
 

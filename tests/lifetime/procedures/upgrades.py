@@ -15,13 +15,13 @@ follows("../reference/older-releases.md", "Upgrading from store format 2", steps
 
 
 async def _switch(life: Life, machine: Machine, release: Checkout | None) -> None:
-    """Switch a node to an earlier release, or for None to the release under test."""
+    """Switch a node to the last release, or for None to the release under test."""
     site = life.site
     await site.run(MAY_STOP, {"n2": machine.name})
     await site.stop(machine)
     install(site, machine, release)
     await site.start(machine)
-    await site.ready(machine, query="" if release else "?for=rollout")
+    await site.ready(machine, query="?for=rollout")
 
 
 async def upgrade_rolling(life: Life) -> None:
@@ -39,11 +39,11 @@ async def upgrade_rolling(life: Life) -> None:
         await _switch(life, machine, None)
     await life.traffic.progress()
     await site.run(FINISH)
-    site.note_upgrade()
+    site.is_upgraded = True
 
 
 async def upgrade_with_outage(life: Life) -> None:
-    """Stop all nodes at once, which is the only way from store format 2."""
+    """Stop all nodes at once, which is the only way from a release before the last one."""
     site = life.site
     async with life.traffic.paused():
         await site.stop(*site.members)
@@ -56,4 +56,4 @@ async def upgrade_with_outage(life: Life) -> None:
     await life.traffic.progress()  # the operator watches the cluster before finishing
     await site.ready(*site.members)  # a node may still be replacing its migrated state
     await site.run(FINISH)
-    site.note_upgrade()
+    site.is_upgraded = True

@@ -18,12 +18,10 @@ from tests.lifetime.production.procedures import ON_REQUEST, PREREQUISITES, PROC
 from tests.lifetime.production.run import Plan
 from tests.lifetime.production.traffic import RATE
 from tests.lifetime.violation import TIMEOUT_VARIABLE
-from tests.releases.checkout import RELEASES
-from trimaran.storage.levels import APPENDED_IDS_LEVEL
+from tests.releases.checkout import LAST_RELEASE
 
 TIMEOUT_S = 600
 """The limit of each wait at this size. A command gets three times as long."""
-USABLE_RELEASES = [name for name, release in RELEASES.items() if (release.level or 0) >= APPENDED_IDS_LEVEL]
 
 
 def _positive(text: str) -> float:
@@ -38,18 +36,14 @@ def parse(argv: list[str] | None = None) -> argparse.Namespace:
     parser.add_argument(
         "--procedures", nargs="+", choices=PROCEDURES, metavar="NAME", help=f"some of {', '.join(PROCEDURES)}"
     )
-    parser.add_argument(
-        "--release", default="", choices=USABLE_RELEASES, help="test a release instead of the working tree"
-    )
     parser.add_argument("--scale", type=_positive, default=1.0, help="the size of the state, such as 0.02")
     parser.add_argument("--rate", type=_positive, default=RATE, help="messages a second; default: %(default)s")
     parser.add_argument("--cache", type=Path, default=Path(sys.prefix) / "production", help="folder of built states")
     parser.add_argument("--keep-logs", action="store_true", help="also after a run that has passed")
     arguments = parser.parse_args(argv)
-    left_out = (*ON_REQUEST, "upgrade") if arguments.release else ON_REQUEST
-    names = arguments.procedures = arguments.procedures or [name for name in PROCEDURES if name not in left_out]
-    if "upgrade" in names[0 if arguments.release else 1 :]:
-        parser.error("upgrade must be the first procedure, and cannot be combined with --release")
+    names = arguments.procedures = arguments.procedures or [name for name in PROCEDURES if name not in ON_REQUEST]
+    if "upgrade" in names[1:]:
+        parser.error("upgrade must be the first procedure")
     for position, name in enumerate(names):
         if missing := [each for each in PREREQUISITES.get(name, ()) if each not in names[:position]]:
             parser.error(f"put {' and '.join(missing)} before {name}")
@@ -63,7 +57,7 @@ def _in_sandbox(module: str, *arguments: object) -> int:
 
 
 def main(arguments: argparse.Namespace) -> int:
-    release, scale = arguments.release or USABLE_RELEASES[-1], arguments.scale
+    release, scale = LAST_RELEASE.name, arguments.scale
     folder = arguments.cache.resolve() / state.folder_name(release, scale)
     logs = Path(tempfile.mkdtemp(prefix="trimaran-lifetime-production-"))
     print_progress(f"{History(scale).describe()}; {arguments.rate:,.0f} messages a second; logs in {logs}")
@@ -72,7 +66,7 @@ def main(arguments: argparse.Namespace) -> int:
         (logs / "build").mkdir()
         if _in_sandbox("state", release, scale, folder, logs / "build"):
             return 1
-    plan = Plan(arguments.release, release, str(folder), scale, arguments.rate, arguments.procedures)
+    plan = Plan(str(folder), scale, arguments.rate, arguments.procedures)
     has_failed = _in_sandbox("run", msgspec.json.encode(plan).decode(), logs) != 0
     if has_failed or arguments.keep_logs:
         print_progress(f"logs are kept in {logs}")

@@ -23,14 +23,11 @@ from tests.lifetime.production.procedures import PAUSING_TRAFFIC, PROCEDURES, Pr
 from tests.lifetime.production.traffic import Traffic
 from tests.lifetime.site import Site
 from tests.lifetime.violation import POLL_S, Violation
-from tests.releases.checkout import WORKING_TREE, checkout
+from tests.releases.checkout import LAST_RELEASE, WORKING_TREE, checkout
 from tests.waiting import eventually
 
 
 class Plan(msgspec.Struct, frozen=True):
-    release: str
-    """The release under test, or "" for the working tree."""
-    state_release: str
     state_folder: str
     scale: float
     rate: float
@@ -46,9 +43,10 @@ def _describe(error: BaseException) -> str:
 class Run:
     def __init__(self, plan: Plan, directory: Path) -> None:
         self._plan, self._began_s, self._history = plan, time.monotonic(), History(plan.scale)
-        release = checkout(plan.release) if plan.release else WORKING_TREE
-        self._site = Site(directory, random.Random(0), release, self._report, https=True, ca=True, size=Size.PRODUCTION)
-        first = checkout(plan.state_release) if "upgrade" in plan.procedures else release
+        self._site = Site(
+            directory, random.Random(0), WORKING_TREE, self._report, https=True, ca=True, size=Size.PRODUCTION
+        )
+        first = checkout(LAST_RELEASE.name) if "upgrade" in plan.procedures else WORKING_TREE
         self._client = Client(self._site, state.load(self._site, first, Path(plan.state_folder)))
         self._traffic = Traffic(self._client, plan.rate)
         self._life = Production(self._site, self._traffic)
