@@ -58,15 +58,15 @@ class Step(NamedTuple):
     applied: list[Any]
 
 
-def path_of(level: int) -> Path:
+def path_of(level: int | str) -> Path:
     return FOLDER / f"logs-{level}.msgpack.xz"
 
 
-def read(level: int) -> list[Log]:
+def read(level: int | str) -> list[Log]:
     return msgspec.msgpack.decode(lzma.decompress(path_of(level).read_bytes()), type=list[Log])
 
 
-def write(level: int, logs: list[Log]) -> None:
+def write(level: int | str, logs: list[Log]) -> None:
     path_of(level).write_bytes(lzma.compress(msgspec.msgpack.encode(logs)))
 
 
