@@ -11,7 +11,6 @@ from aiohttp import web
 from msgspec import UNSET, UnsetType
 
 from trimaran.api.http.fields import Count, Id, Time, describe
-from trimaran.api.http.legacy import LEGACY, LEGACY_PROBLEM_TYPES
 from trimaran.api.http.meter import PROBLEM
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.input.queue_settings import large_body_remedy
@@ -62,7 +61,6 @@ class ProblemOut(_Cause, total=False):
     outcome: Literal["unknown", "not_done"]
     fate: FinalStateOut
     id: Annotated[str, describe("The id under which the node has logged this internal error.")]
-    former_type: Annotated[str, LEGACY]
 
 
 class Problem(Exception):
@@ -74,8 +72,6 @@ class Problem(Exception):
         self.slug = slug
         self.headers: dict[str, str] = {}
         self.document = {"type": _TYPE + slug, "title": title, "status": status, "detail": detail, **members}
-        if slug in LEGACY_PROBLEM_TYPES:
-            self.document["former_type"] = _TYPE + LEGACY_PROBLEM_TYPES[slug]
 
     @classmethod
     def of(cls, document: dict[str, Any]) -> Problem:

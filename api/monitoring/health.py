@@ -3,35 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from trimaran.api.access.authentication import identify
 from trimaran.api.access.checks import is_local
 from trimaran.api.access.key_cache import KEYS
 from trimaran.api.access.seal_check import check_against_keys
 from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.drain import DRAIN
-from trimaran.api.http.legacy import LEGACY
-from trimaran.api.http.problem import SERVER, Problem
+from trimaran.api.http.problem import SERVER
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS, choice, respond
 from trimaran.api.native.problems.report import ProblemFoundOut, problem_out
 from trimaran.api.openapi.route import Route, in_query
-from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.diagnosis.missing_data import can_get_data, find_missing_data
 from trimaran.cluster.diagnosis.problems import Finding, sort_by_severity
 from trimaran.cluster.diagnosis.rollout import StartupGate, find_unready_replicas
-from trimaran.cluster.diagnosis.status import NodeStatus, Status
 from trimaran.storage.rights import Right
 
-IDENTIFY_TIMEOUT_S = 0.5
-"""How long a verbose readiness check waits for the access keys. After that the caller counts as anonymous."""
-HIDDEN_WARNING = "Details need an access key: use GET /v1/cluster."
+KEYS_TIMEOUT_S = 0.5
+"""How long a readiness check waits for the access keys, against which it checks the seal key."""
 PURPOSES = ("all", "send", "rollout", "startup")
 DEFINITIONS_PENDING = "definitions-pending"
 """The code of the problem with which a node's first gateway keeps all its gateways from being ready."""
@@ -46,8 +41,6 @@ class HealthOut(msgspec.Struct):
     troubles: list[str] | UnsetType = UNSET
     problems: list[ProblemFoundOut] | UnsetType = UNSET
     outcome: Literal["not_done"] | UnsetType = UNSET
-    warnings: Annotated[list[str], LEGACY] | UnsetType = UNSET
-    nodes: Annotated[list[NodeStatus], LEGACY] | UnsetType = UNSET
 
 
 async def get_health(request: web.Request) -> web.Response:
@@ -83,9 +76,6 @@ async def get_readiness(request: web.Request) -> web.Response:
         health.troubles = reasons
         found = sort_by_severity(request.config_dict[CLIENT].problems())
         health.problems = [problem_out(each if is_local(request) else _without_names(each)) for each in found]
-        shown = status if await _may_see_cluster(request) else _anonymous(status)
-        health.warnings = shown.warnings
-        health.nodes = shown.nodes
     if not reasons:
         return respond(request, health)
     health.outcome = "not_done"
@@ -118,27 +108,11 @@ async def _seal_key_reasons(request: web.Request) -> list[str]:
     """Check the seal key now. The replica's report lags by a second, in which a new node must not appear ready."""
     cache = request.config_dict[KEYS]
     try:
-        async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
+        async with asyncio.timeout(KEYS_TIMEOUT_S):
             reason = check_against_keys(cache.seal_file, (await cache.current(local=True)).keys.values())
     except TimeoutError:
         return []
     return [] if reason is None else [f"shard 0: {reason}"]
-
-
-async def _may_see_cluster(request: web.Request) -> bool:
-    """Whether this caller may use `GET /v1/cluster`. Every role may."""
-    try:
-        async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
-            await identify(request, Right.OBSERVE)
-    except (Problem, ClusterError, TimeoutError):
-        return False
-    return True
-
-
-def _anonymous(status: Status) -> Status:
-    """Keep how many warnings and nodes there are, and which nodes are reachable; drop all names and addresses."""
-    nodes = [NodeStatus("", "", node.reachable, node.role) for node in status.nodes]
-    return Status("", nodes, [], [HIDDEN_WARNING] * len(status.warnings))
 
 
 def _without_names(found: Finding) -> Finding:

@@ -61,12 +61,9 @@ _STALENESS: dict[str, Any] = {
 }
 
 
-def document(routes: Sequence[Route], prefix: str = "", *, with_legacy: bool = False) -> dict[str, Any]:
-    """Build the OpenAPI document.
-
-    `prefix` is the path of the public URL. `with_legacy` includes the fields that are kept only for older programs.
-    """
-    schema_of, components = schemas([ProblemOut, *_types(routes)], with_legacy)
+def document(routes: Sequence[Route], prefix: str = "") -> dict[str, Any]:
+    """Build the OpenAPI document. `prefix` is the path of the public URL."""
+    schema_of, components = schemas([ProblemOut, *_types(routes)])
     examples: dict[tuple[str, str], list[Example]] = {}
     for example in EXAMPLES:
         examples.setdefault((example.method, template(example.path, routes)), []).append(example)

@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 
 from trimaran.api.http.fields import QueueName, ref
-from trimaran.api.http.legacy import LEGACY_KEYWORD
 from trimaran.storage.limits import SOURCES_MAX
 from trimaran.storage.settings import LABELS_MAX, LIMITS, SPECIAL
 
@@ -59,7 +58,7 @@ _RULES: dict[str, dict[str, Any]] = {
 """Constraints that the types cannot express. Most of them relate several fields."""
 
 
-def schemas(kinds: Iterable[Hashable], with_legacy: bool) -> tuple[dict[Hashable, dict[str, Any]], dict[str, Any]]:
+def schemas(kinds: Iterable[Hashable]) -> tuple[dict[Hashable, dict[str, Any]], dict[str, Any]]:
     """Return the schema of each type, and the components that they refer to, by name."""
     kinds = list(dict.fromkeys(kinds))
     roots, found = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
@@ -69,8 +68,6 @@ def schemas(kinds: Iterable[Hashable], with_legacy: bool) -> tuple[dict[Hashable
     for name, schema in components.items():
         del schema["title"]  # generated clients would use the title as the class name
         schema.update(_RULES.get(name, {}))
-        if not with_legacy:
-            _hide_legacy_fields(schema)
     for name in ("Settings", "SettingsChange"):
         _limit_settings(components[name]["properties"])
     _split(components, "Send", "Message", "Batch")
@@ -107,12 +104,6 @@ def _open_bare_objects(schema: Any) -> None:
         schema = list(schema.values())
     for part in schema if isinstance(schema, list) else ():
         _open_bare_objects(part)
-
-
-def _hide_legacy_fields(schema: dict[str, Any]) -> None:
-    for name in [name for name, field in schema.get("properties", {}).items() if LEGACY_KEYWORD in field]:
-        del schema["properties"][name]
-        schema["required"] = [required for required in schema["required"] if required != name]
 
 
 def _limit_settings(settings: dict[str, Any]) -> None:

@@ -1,7 +1,7 @@
 """The responses of the native API as decoded documents, for the command line and the console.
 
-`make reference` generates this package from the types of the same names in the routes. Do not edit it. A node of an
-earlier release omits the fields that were added since, so read those with `get`.
+`make reference` generates this package from the types of the same names in the routes. Do not edit it. A node of the
+last release omits the fields that were added since, so read those with `get`.
 """
 
 # ruff: noqa: F403

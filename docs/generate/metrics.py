@@ -6,9 +6,6 @@ from docs.generate import live
 from docs.generate.markup import codes, inline, prose, table
 from trimaran.api.monitoring.metrics.scrape import QUEUES_MAX
 
-LEGACY_METRICS = frozenset({"trimaran_journal_bytes"})
-"""Metrics that are still exported for old dashboards, but not documented."""
-
 
 def _labels(family: Metric) -> list[str]:
     """Return a family's labels. `shard` is added to its samples after it has been declared."""
@@ -26,7 +23,6 @@ def blocks() -> list[str]:
             inline(family.documentation),
         )
         for family in live.metric_families()
-        if family.name not in LEGACY_METRICS
     ]
     return [
         "# Metrics",

@@ -13,7 +13,6 @@ from pathlib import Path
 from msgspec import NODEFAULT
 from msgspec import inspect as types
 
-from trimaran.api.http.legacy import LEGACY_KEYWORD
 from trimaran.api.routes import ROUTES
 
 DIRECTORY = Path(__file__).parents[2] / "api" / "responses"
@@ -44,8 +43,8 @@ _UNREAD = {
 """Responses whose types neither the command line nor the console uses. Remove a name to generate its type."""
 _PACKAGE_HEAD = '''"""The responses of the native API as decoded documents, for the command line and the console.
 
-`make reference` generates this package from the types of the same names in the routes. Do not edit it. A node of an
-earlier release omits the fields that were added since, so read those with `get`.
+`make reference` generates this package from the types of the same names in the routes. Do not edit it. A node of the
+last release omits the fields that were added since, so read those with `get`.
 """
 
 # ruff: noqa: F403
@@ -126,17 +125,12 @@ class _Classes:
         name = record.cls.__name__
         lines = [f"class {name}(TypedDict):"]
         for field in record.fields:
-            if not _is_legacy(field.type):
-                annotation = self.annotation(field.type)
-                is_optional = _is_optional(record, field)
-                lines.append(f"    {field.encode_name}: {f'NotRequired[{annotation}]' if is_optional else annotation}")
+            annotation = self.annotation(field.type)
+            is_optional = _is_optional(record, field)
+            lines.append(f"    {field.encode_name}: {f'NotRequired[{annotation}]' if is_optional else annotation}")
         if any(known.__name__ == name for known in self.sources):
             raise ValueError(f"two response types are named {name}: rename one")
         self.sources[record.cls] = "\n".join(lines) + "\n"
-
-
-def _is_legacy(kind: types.Type) -> bool:
-    return isinstance(kind, types.Metadata) and LEGACY_KEYWORD in (kind.extra_json_schema or {})
 
 
 def _is_optional(record: _Record, field: types.Field) -> bool:

@@ -648,3 +648,18 @@ async def test_manager_is_limited_to_registrations_that_match_its_patterns(
     reported = await asked(node, PRODUCER, "GET", "/v1/producers")
     assert [each["id"] for each in reported["producers"]] == ["b-shop"]
     assert (await asked(node, PRODUCER, "DELETE", "/v1/producers/b-shop")).status == 204
+
+
+async def test_access_key_roles_may_repeat() -> None:
+    async with keyed_gateway() as node:
+        made = await ask(node, "POST", "/v1/keys", {"roles": ["admin"] * 5})
+        assert (made.status, made["roles"]) == (201, ["admin"])
+
+
+async def test_readiness_is_reported_when_the_keys_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trimaran.api.monitoring.health.KEYS_TIMEOUT_S", 0.01)
+    async with keyed_gateway() as node:
+        make_key(node, ADMIN, SECRET, "admin")
+        for method in ("submit", "read_local"):
+            monkeypatch.setattr(node.client, method, lambda *_, **__: asyncio.Event().wait())
+        assert (await ask(node, "GET", "/readyz")).status == 200

@@ -140,9 +140,9 @@ async def test_concurrent_scrapes_share_one_read(monkeypatch: pytest.MonkeyPatch
         assert len(node.client.handed_in) == 1
 
 
-async def test_legacy_metric_is_still_exported() -> None:
+async def test_store_size_is_exported_by_kind_of_file() -> None:
     async with gateway() as node:
-        assert "trimaran_journal_bytes" in await scrape(node)
+        assert 'trimaran_store_file_bytes{kind="log"} 4096' in await scrape(node)
 
 
 def test_histogram_counts_each_duration_once_in_its_bucket() -> None:

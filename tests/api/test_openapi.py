@@ -120,6 +120,11 @@ def test_openapi_is_usable_by_client_generators() -> None:
             assert described["components"]["schemas"][name].get("type") != "array", "no class can be told from a list"
 
 
+def test_openapi_lists_batches_of_cloudevents() -> None:
+    send = DESCRIBED["paths"]["/v1/queues/{queue}/messages"]["post"]
+    assert "application/cloudevents-batch+json" in send["requestBody"]["content"]
+
+
 def test_openapi_queue_parameter_accepts_the_queues_of_sns_subscriptions() -> None:
     schema = validator(DESCRIBED["paths"]["/v1/queues/{queue}"]["get"]["parameters"][0]["schema"])
     assert all(map(schema.is_valid, ("jobs", "jobs.fifo", SNS_QUEUE)))
@@ -217,14 +222,12 @@ async def test_health_and_openapi_are_served(node: Gateway) -> None:
     assert (await ask(node, "GET", "/openapi.json"))["openapi"] == "3.1.0"
     assert (await ask(node, "GET", "/"))["description"] == "/openapi.json"
     assert (await ask(node, "GET", "/healthz")).status == 200
-    assert (await ask(node, "GET", "/readyz")).status == 200
+    assert (await ask(node, "GET", "/readyz")).document == {"status": "ready"}
     node.client.trouble = "it is catching up"
     assert (await ask(node, "GET", "/healthz")).status == 200
     unfit = await ask(node, "GET", "/readyz?verbose=1")
     assert (unfit.status, unfit["troubles"]) == (503, ["shard 0: it is catching up"])
     assert unfit["problems"] == []
-    far = await ask(node, "GET", "/readyz?verbose=1", X_Forwarded_For="192.0.2.1")
-    assert {(each["name"], each["address"]) for each in far["nodes"]} == {("", "")}, "anybody may ask"
 
 
 async def test_node_with_low_disk_space_stays_available_to_consumers(node: Gateway) -> None:

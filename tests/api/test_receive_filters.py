@@ -131,7 +131,7 @@ async def test_why_reports_that_a_message_is_not_yet_indexed_for_filters(node: G
     await ask(node, "POST", "/v1/queues/q/messages", {"body": "x"})
     reasons = (await ask(node, "GET", "/v1/queues/q/messages/6/why"))["reasons"]
     detail = "1 of 1 filters of consumers have not seen it yet"
-    assert reasons == [{"code": "unindexed", "detail": detail}, {"code": "unsifted", "detail": detail}]
+    assert reasons == [{"code": "unindexed", "detail": detail}]
     assert (await ask(node, "GET", "/v1/queues/q"))["filters"][0]["unindexed"] == 1
     node.client.index_messages()
     assert (await ask(node, "GET", "/v1/queues/q/messages/6/why"))["reasons"] == []
@@ -140,4 +140,4 @@ async def test_why_reports_that_a_message_is_not_yet_indexed_for_filters(node: G
 async def test_empty_receive_reports_unfinished_indexing(node: Gateway) -> None:
     await prepare(node)
     node.client.refuses_with = Received(1, 0, [], indexing=True)
-    assert (await receive(node, filter=RED)).document == {"messages": [], "indexing": True, "sifting": True}
+    assert (await receive(node, filter=RED)).document == {"messages": [], "indexing": True}

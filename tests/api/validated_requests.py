@@ -24,7 +24,7 @@ def _complete(described: Any) -> Any:
     return strict
 
 
-DESCRIPTION = _complete(document(ROUTES, with_legacy=True))
+DESCRIPTION = _complete(document(ROUTES))
 JSON, MSGPACK, PROBLEM = "application/json", "application/msgpack", "application/problem+json"
 
 

@@ -137,9 +137,6 @@ def _store(shard: ShardMetrics) -> Iterator[Metric]:
     for kind, size in shard.file_bytes.items():
         files.add_metric([kind], size)
     yield files
-    # A legacy name: undocumented, and kept for dashboards that use it.
-    log_bytes = shard.file_bytes.get("log", 0)
-    yield gauge("trimaran_journal_bytes", 'Same as trimaran_store_file_bytes{kind="log"}.', value=log_bytes)
     moved = counters("trimaran_log_moved_bytes", "Bytes that compaction has copied out of mostly dead files.")
     moved.add_metric([], shard.moved_bytes)
     yield moved

@@ -19,7 +19,6 @@ from trimaran.api.http.decoder import INLINE_BYTES
 from trimaran.api.http.drain import DRAIN
 from trimaran.api.http.encoder import encode_document, encode_list
 from trimaran.api.http.fields import Count, Id, Time, describe
-from trimaran.api.http.legacy import LEGACY_REASONS
 from trimaran.api.http.problem import SERVER, FinalStateOut, Problem, invalid, refused
 from trimaran.api.http.request import (
     MESSAGE_ID_MAX,
@@ -266,7 +265,6 @@ async def explain_message(request: web.Request) -> web.Response:
         ReasonOut(reason.code, timestamp(reason.until_ms) if reason.until_ms else UNSET, reason.detail or UNSET)
         for reason in found.reasons
     ]
-    reasons += [ReasonOut(LEGACY_REASONS[r.code], r.until, r.detail) for r in reasons if r.code in LEGACY_REASONS]
     if found.state in ("ready", "delayed"):
         reasons += await _push_reasons(request)
     return respond(request, ReasonsOut(message_id, found.state, reasons), headers=headers)

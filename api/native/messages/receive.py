@@ -20,7 +20,6 @@ from trimaran.api.http.drain import DRAIN, Drain
 from trimaran.api.http.encoder import encode_list
 from trimaran.api.http.fields import Count, Id, Time, describe, text
 from trimaran.api.http.idempotency import RequestKey, read_request_key
-from trimaran.api.http.legacy import LEGACY
 from trimaran.api.http.memory_budget import Reservation, check_capacity, reservation_of
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import (
@@ -116,7 +115,6 @@ class ReceivedOut(TypedDict):
     indexing: NotRequired[
         Annotated[bool, describe("The filter has not been applied to all messages yet. Receive again.")]
     ]
-    sifting: NotRequired[Annotated[bool, LEGACY]]
     given_up: NotRequired[FilterTimeoutOut]
 
 
@@ -178,7 +176,7 @@ async def receive(
     if messages:
         about |= lease_fields(submitter.client, operation, outcome)
     if outcome.indexing:
-        about |= {"indexing": True, "sifting": True}
+        about["indexing"] = True
     if outcome.timed_out_id:
         about["given_up"] = filter_timeout(outcome.timed_out_id)
     if len(block) > INLINE_BYTES and not raw:
