@@ -18,6 +18,9 @@ LEVEL_MIN = 7
 LEVEL_SERVED = 12
 """The lowest level at which this release serves requests: that of the last release. A shard below it raises itself."""
 
+LAST_RELEASE = "0.6"
+"""The release whose highest level is `LEVEL_SERVED`. Nodes of older releases are not admitted."""
+
 LEVEL_MAX = 13
 """The highest level that this release implements."""
 

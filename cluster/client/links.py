@@ -17,7 +17,7 @@ import structlog
 from msgspec.structs import replace
 
 from trimaran.cluster.client.leader_clock import LeaderClock
-from trimaran.cluster.network.admission import foreign_gateway
+from trimaran.cluster.network.admission import foreign_gateway, outdated_release
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.peers import CLOSED_BEFORE_HELLO, DISCONNECT_AFTER_S, SILENCE_S
 from trimaran.cluster.network.redial import keep_dialling
@@ -47,7 +47,7 @@ from trimaran.cluster.presence import Announcer
 from trimaran.cluster.raft.names import node_of, shard_of
 from trimaran.cluster.raft.sync_times import Allowance
 from trimaran.cluster.runtime.process import cancel_all, forever
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 
 NO_QUORUM_S = 0.3
 """Time without a majority after which waiting requests fail with 503. It is well under a second, but long enough to
@@ -97,6 +97,8 @@ class Link:
         """
         self.cause = ""
         """Why the last connection attempt failed, or why the connection was lost."""
+        self.outdated_level_max: int | None = None
+        """The replica's highest level, if the last attempt failed because its release is too old."""
         self.redial = asyncio.Event()
         """Setting this event ends the backoff, so that the next connection attempt starts at once."""
         self.connecting_until_s = 0.0
@@ -223,11 +225,12 @@ class Links:
             self._lacks_quorum.set()
 
     def _choose_leader(self) -> None:
-        """Choose the serving leader with the highest term."""
+        """Choose the serving leader with the highest term. A leader of the last release also serves at lower levels."""
         leaders = [
             Leader(name, link.report.term, link.connection, link.report.level_max)
             for name, link in self._links.items()
-            if link.report is not None and link.report.serving and link.connection is not None
+            if link.report is not None and link.connection is not None
+            if link.report.serving and link.report.level >= LEVEL_SERVED
         ]
         chosen = max(leaders, key=lambda leader: leader.term, default=None)
         if chosen != self.leader:
@@ -319,7 +322,14 @@ class Links:
             if kind in (REFUSED, REMOVED):
                 refused = bytes(payload).decode(errors="replace")
             elif kind == HELLO:
-                connection.introduce(hello_decoder.decode(payload))
+                hello = hello_decoder.decode(payload)
+                connection.introduce(hello)
+                link.outdated_level_max = hello.level_max if hello.level_max < LEVEL_SERVED else None
+                if link.outdated_level_max is not None:
+                    level = max((report.level for report in self.reports().values()), default=0)
+                    refused = outdated_release(hello, self._node, level) or ""
+                    connection.close()
+                    return
                 link.connection = connection
                 link.address = address
                 self.announcer.connected(connection)
@@ -352,6 +362,7 @@ class Links:
         try:
             await dial(connection, address, name, self._tls)
         except ConnectionError as error:
+            link.outdated_level_max = None
             return str(error)
         has_cluster = self._has_cluster
         connection.send(HELLO, msgspec.json.encode(self._hello()))

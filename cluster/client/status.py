@@ -42,7 +42,7 @@ def member_status(member: MemberReport, links: Links, now_s: float) -> NodeStatu
         scrub=report.scrub if report is not None else None,
         trouble=_describe_problem(link, is_reachable) if link is not None else None,
         release=report.release if report is not None else None,
-        level_max=report.level_max if report is not None else None,
+        level_max=report.level_max if report is not None else None if link is None else link.outdated_level_max,
         shortage=report.full_reason if report is not None and report.full_reason else UNSET,
     )
 

@@ -10,6 +10,9 @@ Only members are accepted, as replicas or as gateways, with one exception. A rep
 while all other members were replaced. It therefore also accepts unknown names that present the right cluster ID,
 because one of them may be the current leader.
 
+Peers of releases before `LAST_RELEASE` are refused, at any level. A node among such peers therefore neither votes nor
+appends an entry, and their release can still open its data.
+
 If the cluster requires encryption, a replica without a storage key, or with a retired one, is refused. Every entry,
 snapshot and repair needs a connection, so it stores nothing. An empty replica cannot know the requirement, so the
 others enforce it. A replica that breaks the requirement itself enforces nothing, so that a cluster which was restored
@@ -25,7 +28,7 @@ from typing import NamedTuple
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership
 from trimaran.cluster.raft.names import node_of
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LAST_RELEASE, LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED
 from trimaran.storage.records.key_record import KeyPolicy
 
 
@@ -73,10 +76,10 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
             f"{local.node} and {hello.name} run incompatible releases (protocol {VERSION} and {hello.version}): stop "
             "all nodes, and start them with the same release"
         )
-    if hello.level_max < local.level:
-        return _too_old(hello.name, hello.level_max, local.level)
+    if reason := outdated_release(hello, local.node, local.level):
+        return Refusal(reason)
     if local.level_max < hello.level:
-        return _too_old(local.node, local.level_max, hello.level)
+        return Refusal(_too_old(local.node, local.level_max, hello.level))
     if hello.role not in ("replica", "gateway"):
         return Refusal(f"the role {hello.role!r} is unknown")
     if hello.shard != local.shard:
@@ -106,7 +109,7 @@ def refuse(hello: Hello, local: LocalView) -> Refusal | None:
 
 
 def wrong_shard(actual: int, expected: int) -> str:
-    """Return the reason to refuse a peer that expects another shard. Peers of all releases compare this text."""
+    """Return the reason to refuse a peer that expects another shard. Peers compare this text."""
     return f"this is shard {actual}, not {expected}"
 
 
@@ -118,8 +121,21 @@ def foreign_gateway(node: str, replica: str) -> str:
     return f"{node} is empty and has found no leader yet, or is in a different cluster from {replica}"
 
 
-def _too_old(name: str, level_max: int, level: int) -> Refusal:
-    return Refusal(
+def outdated_release(hello: Hello, node: str, level: int) -> str | None:
+    """Return why the release of the sender of `hello` is too old for `node`, which is at `level`, or None."""
+    if hello.level_max >= max(level, LEVEL_SERVED):
+        return None
+    if level >= LEVEL_SERVED:
+        return _too_old(hello.name, hello.level_max, level)
+    return (
+        f"{node_of(hello.name)} runs a release before {LAST_RELEASE}, which cannot work with that of {node_of(node)}: "
+        f"stop all nodes and start them on the new release, or to avoid an outage, upgrade every node to "
+        f"{LAST_RELEASE} first"
+    )
+
+
+def _too_old(name: str, level_max: int, level: int) -> str:
+    return (
         f"the cluster is at level {level}, and the release of {name} supports levels up to {level_max}: install the "
         f"release of the other nodes on {name}"
     )

@@ -12,7 +12,7 @@ from trimaran.cluster.presence import Consumer
 from trimaran.cluster.raft.messages import Message
 from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 
 
 @dataclass(kw_only=True, slots=True)
@@ -39,6 +39,8 @@ class ReplicaHost:
     """
     is_last_entry: Callable[[bytes], bool] | None = None
     """For a replica that copies a shard in order to split it: returns whether a log entry is the last one to copy."""
+    has_node_joined: Callable[[], bool] = lambda: True
+    """Returns whether this node's replica of shard 0 has had a leader under this release (`cluster.replica.levels`)."""
     is_subscribed: Callable[[Consumer], bool] = lambda consumer: False
     """Returns whether a consumer is subscribed through a gateway that is responding (`Presence.has`)."""
     is_announced: Callable[[Consumer], bool] = lambda consumer: False
@@ -53,10 +55,11 @@ NO_SCRUB = ScrubSettings(interval_ms=0)
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ReplicaSettings:
-    """The settings of one replica. `cluster.replica.levels` explains `level_max` and `auto_finish_upgrade`."""
+    """The settings of one replica. `cluster.replica.levels` explains the levels and `auto_finish_upgrade`."""
 
     tuning: Tuning
     disk_reserve_bytes: int
     scrub: ScrubSettings = NO_SCRUB
+    level_served: int = LEVEL_SERVED
     level_max: int = LEVEL_MAX
     auto_finish_upgrade: bool = False

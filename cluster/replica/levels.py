@@ -4,22 +4,29 @@ Invariants:
 
 1. The log holds no operation above the level at its index. The leader checks each request against the level that it has
    applied, and a level never falls, so a stale view can only refuse too much.
-2. The level is raised only while every member, learners included, is connected and has announced that it supports the
-   new level. A new cluster, which holds no data yet, goes by what its founders announced when they last connected.
-3. A replica never applies an entry at a level that it does not support. It exits at the raise, before that is
+2. No request is served below `LEVEL_SERVED`. A leader below it holds all requests, and raises the level by itself. Each
+   replica applies the rest of the old log under the old rules first, because the raise is an ordinary entry. This raise
+   needs only a majority, or a dead member would block its own removal. That is safe, because releases that lack the
+   level are not admitted (`cluster.network.admission`).
+3. A higher level is proposed only while every member, learners included, is connected and has announced that it
+   supports it. A new cluster, which holds no data yet, goes by what its founders announced when they last connected.
+4. A replica never applies an entry at a level that it does not support. It exits at the raise, before that is
    checkpointed. So a node that is downgraded at the moment of the raise takes only itself out of service.
-4. A data shard is raised only after shard 0. Every node's gateways use it, but only shard 0 has all nodes as members.
+5. A data shard does not get ahead of the cluster. Every node's gateways use it, but only shard 0 has all nodes as
+   members. It raises itself to `LEVEL_SERVED` only once its leader's node has joined shard 0, and goes higher only
+   after shard 0. So a node that cannot join leaves all its stores usable by the old release.
 """
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Callable, Set
 
 from trimaran.cluster.raft.membership import Memberships
 from trimaran.cluster.raft.names import shard_of
+from trimaran.cluster.replica.host import ReplicaSettings
 from trimaran.storage.base.disk import UnusableError
 from trimaran.storage.base.protocols import Store
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, read_level
+from trimaran.storage.levels import LAST_RELEASE, LEVEL_MAX, LEVEL_MIN, read_level
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Operation, Outcome
 from trimaran.storage.operations.levels import CurrentLevel, RaiseLevel
@@ -39,22 +46,19 @@ class Levels:
         store: Store,
         memberships: Memberships,
         connected: Set[str],
-        *,
-        level_max: int,
-        auto_finish: bool,
+        settings: ReplicaSettings,
+        has_node_joined: Callable[[], bool],
     ) -> None:
-        """Read the level from the store. Raises `UnsupportedLevelError`.
-
-        `level_max` is the highest level that this replica supports. With `auto_finish`, a replica of shard 0 raises the
-        level as soon as it is the leader and all members support a higher one.
-        """
+        """Read the level from the store. Raises `UnsupportedLevelError`."""
         self._store = store
         self._name = name
         self._memberships = memberships
         self._connected = connected
-        self.level_max = level_max
-        self._auto_finish = auto_finish and shard_of(name) == 0
-        self._supported = {name: level_max}
+        self._has_node_joined = has_node_joined
+        self._level_served = settings.level_served
+        self.level_max = settings.level_max
+        self._auto_finish = settings.auto_finish_upgrade and shard_of(name) == 0
+        self._supported = {name: self.level_max}
         """The highest level that each replica supports, as announced when it last connected."""
         self.is_founding = store.last_index <= 1 and store.applied[0] <= 1
         """Whether this replica started with an empty store, and has applied no operation since."""
@@ -79,6 +83,17 @@ class Levels:
     def announced(self, node: str, level_max: int) -> None:
         """Record the highest supported level of a replica that has connected."""
         self._supported[node] = level_max
+
+    def not_served_reason(self, leader: str | None) -> str | None:
+        """Explain why this replica is not ready at its level, or return None if it serves that level."""
+        if self.level >= self._level_served:
+            return None
+        if self._supported.get(leader or "") != self._level_served:
+            return f"this replica is at level {self.level}, and waits for the raise to level {self._level_served}"
+        return (
+            f"the cluster is at level {self.level}, and this release serves from level {self._level_served} on: run "
+            f"trimaran cluster upgrade finish through a node of release {LAST_RELEASE}"
+        )
 
     # --- on the leader ------------------------------------------------------------------------------------------------
 
@@ -108,12 +123,15 @@ class Levels:
 
     @property
     def holds_requests(self) -> bool:
-        """Whether a new cluster has yet to reach its first level. No request is served at a lower one."""
-        return self.is_founding and self._common_level > self.level
+        """Whether the level is below `LEVEL_SERVED`, or a new cluster has yet to reach its first level."""
+        return self.level < self._level_served or (self.is_founding and self._common_level > self.level)
 
     def due(self) -> RaiseLevel | None:
         """Return the level raise that the leader should propose automatically, if one is due."""
-        if self.level == self.level_max or not (self.is_founding or self._auto_finish):
-            return None
-        level = self._common_level
-        return RaiseLevel(level) if level > self.level and (self.is_founding or not self._not_ready(level)) else None
+        if self.level < self.level_max and (self.is_founding or self._auto_finish):
+            level = self._common_level
+            if level > self.level and (self.is_founding or not self._not_ready(level)):
+                return RaiseLevel(level)
+        if self.level < self._level_served and self._has_node_joined():
+            return RaiseLevel(self._level_served)
+        return None

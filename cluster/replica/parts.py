@@ -88,14 +88,7 @@ class ReplicaParts:
         )
         self.timekeeper = Timekeeper(name, clock, self.engine, store, self.wall_ms)
         self.transaction = Transaction(store, self.engine, self.timekeeper, host)
-        self.levels = Levels(
-            name,
-            store,
-            self.engine.memberships,
-            self.connected_peers,
-            level_max=settings.level_max,
-            auto_finish=settings.auto_finish_upgrade,
-        )
+        self.levels = Levels(name, store, self.engine.memberships, self.connected_peers, settings, host.has_node_joined)
         self.upgrades = Upgrades(store, self.engine, self.connected_peers, self.levels)
         self.health = Health(name, self.engine, post=self.send, connected=self.connected_peers, cause=damage)
         self.backups = BackupSource(

@@ -11,7 +11,7 @@ from trimaran.cluster.replica.staleness import Staleness
 NO_LEADER = "no leader is known"
 
 
-def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *, is_migrating: bool) -> str | None:
+def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness) -> str | None:
     """Return a sentence that explains why the replica is not ready, or None if it is. Does not read the store."""
     if engine.enrollment.is_removed:
         return f"{engine.name} was removed from the cluster: stop it"
@@ -48,8 +48,6 @@ def not_ready_reason(engine: Engine, damage: str | None, staleness: Staleness, *
         return "this replica is catching up from a snapshot"
     if _is_behind(engine, staleness):
         return "this replica is catching up"
-    if is_migrating:
-        return "the store was migrated, and the replicas have not agreed on one state yet"
     return None
 
 

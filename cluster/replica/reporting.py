@@ -32,7 +32,7 @@ def build_report(parts: ReplicaParts) -> Report:
         applied_index=engine.log.applied_index,
         serving=is_leading and not parts.upgrades.holds_requests,
         has_quorum=engine.has_quorum,
-        not_ready_reason=not_ready_reason(engine, health.cause, parts.staleness, is_migrating=migration.is_undecided),
+        not_ready_reason=not_ready_reason(engine, health.cause, parts.staleness) or parts.upgrades.not_ready_reason(),
         cluster=engine.memberships.latest.cluster,
         members_version=engine.memberships.version,
         is_removed=engine.enrollment.is_removed,

@@ -16,7 +16,6 @@ from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.migration import MigrationAgreement
 from trimaran.storage.base.protocols import Store
-from trimaran.storage.levels import KEY_RECORD_LEVEL
 from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.key_record import RequireEncryption
 from trimaran.storage.operations.levels import RaiseLevel
@@ -45,8 +44,14 @@ class Upgrades:
 
     @property
     def holds_requests(self) -> bool:
-        """Whether requests must wait for a new cluster's level, or a migration's decision, to enter the Raft log."""
+        """Whether requests must wait for a raise of the level, or for a migration's decision."""
         return self._levels.holds_requests or self.migration.is_undecided
+
+    def not_ready_reason(self) -> str | None:
+        """Explain which step of an upgrade this replica waits for, or return None."""
+        if self.migration.is_undecided:
+            return "the store was migrated, and the replicas have not agreed on one state yet"
+        return self._levels.not_served_reason(self._engine.core.leader)
 
     def propose(self, now_ms: int, now_s: float) -> None:
         """Propose the next upgrade entry, if one is due and none is in flight. Only a serving leader calls this."""
@@ -58,7 +63,6 @@ class Upgrades:
             index = engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, operation)]))
             self._proposed = (engine.core.current_term, index)
             is_founding = self._levels.is_founding and shard_of(engine.name) == 0
-            is_recordable = isinstance(operation, RaiseLevel) and operation.level >= KEY_RECORD_LEVEL
             # Founders are all encrypted or all not (`cluster.network.admission`).
-            if is_founding and is_recordable and self._store.is_encrypted:
+            if is_founding and isinstance(operation, RaiseLevel) and self._store.is_encrypted:
                 engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, RequireEncryption(True))]))

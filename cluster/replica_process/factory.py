@@ -93,6 +93,7 @@ class ReplicaFactory:
             scrub_counters=counters,
             metrics=self._metrics,
             is_last_entry=self._assignment.is_last_entry,
+            has_node_joined=self._assignment.has_node_joined,
             is_subscribed=self._presence.has,
             is_announced=self._presence.is_announced,
         )

@@ -14,7 +14,7 @@ from trimaran.cluster.replica.replica import Replica
 from trimaran.cluster.replica.scrub import ScrubCounters, ScrubSettings
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED
 from trimaran.storage.operations.entry import ITEM_HEADER, Operation, Outcome, decode_outcome, encode_item
 
 START_MS = 1_700_000_000_000
@@ -34,8 +34,9 @@ class MemoryCluster:
         self.synchronized: set[str] = set()
         """The machines whose wall clock a time service vouches for."""
         self.level_max = dict.fromkeys(names, LEVEL_MAX)
-        """The highest level of the release that each replica runs at its next start."""
+        """The highest level of the release that each replica runs at its next start. Older ones serve every level."""
         self.auto_finish_upgrade = False
+        self.has_node_joined = True
         self.stores = {name: MemoryStore() for name in names}
         self.replicas: dict[str, Replica] = {}
         self._blocked: set[str] = set()
@@ -87,12 +88,14 @@ class MemoryCluster:
             monotonic=lambda: self.now_s,
             wall_ms=lambda: round(START_MS + (self.now_s - 1000.0) * 1000) + self.wrong_ms[name],
             rng=random.Random(name),
+            has_node_joined=lambda: self.has_node_joined,
             scrub_counters=counters or ScrubCounters(),
         )
         settings = ReplicaSettings(
             tuning=self.tuning,
             disk_reserve_bytes=self.disk_reserve_bytes,
             scrub=self.scrub,
+            level_served=LEVEL_SERVED if self.level_max[name] == LEVEL_MAX else LEVEL_MIN,
             level_max=self.level_max[name],
             auto_finish_upgrade=self.auto_finish_upgrade,
         )

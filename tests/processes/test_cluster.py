@@ -19,6 +19,7 @@ from tests.chaos.load import Load, LoadProfile
 from tests.processes.nodes import LONG_TIMEOUTS, Cluster
 from tests.waiting import WAIT_TIMEOUT_S, eventually
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
+from trimaran.storage.levels import LEVEL_MAX
 
 pytestmark = pytest.mark.processes
 
@@ -248,7 +249,7 @@ async def test_raft_port_and_gateway_socket_reject_other_local_users(cluster: Cl
     encrypted.check_hostname, encrypted.verify_mode = False, ssl.CERT_NONE
     for context in (None, encrypted):
         reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
-        writer.write(frame(HELLO, msgspec.json.encode(Hello(VERSION, "", 0, "gateway", "n2"))))
+        writer.write(frame(HELLO, msgspec.json.encode(Hello(VERSION, "", 0, "gateway", "n2", level_max=LEVEL_MAX))))
         reported = b""
         with suppress(ConnectionError, ssl.SSLError):
             reported = await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_S)

@@ -24,6 +24,7 @@ from tests.processes.nodes import Cluster, free_ports
 from tests.waiting import eventually
 from trimaran.cluster.network.sockets import UNIDENTIFIED_MAX
 from trimaran.cluster.network.wire import HELLO, VERSION, Hello, frame
+from trimaran.storage.levels import LEVEL_MAX
 
 pytestmark = pytest.mark.processes
 
@@ -189,7 +190,7 @@ async def test_startup_fails_on_another_nodes_store(tmp_path: Path) -> None:
 
 
 def kinds_of_garbage() -> dict[str, bytes]:
-    hello = Hello(VERSION, "another", 0, "replica", "n2")
+    hello = Hello(VERSION, "another", 0, "replica", "n2", level_max=LEVEL_MAX)
     return {
         "a pickle": struct.pack("<i", 30) + pickle.dumps("readonly"),
         "a frame of 2 GiB": struct.pack("<IB", 2**31, HELLO) + b"x" * 1000,

@@ -21,6 +21,7 @@ from tests.processes.nodes import LONG_TIMEOUTS, Cluster, Node
 from tests.waiting import eventually
 from trimaran.cli.main import run
 from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, PING, VERSION, Hello, frame
+from trimaran.storage.levels import LEVEL_MAX
 
 pytestmark = pytest.mark.processes
 
@@ -148,7 +149,9 @@ async def test_tls_invalid_new_certificates_are_reported_and_not_used(cluster: T
 
 def hello(cluster: TlsCluster, name: str) -> bytes:
     (identity,) = {line["cluster"] for line in cluster.log("n1") if line["event"] == "joined cluster"}
-    return frame(HELLO, msgspec.json.encode(Hello(VERSION, str(identity), 0, "replica", name, True)))
+    return frame(
+        HELLO, msgspec.json.encode(Hello(VERSION, str(identity), 0, "replica", name, True, level_max=LEVEL_MAX))
+    )
 
 
 async def attack(port: int, payload: bytes, context: ssl.SSLContext | None = None) -> bytes:

@@ -19,6 +19,7 @@ from trimaran.cluster.client.shards.data_shard import DataShardClient
 from trimaran.cluster.metrics import PeerMetrics, ProcessMetrics, ReplicaMetrics, ShardMetrics
 from trimaran.cluster.network import wire
 from trimaran.cluster.raft.names import node_of, shard_of
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.shards.operations import EndSplit
@@ -110,7 +111,9 @@ class OfflineRouter(ShardRouter):
         shard = shard_of(name) if following is None else following
         links, leader = self.client_of(shard).links, REPLICAS[shard][0]
         members = [wire.MemberReport(each, NODES[node_of(each)], True, 7) for each in REPLICAS[shard]]
-        healthy = wire.Report(name, leader, 2, 7, 7, name == leader, True, None, members=members, level=8, level_max=8)
+        healthy = wire.Report(
+            name, leader, 2, 7, 7, name == leader, True, None, members=members, level=LEVEL_MAX, level_max=LEVEL_MAX
+        )
         link = links._links[name]
         link.connection = link.connection or _Connection(self, shard, name)
         link.report, link.heard_s = replace(healthy, **{"store_state": "intact"} | fields), inf

@@ -17,7 +17,7 @@ from tests.simulation.plan import Clients
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import StoredMessage, encode_block, messages_in, split_block
-from trimaran.storage.levels import LEVEL_MAX, SEND_KEYS_LEVEL
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.entry import Keyed, Operation, Outcome
 from trimaran.storage.operations.messages import Browse, ChangeMessage, MessageList
 from trimaran.storage.operations.queues import (
@@ -109,7 +109,7 @@ class Client:
         return (await asyncio.gather(*(self.persist(Send(send.queue, 1), own, key) for own, key in requests)))[0]
 
     def _combines(self) -> bool:
-        return self.world.oracle.levels.level >= SEND_KEYS_LEVEL and self.rng.random() < 0.5
+        return self.rng.random() < 0.5
 
     def _queue(self) -> str:
         return self.place[1] if self.place is not None else self.rng.choice(QUEUES)

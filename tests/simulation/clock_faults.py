@@ -10,7 +10,6 @@ from tests.simulation.machines import Machine, World
 from tests.simulation.plan import Event
 from trimaran.cluster.raft.clock import STABLE_S
 from trimaran.storage.block import encode_block
-from trimaran.storage.levels import SESSION_GRACE_LEVEL
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.schedules import GetSchedule, ScheduleInfo
@@ -51,10 +50,10 @@ def clock_step(world: World, machines: list[Machine], event: Event) -> None:
 def vm_pause(world: World, machines: list[Machine], event: Event) -> None:
     """Pause all machines, or all but one, for `value` seconds that their boot clocks do not count.
 
-    The one that counts the pause makes cluster time jump, which sessions survive only from `SESSION_GRACE_LEVEL`.
+    The one that counts the pause makes cluster time jump.
     """
     world.scheduler.skipped_s += abs(event.value)
-    one_counts = int(event.at_s * 1000) % 2 and world.oracle.levels.level >= SESSION_GRACE_LEVEL
+    one_counts = int(event.at_s * 1000) % 2
     for machine in world.machines.values():
         if machine is machines[0] and one_counts:
             machine.rebooted_s -= abs(event.value)

@@ -3,7 +3,7 @@
 Events are independent, and each includes its own end, so any of them can be removed. They name machines, or roles that
 are resolved when the event happens: "leader", "follower" and "other" (another follower).
 
-About a third of the seeds start on an older level and upgrade. In a third, the clocks step for good by seconds to
+About a third of the seeds start on the last release and upgrade. In a third, the clocks step for good by seconds to
 years, the machines are paused or off for days, or a cluster starts with one wrong clock, while a client sends with `at`
 and keeps a schedule. Seeds without an upgrade end with one scenario: slow syncs on all disks, a slow or full disk on
 the leader, a log that is cut short while a replica is behind, or a consumer that returns while its leases are being
@@ -17,7 +17,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 
@@ -180,7 +180,7 @@ AT_RAISE = (
 )
 """Faults that strike when the level is raised (`tests.simulation.upgrades`)."""
 UPGRADE_SHARE = 0.35
-"""The share of seeds that start on an earlier release and are upgraded."""
+"""The share of seeds that start on the last release and are upgraded."""
 CLOCKS_SHARE = 0.35
 """The share of seeds with `CLOCK_KINDS`."""
 
@@ -248,9 +248,9 @@ def add_clock_faults(plan: Plan) -> None:
 
 
 def add_upgrade(plan: Plan) -> None:
-    """Start a plan on an earlier release. Nodes change releases in both directions, and one episode upgrades all."""
+    """Start a plan on the last release. Nodes change releases in both directions, and one episode upgrades all."""
     rng = random.Random(f"upgrade {plan.seed}")
-    plan.level_max = random.Random(f"first release {plan.seed}").randrange(LEVEL_MIN, LEVEL_MAX)
+    plan.level_max = LEVEL_SERVED
     plan.auto_finish = rng.random() < 0.3
     plan.clients.append(Clients("early_adopter", len(plan.clients), 1.0))
     upgraded = rng.choice(plan.episodes)

@@ -26,7 +26,6 @@ from tests.simulation.oracle import Oracle, Violation, check_shape
 from tests.simulation.plan import CLOCK_KINDS, Episode, Plan
 from trimaran.cluster.leader import scheduled_work
 from trimaran.storage.block import encode_block, messages_in
-from trimaran.storage.levels import CALENDAR_LEVEL
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
@@ -131,7 +130,7 @@ class Run:
         if not self.run_until(lambda: world.machines.keys() <= selected, SERVES_S):
             silent = sorted(world.machines.keys() - selected)
             self.oracle.violate("waiting receives are woken", f"{silent} bring nothing through a filter: {self}")
-        if self.plan.has_fault(CLOCK_KINDS) and self.oracle.levels.level >= CALENDAR_LEVEL:
+        if self.plan.has_fault(CLOCK_KINDS):
             self._check_dates()
         self._check_states()
         term, may_change = max(self.oracle.leaders), self._may_change_leaders()

@@ -20,7 +20,7 @@ from tests.simulation.broken import BROKEN
 from tests.simulation.minimise import Minimiser
 from tests.simulation.plan import KINDS, Clients, Episode, Event, Plan, make
 from tests.simulation.run import RunResult, run_plan
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 
 
 def short(seed: int) -> Plan:
@@ -31,9 +31,9 @@ def short(seed: int) -> Plan:
 
 
 def is_detected(rule: str, faults: list[str], seeds: Iterable[int]) -> bool:
-    """Whether one of the seeds catches a broken variant. They run at the oldest level, which is frozen, so that a
+    """Whether one of the seeds catches a broken variant. They run at the released level, which is frozen, so that a
     change of the rules does not shift their timelines."""
-    plans = (msgspec.structs.replace(make(seed, faults), level_max=LEVEL_MIN) for seed in seeds)
+    plans = (msgspec.structs.replace(make(seed, faults), level_max=LEVEL_SERVED) for seed in seeds)
     caught = next((outcome for plan in plans if (outcome := run_plan(plan, BROKEN[rule])).check is not None), None)
     assert caught is None or not re.search("TypeError|AttributeError", describe(caught)), (
         "the variant no longer fits the code"

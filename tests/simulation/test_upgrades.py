@@ -8,14 +8,14 @@ from tests.simulation.plan import Clients, Event
 from tests.simulation.run import run_plan
 from tests.simulation.test_simulation import describe, quiet
 from tests.simulation.upgrades import try_to_finish
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 
 pytestmark = pytest.mark.slow
 
 ALL = ["n1", "n2", "n3"]
 
 
-def upgrade(*events, auto_finish=False, level=LEVEL_MIN):
+def upgrade(*events, auto_finish=False):
     """The nodes are upgraded in turn. The operator tries to finish too early, with an old and with a new leader."""
     installs = [
         Event(at_s, "install", [name], value=LEVEL_MAX) for at_s, name in zip((1.0, 3.1, 5.5), ALL, strict=True)
@@ -23,7 +23,7 @@ def upgrade(*events, auto_finish=False, level=LEVEL_MIN):
     transfers = [Event(0.5, "transfer", ["n3"]), Event(5.0, "transfer", ["n1"])]
     attempts = [Event(at_s, "finish", ALL) for at_s in (3.0, 5.3, *(() if auto_finish else (8.0, 12.0)))]
     plan = quiet(*installs, *transfers, *attempts, *events, clients=2)
-    plan.level_max, plan.auto_finish, plan.episodes[0].faults_s = level, auto_finish, 13.0
+    plan.level_max, plan.auto_finish, plan.episodes[0].faults_s = LEVEL_SERVED, auto_finish, 13.0
     plan.clients.append(Clients("early_adopter", 2, 0.3))
     return plan
 
@@ -39,12 +39,8 @@ def finished(plan):
 
 
 @pytest.mark.parametrize("auto_finish", [False, True])
-@pytest.mark.parametrize(
-    "level",
-    [*(pytest.param(level, marks=pytest.mark.extended) for level in range(LEVEL_MIN, LEVEL_MAX - 1)), LEVEL_MAX - 1],
-)
-def test_upgrade_turns_on_a_new_feature_only_when_it_is_finished(level, auto_finish):
-    assert ("finish done" in finished(upgrade(auto_finish=auto_finish, level=level))) != auto_finish
+def test_upgrade_turns_on_a_new_feature_only_when_it_is_finished(auto_finish):
+    assert ("finish done" in finished(upgrade(auto_finish=auto_finish))) != auto_finish
 
 
 @pytest.mark.extended
@@ -64,7 +60,7 @@ def test_upgrade_reaches_a_follower_by_snapshot():
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("holds", ["no raise", "the raise in its log", "the raise in its checkpoint"])
 def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
-    cluster = ManualCluster(1, level_max=LEVEL_MIN)
+    cluster = ManualCluster(1, level_max=LEVEL_SERVED)
     world, levels = cluster.world, cluster.oracle.levels
     with world.installed():
         cluster.boot(*ALL)
@@ -89,7 +85,7 @@ def test_downgrade_at_the_raise_takes_out_only_that_node(role, holds):
         while not has_come():
             assert cluster.now_s < 30
             cluster.run_for(0.0001)
-        victim.installed_level_max = LEVEL_MIN
+        victim.installed_level_max = LEVEL_SERVED
         cluster.crash([victim.name])
         cluster.boot(victim.name)
         cluster.run_for(4.0)

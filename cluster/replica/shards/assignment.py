@@ -19,6 +19,7 @@ from trimaran.cluster.replica.side_files import read_members, remove_side_files
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.storage.base.disk import STORE, UnusableError
 from trimaran.storage.database.disk_store import DiskStore
+from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.records.key_record import KeyPolicy, KeyRecord
 
 FENCED_POLL_S = 0.005
@@ -43,7 +44,7 @@ class Assignment:
         self.peers = config.peers
         self.listen = config.listen
         self._configured_nodes = config.peers
-        self._recorded: tuple[Replica, int, int, KeyRecord] | None = None
+        self._recorded: tuple[Replica, int, int, KeyRecord, int] | None = None
         self._due_s = -inf
         if config.replica:
             port = self._layout.shard_map.replicas.get(self.name)
@@ -73,7 +74,7 @@ class Assignment:
 
     @property
     def is_last_entry(self) -> Callable[[bytes], bool] | None:
-        """For a copy, a predicate for the entry after which it appends no more."""
+        """If this replica copies the parent shard for a split: a function that recognizes the last entry to copy."""
         return is_fence_of(change_of(self.name)) if self.is_copy else None
 
     @property
@@ -106,6 +107,10 @@ class Assignment:
     def key_policy(self, applied: KeyRecord) -> KeyPolicy:
         """Return the storage keys that the cluster refuses. Only shard 0 has applied a record of them."""
         return read_layout(self._data).key_policy if shard_of(self.name) else applied.policy
+
+    def has_node_joined(self) -> bool:
+        """Whether this node's replica of shard 0 has had a leader under this release. That replica need not ask."""
+        return not shard_of(self.name) or read_layout(self._data).level_served >= LEVEL_SERVED
 
     def prepare(self, store: DiskStore) -> bool:
         """Prepare a data shard's store for its role, or return False if it cannot be used."""
@@ -151,11 +156,12 @@ class Assignment:
         memberships = replica.engine.memberships
         if not shard_map.version or shard_of(self.name):
             return
-        state = replica, shard_map.version, memberships.version, replica.key_record
+        level_served = self._layout.level_served if replica.engine.core.leader is None else LEVEL_SERVED
+        state = replica, shard_map.version, memberships.version, replica.key_record, level_served
         if state == self._recorded or time.monotonic() < self._due_s:
             return
         nodes = {name: address for name, address in memberships.latest.members.items() if not shard_of(name)}
-        layout = Layout(memberships.latest.cluster, nodes, shard_map, replica.key_record.policy)
+        layout = Layout(memberships.latest.cluster, nodes, shard_map, replica.key_record.policy, level_served)
         # A replica that replays its log passes through old maps, which must not bring back retired replicas.
         if layout != self._layout and shard_map.version >= self._layout.shard_map.version:
             try:

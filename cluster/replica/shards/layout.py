@@ -29,6 +29,8 @@ class Layout(msgspec.Struct, frozen=True):
     shard_map: ShardMap = ShardMap()
     key_policy: KeyPolicy = KeyPolicy()
     """The storage keys that the replicas of data shards refuse."""
+    level_served: int = 0
+    """The `LEVEL_SERVED` of the newest release under which this node's replica of shard 0 has had a leader."""
 
     def address(self, replica: str, port: int) -> str:
         """Return the address of a replica: the host of its node, with its own port."""

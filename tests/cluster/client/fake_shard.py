@@ -28,7 +28,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
 )
 from trimaran.storage.database.memory_store import MemoryStore
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.machine import apply
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import (
@@ -58,7 +58,7 @@ class FakeShard:
         self.on_control_request: Callable[[Connection, ControlRequest], None] = self.tell
         self.term = 1
         self.level_max = LEVEL_MAX
-        self.level = LEVEL_MIN
+        self.level = LEVEL_MAX
 
     async def start(self, path: Path) -> None:
         loop = asyncio.get_running_loop()
@@ -67,7 +67,9 @@ class FakeShard:
     def on_frame(self, connection: Connection, kind: int, payload: memoryview) -> None:
         if kind == HELLO:
             connection.peer = hello_decoder.decode(payload)
-            connection.send(HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", "n1", True)))
+            connection.send(
+                HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", "n1", True, level_max=self.level_max))
+            )
             self.report(connection)
         elif kind == OPERATIONS:
             for item, _ in decode_items(payload):

@@ -15,19 +15,15 @@ from trimaran.cluster.client.client import FORGET_AFTER, ShardClient
 from trimaran.cluster.client.errors import NO_MAJORITY, ClusterError
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import OUTCOMES, REPORT, MemberReport, Report
-from trimaran.storage.block import encode_block
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 from trimaran.storage.operations.command import Done
 from trimaran.storage.operations.entry import ITEM_HEADER, Forget, Item, Keyed, Operation, encode_outcome
-from trimaran.storage.operations.levels import FindIdempotencyKey
-from trimaran.storage.operations.queues import GetQueue, PurgeQueue, PutQueue
+from trimaran.storage.operations.levels import RaiseLevel
+from trimaran.storage.operations.queues import GetQueue, PurgeQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
 from trimaran.storage.operations.refusals import DAMAGED, UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.operations.send import Send
 from trimaran.storage.operations.settle import Claim, Nack
-from trimaran.storage.operations.topics import PutSubscription, PutTopic
 from trimaran.storage.operations.transactions import Transaction
-from trimaran.storage.options import Options, Run
-from trimaran.storage.settings import QueueSettings
 
 Answer = Callable[[Connection, Item], None]
 
@@ -145,7 +141,7 @@ async def test_connection_outlasts_a_commit_of_a_replica_whose_disk_is_slow(
 ) -> None:
     """A new connection would resend all requests, and make the next commit longer still."""
     monkeypatch.setattr("trimaran.cluster.client.links.DISCONNECT_AFTER_S", 0.1)
-    slow = msgspec.msgpack.encode(Report("n1", "n1", 1, 1, 1, True, True, None, **slowness))
+    slow = msgspec.msgpack.encode(Report("n1", "n1", 1, 1, 1, True, True, None, level=LEVEL_MAX, **slowness))
     monkeypatch.setattr(shard, "report", lambda connection: connection.send(REPORT, slow))
     shard.on_operation = lambda *request: asyncio.get_running_loop().call_later(0.2, shard.done, *request)
     client = await connected(tmp_path / "s")
@@ -268,46 +264,56 @@ async def test_control_request_fails_immediately_when_the_replica_disconnects(
     assert raised.value.outcome == "not_done"
 
 
-@pytest.mark.parametrize("level", [8, 10])
+@pytest.fixture
+def new_traceback(monkeypatch):
+    """Let the traceback of a nack stand for an optional value of the newest level."""
+    monkeypatch.setattr(Nack, "level_required_by_values", property(lambda nack: LEVEL_MAX if nack.traceback else 0))
+    monkeypatch.setattr(Nack, "without_optional_values", lambda nack: msgspec.structs.replace(nack, traceback=""))
+
+
+@pytest.mark.parametrize("level", [LEVEL_SERVED, LEVEL_MAX])
 @pytest.mark.parametrize(
-    ("plain", "optional", "block"),
-    [
-        (Send("q", 1, [Run(1, Options(dedup_id="d"))]), {"dedup_window_ms": 1}, encode_block([(b"body", b"")])),
-        (Receive("q", 2, 1000, 1), {"bytes_max": 1, "one_per_group": True}, b""),
-        (PutQueue("q", QueueSettings()), {"by_program": True, "declared": ["fair"]}, b""),
-        (PutTopic("t"), {"by_program": True}, b""),
-        (PutSubscription("t", "s", "q"), {"by_program": True}, b""),
-    ],
+    "wrap",
+    [lambda nack: nack, lambda nack: Transaction([nack]), lambda nack: Keyed(bytes(16), bytes(16), nack)],
+    ids=["alone", "transaction", "keyed"],
 )
-async def test_level_gate_drops_the_optional_values_that_a_shard_lacks(shard, tmp_path, level, plain, optional, block):
-    shard.level, seen = level, []
-    shard.on_operation = lambda connection, item: (seen.append(item), shard.done(connection, item))
-    client, full = await connected(tmp_path / "s"), msgspec.structs.replace(plain, **optional)
-    await client.submit(Keyed(bytes(16), bytes(16), full), block, timeout_ms=5000)
-    await client.close()
-    assert (seen[0].operation.inner, seen[0].block) == (full if level == 10 else plain, block)
-
-
-@pytest.mark.parametrize("level", [10, 11])
-@pytest.mark.parametrize("wrap", [lambda nack: nack, lambda nack: Transaction([nack])], ids=["alone", "transaction"])
-async def test_level_gate_drops_the_traceback_of_a_nack(shard, tmp_path, level, wrap):
+async def test_level_gate_drops_the_optional_values_that_a_shard_lacks(shard, tmp_path, new_traceback, level, wrap):
     shard.level, seen = level, []
     shard.on_operation = lambda connection, item: (seen.append(item), shard.done(connection, item))
     client = await connected(tmp_path / "s")
     await client.submit(wrap(Nack("q", [], traceback="where")), timeout_ms=5000)
     await client.close()
-    assert seen[0].operation == wrap(Nack("q", [], traceback="where" if level == 11 else ""))
+    assert seen[0].operation == wrap(Nack("q", [], traceback="where" if level == LEVEL_MAX else ""))
+
+
+async def test_leader_below_the_served_level_gets_no_request_until_it_is_raised(shard, client):
+    asked = []
+
+    def report_a_low_level(connection, item):
+        shard.level = LEVEL_SERVED - 1
+        shard.report(connection)
+        shard.done(connection, item)
+        asked.append(connection)
+
+    shard.on_operation = report_a_low_level
+    await client.submit(PurgeQueue("q"), timeout_ms=5000)
+    with pytest.raises(ClusterError) as raised:
+        await client.submit(PurgeQueue("q"), timeout_ms=50)
+    assert (raised.value.outcome, len(shard.seen)) == ("not_done", 1)
+    shard.level, shard.on_operation = LEVEL_SERVED, shard.done
+    shard.report(*asked)
+    assert (await client.submit(PurgeQueue("q"), timeout_ms=5000)).outcome == Done()
 
 
 async def test_level_gate_sends_an_old_leader_nothing_that_it_cannot_decode(shard: FakeShard, tmp_path: Path) -> None:
-    shard.level_max = 7
+    shard.level = shard.level_max = LEVEL_SERVED
     client = await connected(tmp_path / "s")
     try:
         new, old = await asyncio.gather(
-            client.submit(FindIdempotencyKey(bytes(16)), timeout_ms=5000),
+            client.submit(RaiseLevel(LEVEL_MAX), timeout_ms=5000),
             client.submit(PurgeQueue("q"), timeout_ms=5000),
         )
     finally:
         await client.close()
-    assert (new.outcome, old.outcome) == (Refused(UPGRADE_NOT_FINISHED, 8), Done())
+    assert (new.outcome, old.outcome) == (Refused(UPGRADE_NOT_FINISHED, LEVEL_MAX), Done())
     assert [seq for _, seq in shard.seen] == [2]

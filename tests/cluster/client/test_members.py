@@ -33,6 +33,7 @@ from trimaran.cluster.network.wire import (
     hello_decoder,
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError, Membership
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.queues import PurgeQueue
 
 
@@ -47,7 +48,7 @@ class Member:
         self.answers, self.hangs_up = True, False
         self.refuses: tuple[int, str] | None = None
         self.response = MemberChangeResponse(0)
-        self.report = Report(name, None, 0, 1, 1, False, True, None, "c")
+        self.report = Report(name, None, 0, 1, 1, False, True, None, "c", level=LEVEL_MAX)
         self.changed = asyncio.Condition()
 
     async def start(self, path: Path | None = None) -> None:
@@ -73,7 +74,9 @@ class Member:
                 self.notify()
                 return
             connection.introduce(self.hellos[-1])
-            connection.send(HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", self.name, True)))
+            connection.send(
+                HELLO, msgspec.json.encode(Hello(VERSION, "c", 0, "replica", self.name, True, level_max=LEVEL_MAX))
+            )
             self.gateways.append(connection)
             self.say()
         elif kind == CONTROL_REQUEST:
@@ -233,7 +236,7 @@ async def test_node_with_data_of_another_cluster_is_not_called_empty(
 ) -> None:
     one, two, *_ = members
     other_cluster = LocalView("n2", 0, False, Membership("other", {"n1": "one:1", "n2": "two:1"}), (), ())
-    two.refuses = (REFUSED, refuse(Hello(VERSION, "c", 0, "gateway", "n1"), other_cluster).detail)
+    two.refuses = (REFUSED, refuse(Hello(VERSION, "c", 0, "gateway", "n1", level_max=LEVEL_MAX), other_cluster).detail)
     one.report = msgspec.structs.replace(one.report, store_state=store_state)
     one.say(one, two)
     await two.until(lambda: len(two.hellos) > 1)

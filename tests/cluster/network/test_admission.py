@@ -10,14 +10,15 @@ import pytest
 from trimaran.cluster.network.admission import LocalView, refuse
 from trimaran.cluster.network.wire import VERSION, Hello
 from trimaran.cluster.raft.membership import Membership
+from trimaran.storage.levels import LAST_RELEASE, LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED
 from trimaran.storage.records.key_record import KeyPolicy
 
 MEMBERS = Membership("c1", {"n1": "one:1", "n2": "two:1"}, {"n3": "three:1"}, ("old",))
 
 
 def hello(name: str, **other: Any) -> Hello:
-    fields = {"version": VERSION, "cluster": "c1", "shard": 0, "role": "replica", "name": name} | other
-    return Hello(**fields)
+    fields = {"version": VERSION, "cluster": "c1", "shard": 0, "role": "replica", "name": name}
+    return Hello(**fields | {"level_max": LEVEL_MAX} | other)
 
 
 def here(*, is_blank: bool = False, membership: Membership = MEMBERS, has_leader: bool = False) -> LocalView:
@@ -105,12 +106,21 @@ def test_refusal_does_not_reveal_cluster_id() -> None:
 
 
 @pytest.mark.parametrize("role", ["replica", "gateway"])
-def test_level_above_a_peers_release_refuses_the_peer(role: str) -> None:
-    assert refuse(hello("n2", role=role), here()) is None
-    assert refuse(hello("n2", role=role, level_max=8), here()._replace(level=8)) is None
-    refusal = refuse(hello("n2", role=role), here()._replace(level=8))
-    assert refusal is not None
-    assert "the release of n2 supports levels up to 7" in refusal.detail
+@pytest.mark.parametrize("level", [LEVEL_SERVED, LEVEL_MAX])
+def test_level_above_a_peers_release_refuses_the_peer(role: str, level: int) -> None:
+    assert refuse(hello("n2", role=role, level_max=level), here()._replace(level=level)) is None
+    refusal = refuse(hello("n2", role=role, level_max=level - 1), here()._replace(level=level))
+    assert f"the release of n2 supports levels up to {level - 1}" in refusal.detail
+
+
+@pytest.mark.parametrize("role", ["replica", "gateway"])
+@pytest.mark.parametrize("level", range(LEVEL_MIN, LEVEL_SERVED))
+def test_release_before_the_last_is_refused_with_both_ways_to_upgrade(role: str, level: int) -> None:
+    local = here()._replace(level=level)
+    detail = refuse(hello("n2", role=role, level=level, level_max=level), local).detail
+    assert "stop all nodes" in detail
+    assert f"upgrade every node to {LAST_RELEASE}" in detail
+    assert refuse(hello("n2", role=role, level=level, level_max=LEVEL_SERVED), local) is None, "it can still finish"
 
 
 def test_level_above_the_own_release_names_this_node_as_too_old() -> None:

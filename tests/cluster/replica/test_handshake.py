@@ -38,7 +38,7 @@ class Node:
         self.peers = Fake(
             Peers, data={name: f"data-{name}" for name in "bcx"}, has_other_data=lambda h: h.data == "twin"
         )
-        report = SimpleNamespace(leader=leader, level=8, level_max=9)
+        report = SimpleNamespace(leader=leader, level=12, level_max=13)
         engine = follower(Membership("id", ABC.voters, {}, ("old",)), **changes)
         self.handshake = Handshake(
             "a",
@@ -60,7 +60,7 @@ class Node:
 @table("key, refused", current_key=("new", ["retired"]), retired_key=("retired", []))
 def test_hello_describes_the_replica_and_never_refuses_its_own_key(key, refused):
     expected = Hello(
-        VERSION, "id", 0, "replica", "a", True, False, "a:1", "data-a", 8, 9, 6, False, key, KeyPolicy(2, refused)
+        VERSION, "id", 0, "replica", "a", True, False, "a:1", "data-a", 12, 13, 6, False, key, KeyPolicy(2, refused)
     )
     assert Node(key=key).handshake.hello() == expected
 

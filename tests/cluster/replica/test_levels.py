@@ -1,32 +1,34 @@
 """Levels: when a cluster raises its level, and what happens to requests and to older releases."""
 
 from pathlib import Path
+from unittest.mock import patch
 
+import msgspec
 import pytest
 
 from tests.cluster.disk_cluster import DiskCluster
 from tests.cluster.memory_cluster import STEP_S, MemoryCluster
 from trimaran.cluster.network.wire import LocalReadRequest, MemberChangeRequest
 from trimaran.cluster.replica.levels import UnsupportedLevelError
+from trimaran.storage.block import encode_block
 from trimaran.storage.database.lmdb_tables import get_format
-from trimaran.storage.levels import LEVEL_MAX, read_level
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED, read_level
 from trimaran.storage.operations.aws import GetAwsState
+from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
 from trimaran.storage.operations.levels import (
-    AdoptMigration,
     CurrentLevel,
-    FindIdempotencyKey,
-    IdempotencyKeyFound,
     RaiseLevel,
 )
-from trimaran.storage.operations.queues import PutQueue
+from trimaran.storage.operations.queues import GetQueue, PurgeQueue, PutQueue, QueueInfo
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
-from trimaran.storage.operations.search import BrowseByState, Browsed
+from trimaran.storage.operations.send import Send
+from trimaran.storage.queries.summary import digest_of
 from trimaran.storage.settings import QueueSettings
 
-LEVEL_8_QUERY = FindIdempotencyKey(bytes(16))
+OLD, NEW = LEVEL_SERVED, LEVEL_MAX
 
 
-def started_on_old_release(cluster=None, *, with_queue=True, level=7):
+def started_on_old_release(cluster=None, *, with_queue=True, level=OLD):
     cluster = cluster or MemoryCluster()
     cluster.level_max = dict.fromkeys(cluster.names, level)
     cluster.start()
@@ -44,6 +46,14 @@ def install(cluster, level_max, *names):
         cluster.run(2.0)
 
 
+def upgrade_together(cluster, *names):
+    """Kill all replicas, and start these on the new release."""
+    for name in cluster.names:
+        cluster.crash(name)
+    cluster.level_max = dict.fromkeys(cluster.names, NEW)
+    cluster.start(*names)
+
+
 def levels(cluster):
     cluster.run(0.3)
     return {replica.report().level for replica in cluster.replicas.values()}
@@ -58,138 +68,112 @@ def test_level_of_a_new_cluster_is_the_highest_before_it_serves():
     cluster.start()
     for _ in range(100):
         cluster.run(STEP_S)
-        assert all(r.report().level == LEVEL_MAX for r in cluster.replicas.values() if r.report().serving)
+        assert all(r.report().level == NEW for r in cluster.replicas.values() if r.report().serving)
     assert cluster.leader
-    assert levels(cluster) == {LEVEL_MAX}
+    assert levels(cluster) == {NEW}
 
 
 def test_level_of_a_new_cluster_is_one_that_all_founders_support():
     cluster = MemoryCluster()
-    cluster.level_max["c"] = 7
+    cluster.level_max["c"] = OLD
     cluster.start()
     cluster.run(1.0)
     assert not isinstance(cluster.do(PutQueue("q", QueueSettings())), Refused)
-    assert levels(cluster) == {7}
+    assert levels(cluster) == {OLD}
 
 
 @pytest.mark.parametrize("with_queue", [True, False])
 def test_level_stays_after_an_upgrade_so_that_a_node_can_go_back(with_queue):
     cluster = started_on_old_release(with_queue=with_queue)
-    install(cluster, 8, *cluster.names)
-    assert levels(cluster) == {7}
-    install(cluster, 7, "b")
+    install(cluster, NEW, *cluster.names)
+    assert levels(cluster) == {OLD}
+    install(cluster, OLD, "b")
     assert cluster.replicas["b"].report().not_ready_reason is None
 
 
 def test_raise_level_names_the_members_that_are_old_or_disconnected():
     cluster = started_on_old_release()
-    install(cluster, 8, "a", "b")
+    install(cluster, NEW, "a", "b")
     cluster.lead_again("a")
-    assert cluster.do(RaiseLevel(8)) == Refused(MEMBERS_NOT_READY, 8, detail="c")
-    install(cluster, 8, "c")
+    assert cluster.do(RaiseLevel(NEW)) == Refused(MEMBERS_NOT_READY, NEW, detail="c")
+    install(cluster, NEW, "c")
     cluster.crash("b")
     cluster.run(0.1)
-    assert cluster.do(RaiseLevel(8)) == Refused(MEMBERS_NOT_READY, 8, detail="b")
+    assert cluster.do(RaiseLevel(NEW)) == Refused(MEMBERS_NOT_READY, NEW, detail="b")
     cluster.start("b")
     cluster.run(0.5)
-    assert cluster.do(RaiseLevel(9)) == Refused(MEMBERS_NOT_READY, 9, detail="a, b, c")
-    assert levels(cluster) == {7}
-    assert cluster.do(RaiseLevel(8)) == CurrentLevel(8)
-    assert levels(cluster) == {8}
+    assert cluster.do(RaiseLevel(NEW + 1)) == Refused(MEMBERS_NOT_READY, NEW + 1, detail="a, b, c")
+    assert levels(cluster) == {OLD}
+    assert cluster.do(RaiseLevel(NEW)) == CurrentLevel(NEW)
+    assert levels(cluster) == {NEW}
 
 
 def test_raise_level_waits_for_learners_too():
     cluster = started_on_old_release()
-    install(cluster, 8, *cluster.names)
+    install(cluster, NEW, *cluster.names)
     cluster.replicas[cluster.leader].requests.change_members("gateway", MemberChangeRequest(1, "add", "d", "d:1"))
     cluster.run(0.5)
-    assert cluster.do(RaiseLevel(8)) == Refused(MEMBERS_NOT_READY, 8, detail="d")
+    assert cluster.do(RaiseLevel(NEW)) == Refused(MEMBERS_NOT_READY, NEW, detail="d")
 
 
 def test_raise_level_may_be_repeated_with_a_member_down_and_never_lowers():
     cluster = started_on_old_release()
-    install(cluster, 8, *cluster.names)
-    cluster.do(RaiseLevel(8))
+    install(cluster, NEW, *cluster.names)
+    cluster.do(RaiseLevel(NEW))
     cluster.crash(follower(cluster))
-    assert [cluster.do(RaiseLevel(level)) for level in (8, 7)] == [CurrentLevel(8)] * 2
+    assert [cluster.do(RaiseLevel(level)) for level in (NEW, OLD)] == [CurrentLevel(NEW)] * 2
 
 
-def test_level_gate_refuses_operations_and_queries_until_the_raise():
+def test_level_gate_refuses_operations_and_queries_until_the_raise(monkeypatch):
     cluster = started_on_old_release()
-    install(cluster, 8, *cluster.names)
-    leader, refusal = cluster.replicas[cluster.leader], Refused(UPGRADE_NOT_FINISHED, 8)
+    install(cluster, NEW, *cluster.names)
+    for kind in (PurgeQueue, GetQueue):
+        monkeypatch.setattr(kind, "traits", msgspec.structs.replace(kind.traits, level=NEW))
+    leader, refusal = cluster.replicas[cluster.leader], Refused(UPGRADE_NOT_FINISHED, NEW)
     last_index = leader.engine.journal.last_index
-    assert cluster.do(AdoptMigration(1)) == cluster.do(LEVEL_8_QUERY) == refusal
-    assert leader.requests.read_local(LocalReadRequest(1, LEVEL_8_QUERY)).outcome == refusal
-    assert cluster.do(BrowseByState("q")) == refusal
-    assert leader.requests.read_local(LocalReadRequest(2, BrowseByState("q"))).outcome == Browsed([], 0, None), (
-        "for the console"
-    )
+    assert cluster.do(PurgeQueue("q")) == cluster.do(GetQueue("q")) == refusal
+    assert leader.requests.read_local(LocalReadRequest(1, GetQueue("q"))).outcome == refusal
     assert leader.engine.journal.last_index == last_index
-    cluster.do(RaiseLevel(8))
-    assert cluster.do(LEVEL_8_QUERY) == IdempotencyKeyFound(None)
+    cluster.do(RaiseLevel(NEW))
+    assert isinstance(cluster.do(GetQueue("q")), QueueInfo)
 
 
 def test_auto_finish_raises_the_level_once_all_members_are_upgraded():
     cluster = started_on_old_release()
     cluster.auto_finish_upgrade = True
-    install(cluster, 8, "a", "b")
-    assert levels(cluster) == {7}
-    install(cluster, 8, "c")
-    assert levels(cluster) == {8}
+    install(cluster, NEW, "a", "b")
+    assert levels(cluster) == {OLD}
+    install(cluster, NEW, "c")
+    assert levels(cluster) == {NEW}
 
 
 def test_auto_finish_does_not_raise_a_data_shard_whose_other_gateways_may_be_older():
-    cluster = started_on_old_release(MemoryCluster(["a.1.1", "b.1.1", "c.1.1"]), level=8)
+    cluster = started_on_old_release(MemoryCluster(["a.1.1", "b.1.1", "c.1.1"]))
     cluster.auto_finish_upgrade = True
-    install(cluster, LEVEL_MAX, *cluster.names)
-    assert levels(cluster) == {8}
-    assert cluster.do(RaiseLevel(LEVEL_MAX)) == CurrentLevel(LEVEL_MAX), "the request of shard 0's leader"
-    assert levels(cluster) == {LEVEL_MAX}
-
-
-def test_auto_finish_raises_the_level_as_far_as_the_oldest_release_allows():
-    cluster = started_on_old_release()
-    cluster.auto_finish_upgrade = True
-    install(cluster, LEVEL_MAX, "a", "b")
-    install(cluster, 8, "c")
-    assert levels(cluster) == {8}
-    install(cluster, LEVEL_MAX, "c")
-    assert levels(cluster) == {LEVEL_MAX}
-
-
-def test_raise_that_skips_level_8_still_records_the_time_of_the_upgrade():
-    cluster = started_on_old_release()
-    install(cluster, LEVEL_MAX, *cluster.names)
-    assert cluster.do(RaiseLevel(LEVEL_MAX)) == CurrentLevel(LEVEL_MAX)
-    assert cluster.do(GetAwsState()).upgraded_ms > 0
-
-
-def test_raise_from_level_8_does_not_count_as_an_upgrade_from_level_7():
-    cluster = started_on_old_release(level=8)
-    install(cluster, LEVEL_MAX, *cluster.names)
-    assert cluster.do(RaiseLevel(LEVEL_MAX)) == CurrentLevel(LEVEL_MAX)
-    assert cluster.do(GetAwsState()).upgraded_ms == 0, "the ids of SQS messages would change"
+    install(cluster, NEW, *cluster.names)
+    assert levels(cluster) == {OLD}
+    assert cluster.do(RaiseLevel(NEW)) == CurrentLevel(NEW), "the request of shard 0's leader"
+    assert levels(cluster) == {NEW}
 
 
 def test_downgrade_at_the_moment_of_the_raise_stops_only_that_replica():
     cluster = started_on_old_release()
-    install(cluster, 8, *cluster.names)
+    install(cluster, NEW, *cluster.names)
     old = follower(cluster)
     cluster.block(old)
-    assert cluster.do(RaiseLevel(8)) == CurrentLevel(8)
+    assert cluster.do(RaiseLevel(NEW)) == CurrentLevel(NEW)
     cluster.crash(old)
     cluster.heal()
-    cluster.level_max[old] = 7
+    cluster.level_max[old] = OLD
     cluster.start(old)
-    with pytest.raises(UnsupportedLevelError, match="level 8, and this release supports levels up to 7"):
+    with pytest.raises(UnsupportedLevelError, match=f"level {NEW}, and this release supports levels up to {OLD}"):
         cluster.run(1.0)
     cluster.crash(old)
-    assert read_level(cluster.stores[old]) == 7
+    assert read_level(cluster.stores[old]) == OLD
     assert not isinstance(cluster.do(PutQueue("later", QueueSettings())), Refused)
 
 
-@pytest.mark.parametrize(("old", "old_format", "new"), [(7, 3, 8), (7, 3, LEVEL_MAX), (8, 8, LEVEL_MAX)])
+@pytest.mark.parametrize(("old", "old_format", "new"), [(7, 3, OLD), (8, 8, OLD), (OLD, OLD, NEW)])
 def test_store_format_changes_in_the_checkpoint_of_the_raise(tmp_path: Path, old, old_format, new):
     cluster = started_on_old_release(DiskCluster(tmp_path), level=old)
 
@@ -202,10 +186,89 @@ def test_store_format_changes_in_the_checkpoint_of_the_raise(tmp_path: Path, old
         return found
 
     try:
-        install(cluster, new, *cluster.names)
         assert checkpointed_formats() == {old_format}
+        upgrade_together(cluster, *cluster.names)
+        cluster.run(2.0)
+        assert checkpointed_formats() == {OLD}
         cluster.do(RaiseLevel(new))
         assert levels(cluster) == {new}
         assert checkpointed_formats() == {new}
     finally:
         cluster.close()
+
+
+# --- below the served level -------------------------------------------------------------------------------------------
+
+UNSERVED = range(LEVEL_MIN, LEVEL_SERVED)
+
+
+def run_checked(cluster, steps):
+    for _ in range(steps):
+        cluster.run(STEP_S)
+        for report in (replica.report() for replica in cluster.replicas.values()):
+            assert report.level >= LEVEL_SERVED or (report.not_ready_reason and not report.serving)
+
+
+@pytest.mark.parametrize("running", ["abc", "ab"])
+@pytest.mark.parametrize("level", UNSERVED)
+def test_old_cluster_is_raised_by_a_majority_before_it_serves(level, running):
+    cluster = started_on_old_release(level=level)
+    upgrade_together(cluster, *running)
+    run_checked(cluster, 150)
+    assert levels(cluster) == {LEVEL_SERVED}
+    assert isinstance(cluster.do(GetQueue("q")), QueueInfo)
+    assert (cluster.do(GetAwsState()).upgraded_ms > 0) == (level == LEVEL_MIN), "it selects the ids of SQS messages"
+
+
+@pytest.mark.parametrize("killed", ["leader", "all"])
+@pytest.mark.parametrize("progress", ["appended", "replicated", "applied"])
+def test_kill_during_the_automatic_raise_loses_nothing(progress, killed):
+    cluster = started_on_old_release(level=LEVEL_MIN)
+    cluster.do(Send("q", 1), encode_block([(b"body", b"")]))
+    upgrade_together(cluster, *cluster.names)
+    tick = cluster._tick
+
+    def has_raise(name):
+        journal = cluster.replicas[name].engine.journal
+        payload = journal.entry(journal.last_index).payload
+        return payload[0] == ENTRY_KIND and RaiseLevel(LEVEL_SERVED) in [i.operation for i in decode_entry(payload)[1]]
+
+    def tick_until_the_kill(name):
+        tick(name)
+        holders = sum(map(has_raise, cluster.names))
+        is_applied = cluster.replicas[name].report().level == LEVEL_SERVED
+        if {"appended": holders, "replicated": holders > 1, "applied": is_applied}[progress]:
+            raise InterruptedError
+
+    with patch.object(cluster, "_tick", tick_until_the_kill), pytest.raises(InterruptedError):
+        cluster.run(5.0)
+    victims = [name for name, replica in cluster.replicas.items() if killed == "all" or replica.engine.core.is_leader]
+    for name in victims:
+        cluster.crash(name)
+    run_checked(cluster, 100)
+    cluster.start(*victims)
+    run_checked(cluster, 150)
+    assert levels(cluster) == {LEVEL_SERVED}
+    assert cluster.do(GetQueue("q")).ready == 1
+    assert len({digest_of(store) for store in cluster.stores.values()}) == 1
+
+
+def test_follower_in_an_unfinished_upgrade_of_the_last_release_says_how_to_finish():
+    cluster = started_on_old_release(level=OLD - 1)
+    install(cluster, OLD, *cluster.names)
+    upgraded = follower(cluster)
+    install(cluster, NEW, upgraded)
+    assert "cluster upgrade finish" in cluster.replicas[upgraded].report().not_ready_reason
+    assert cluster.do(RaiseLevel(OLD)) == CurrentLevel(OLD)
+    assert levels(cluster) == {OLD}
+    assert cluster.replicas[upgraded].report().not_ready_reason is None
+
+
+def test_data_shard_keeps_its_level_until_its_node_has_joined_the_cluster():
+    cluster = started_on_old_release(MemoryCluster(["a.1.1"]), level=OLD - 1)
+    cluster.has_node_joined = False
+    upgrade_together(cluster, "a.1.1")
+    run_checked(cluster, 100)
+    assert levels(cluster) == {OLD - 1}
+    cluster.has_node_joined = True
+    assert levels(cluster) == {OLD}

@@ -13,6 +13,7 @@ from trimaran.cluster.raft.messages import AppendEntries, RequestVote
 from trimaran.cluster.raft.voting_eligibility import mark_lost
 from trimaran.cluster.replica.recovery import NotRecoverableError, recover, summarize
 from trimaran.storage.database.memory_store import MemoryStore
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import QUEUE_EXISTS, Refused
 from trimaran.storage.settings import QueueSettings
@@ -92,8 +93,8 @@ def test_recovery_rejects_the_lost_nodes_and_retires_their_names() -> None:
         engine.memberships.latest.removed,
         ("a", "b", "c"),
     )
-    came_back = refuse(Hello(VERSION, "old", 0, "replica", "b", True, False, "B", "1"), here)
-    emptied = refuse(Hello(VERSION, "old", 0, "replica", "c", False, True, "C", "2"), here)
+    came_back = refuse(Hello(VERSION, "old", 0, "replica", "b", True, False, "B", "1", level_max=LEVEL_MAX), here)
+    emptied = refuse(Hello(VERSION, "old", 0, "replica", "c", False, True, "C", "2", level_max=LEVEL_MAX), here)
     assert came_back is not None
     assert "recovered by force" in came_back.detail
     assert not came_back.removed, "it may be right, and this one wrong: it is not told to give up"
