@@ -214,20 +214,13 @@ class Submitter:
         # first request.
         if grant.key is not None:
             self._keys.uses.note(grant.key.id)
-        submitted_s = time.time() if type(plain) is Receive else None
-        activity = None
-        if self._process is not None:
-            if submitted_s is not None and type(plain) is Receive:
-                activity = self._consumers[plain.queue, plain.consumer, self._process]
-                activity.polled_s = submitted_s
-            elif type(plain) is Extend:
+        if type(plain) is Receive:
+            reply = await self._receive(plain, operation)
+        else:
+            if self._process is not None and type(plain) is Extend:
                 self._consumers.note_extension(plain, self._process)
-        reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)
-        if submitted_s is not None and time.time() - submitted_s > LEASE_S_MIN:
-            reply = await replace_if_expired(client, operation, reply, submitted_s, self._timeout_ms)
-        if activity is not None and type(received := reply.outcome) is Received and received.deliveries:
-            activity.deliveries.append((received.token, (), 0, 0))
-        elif type(reply.outcome) is Refused:
+            reply = await client.submit(operation, block, timeout_ms=self._timeout_ms)
+        if type(reply.outcome) is Refused:
             if key is not None and key.is_optional and reply.outcome.code in _KEY_NOT_STORED:
                 return await self._execute(reservation, plain, block, None, as_error)
             if as_error is not None:
@@ -238,6 +231,23 @@ class Submitter:
             raise self._errors.forbidden(*lost) if lost else ended()
         if len(reply.block) > UNCOUNTED_BYTES:
             reserve_for_reply(reservation, reply, client, operation)
+        return reply
+
+    async def _receive(self, receive: Receive, operation: Operation) -> Reply[Any]:
+        """Submit `operation`, which is `receive` with its idempotency key, and record the consumer's activity.
+
+        If the lease has ended before the reply can be passed on, return the reply to a second receive instead.
+        """
+        submitted_s = time.time()
+        activity = None
+        if self._process is not None:
+            activity = self._consumers[receive.queue, receive.consumer, self._process]
+            activity.polled_s = submitted_s
+        reply = await self.client.submit(operation, b"", timeout_ms=self._timeout_ms)
+        if time.time() - submitted_s > LEASE_S_MIN:
+            reply = await replace_if_expired(self.client, operation, reply, submitted_s, self._timeout_ms)
+        if activity is not None and type(received := reply.outcome) is Received and received.deliveries:
+            activity.deliveries.append((received.token, (), 0, 0))
         return reply
 
 
