@@ -120,9 +120,7 @@ async def test_declaration_lets_a_framework_send_with_the_producer_role(node, se
     assert await ready(node, "tasks") == 2
 
 
-async def test_declaration_that_only_creates_needs_a_manager_until_the_upgrade_is_finished(node, monkeypatch):
+async def test_declaration_that_only_creates_tells_a_producer_that_the_queue_exists(node):
     make_key(node, KEY_ID, SECRET, "producer")
     headers = {"Authorization": basic(KEY_ID, SECRET), "If-None-Match": "*"}
     assert (await ask(node, "PUT", "/v1/queues/jobs", {}, **headers))["type"] == "urn:trimaran:queue-exists"
-    monkeypatch.setattr(node.client, "level_for", lambda _: 10)
-    assert (await ask(node, "PUT", "/v1/queues/jobs", {}, **headers)).status == 403

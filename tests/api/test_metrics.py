@@ -142,7 +142,7 @@ async def test_concurrent_scrapes_share_one_read(monkeypatch: pytest.MonkeyPatch
 
 async def test_store_size_is_exported_by_kind_of_file() -> None:
     async with gateway() as node:
-        assert 'trimaran_store_file_bytes{kind="log"} 4096' in await scrape(node)
+        assert (await scrape(node))["trimaran_store_file_bytes"][(("kind", "log"),)] == 4096
 
 
 def test_histogram_counts_each_duration_once_in_its_bucket() -> None:
