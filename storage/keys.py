@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import struct
 
-from trimaran.storage.records import Dedup
-
 _U32 = struct.Struct(">I")
 _U64 = struct.Struct(">Q")
 _NUMBER_FILTER = struct.Struct(">II")
@@ -301,15 +299,15 @@ def dedup_age_prefix(number: int) -> bytes:
     return b"v" + _U32.pack(number)
 
 
-def dedup_age_key(number: int, known: Dedup, dedup: bytes) -> bytes:
-    """Key of a deduplication record in the index by expiry."""
-    return b"v" + _NUMBER_RANK_CHUNK.pack(number, known.until_ms, known.message_id) + dedup
+def dedup_age_key(number: int, age: tuple[int, int], dedup: bytes) -> bytes:
+    """Key of a deduplication record in the index by expiry. `age` is the record's `until_ms` and `message_id`."""
+    return b"v" + _NUMBER_RANK_CHUNK.pack(number, *age) + dedup
 
 
-def read_dedup_age(key: bytes) -> tuple[Dedup, bytes]:
-    """Parse a `dedup_age_key` into the record and the digest of the dedup id."""
+def read_dedup_age(key: bytes) -> tuple[tuple[int, int], bytes]:
+    """Parse a `dedup_age_key` into the age and the digest of the dedup id."""
     _, until_ms, message_id = _NUMBER_RANK_CHUNK.unpack_from(key, 1)
-    return Dedup(message_id, until_ms), key[21:]
+    return (until_ms, message_id), key[21:]
 
 
 def history_prefix(number: int) -> bytes:

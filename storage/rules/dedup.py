@@ -119,23 +119,23 @@ def remember(work: UnitOfWork, queue: Queue, dedup: bytes, message_id: int, know
     key = keys.dedup_key(queue.number, dedup)
     found = identifiers.get(work.state, key)
     if found is not None:  # expired, but not yet deleted
-        _forget(work, queue, records.decode_dedup(found), dedup)
+        expired = records.decode_dedup(found)
+        _forget(work, queue, (expired.until_ms, expired.message_id), dedup)
     for _ in range(min(queue.dedups - queue.settings.dedup_max + 1, DEDUP_FORGET_MAX)):
         oldest = work.state.first(keys.dedup_age_prefix(queue.number))
         assert oldest is not None, "the count implies that a record exists"
         _forget(work, queue, *keys.read_dedup_age(oldest[0]))
-    known = Dedup(message_id, until_ms)
-    identifiers.add(work, key, records.encode(known), known_ms)
-    work.state.put(keys.dedup_age_key(queue.number, known, dedup), keys.PRESENT)
+    identifiers.add(work, key, records.encode(Dedup(message_id, until_ms)), known_ms)
+    work.state.put(keys.dedup_age_key(queue.number, (until_ms, message_id), dedup), keys.PRESENT)
     queue.dedups += 1
     if not queue.dedup_due_ms:
         queue.dedup_due_ms = until_ms
         work.set_timer(until_ms, keys.TIMER_DEDUP, keys.u32(queue.number))
 
 
-def _forget(work: UnitOfWork, queue: Queue, known: Dedup, dedup: bytes) -> None:
+def _forget(work: UnitOfWork, queue: Queue, age: tuple[int, int], dedup: bytes) -> None:
     identifiers.delete(work.state, keys.dedup_key(queue.number, dedup))
-    work.state.delete(keys.dedup_age_key(queue.number, known, dedup))
+    work.state.delete(keys.dedup_age_key(queue.number, age, dedup))
     queue.dedups -= 1
 
 
@@ -149,10 +149,11 @@ def dedups_due(work: UnitOfWork, number: int, steps_max: int) -> int:
         oldest = work.state.first(keys.dedup_age_prefix(number))
         if oldest is None:
             return step
-        known, dedup = keys.read_dedup_age(oldest[0])
-        if known.until_ms > work.now_ms or step == steps_max:
-            queue.dedup_due_ms = known.until_ms
-            work.set_timer(known.until_ms, keys.TIMER_DEDUP, keys.u32(number))
+        age, dedup = keys.read_dedup_age(oldest[0])
+        until_ms, _ = age
+        if until_ms > work.now_ms or step == steps_max:
+            queue.dedup_due_ms = until_ms
+            work.set_timer(until_ms, keys.TIMER_DEDUP, keys.u32(number))
             return step
-        _forget(work, queue, known, dedup)
+        _forget(work, queue, age, dedup)
     return steps_max
