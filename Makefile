@@ -197,8 +197,9 @@ mutate: $(VENV)/ready ## Plant bugs, and count those that the tests catch (MUTAT
 docs: $(VENV)/ready ## Build the manual in site/
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
-reference: $(VENV)/ready ## Regenerate the reference and the typed responses
+reference: $(VENV)/ready ## Regenerate the reference, the typed responses and the client's queue settings
 	$(BIN)/python -m docs.generate.responses
+	$(BIN)/python -m docs.generate.client_settings
 	$(BIN)/python -m docs.generate
 
 typescript-types: $(VENV)/ready ## Regenerate the TypeScript client's types from the OpenAPI document

@@ -1,18 +1,32 @@
-"""Queue settings: the single definition of their names, units, defaults and limits."""
+"""Queue settings: the single definition of their names, defaults, limits, levels, labels and descriptions.
+
+The order of the fields is part of the stored bytes, so a new setting goes last. See `storage.setting_declarations`.
+"""
 
 from __future__ import annotations
 
 import re
 from enum import IntEnum
-from typing import Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
+from msgspec import Meta
 
+from trimaran.storage.levels import (
+    COUNT_ONLY_READY_LEVEL,
+    LEVEL_MIN,
+    MESSAGE_AGE_LEVEL,
+    QUEUE_PAUSE_LEVEL,
+    UNUSED_QUEUES_LEVEL,
+    WORK_WARNINGS_LEVEL,
+)
 from trimaran.storage.limits import LABELS_BYTES_MAX, SOURCES_MAX, SQS_MEMBERS_MAX, TAGS_MAX, WAIT_MS_MAX
+from trimaran.storage.setting_declarations import Field, Part, Section, Setting, read_parts, read_settings
 
 SECOND_MS = 1000
 MINUTE_MS = 60 * SECOND_MS
 DAY_MS = 24 * 60 * MINUTE_MS
+_YEAR_MS = 366 * DAY_MS
 
 WARNING_AGE_MS = 15 * MINUTE_MS
 """The default age at which an unfinished message is reported as a problem. `age_warning_ms` overrides it."""
@@ -26,52 +40,6 @@ TOPIC_NAME = re.compile(r"(?=.{1,256}\Z)[A-Za-z0-9_-]+(\.fifo)?", re.ASCII)
 
 NAME_REMEDY = "Use 1 to 80 characters from A-Z, a-z, 0-9, _ and -, optionally followed by .fifo."
 
-LIMITS: dict[str, tuple[int, int]] = {
-    # A shorter lease could expire while the response is in transit. Twelve hours is the SQS maximum; an extend may hold
-    # a message longer. A queue's setting may also be 0: see `SPECIAL`.
-    "lease_ms": (SECOND_MS, 12 * 60 * MINUTE_MS),
-    # 0 is unlimited. More than a thousand attempts would be unlimited in practice.
-    "attempts_max": (0, 1000),
-    # One body must leave space for others in a log entry: see `limits.ENTRY_BYTES_MAX`.
-    "body_bytes_max": (1, 1024 * 1024),
-    # A minute to a year. A queue is not an archive, and every retained message pins its log entry.
-    "retention_ms": (MINUTE_MS, 366 * DAY_MS),
-    # The default for all messages of a queue. An individual message may be delayed for years.
-    "delay_ms": (0, 366 * DAY_MS),
-    # 0 is unlimited. JSON parsers lose precision above 2^53.
-    "messages_max": (0, 2**53),
-    "bytes_max": (0, 2**53),
-    # 0 is off. Two weeks is the longest retention in SQS. Every id in the window costs a record on disk.
-    "dedup_window_ms": (0, 14 * DAY_MS),
-    "dedup_max": (1, 10_000_000),
-    # 0 is off. Steps below a second are finer than the corrections of the cluster clock.
-    "ageing_ms": (0, 366 * DAY_MS),
-    # 0 is unlimited.
-    "concurrency_max": (0, 1_000_000),
-    "group_concurrency_max": (0, 1_000_000),
-    # The same limit as for the `wait_ms` of a receive.
-    "wait_ms": (0, WAIT_MS_MAX),
-    # 0 keeps only the events that explain failures.
-    "history_ms": (0, 366 * DAY_MS),
-    # A shorter time could elapse between two polls. It may also be 0: see `SPECIAL`.
-    "delete_unused_after_ms": (SECOND_MS, 366 * DAY_MS),
-    "lease_warning_ms": (0, 366 * DAY_MS),
-    "age_warning_ms": (0, 366 * DAY_MS),
-}
-
-RATE_LIMITS = {"messages": (1, 1_000_000), "per_ms": (1, DAY_MS), "burst": (0, 1_000_000)}
-BACKOFF_LIMITS = {"base_ms": (0, DAY_MS), "max_ms": (0, 366 * DAY_MS), "jitter_percent": (0, 100)}
-
-LABELS_MAX = {"tags": TAGS_MAX, "sqs": SQS_MEMBERS_MAX}
-"""Maximum members of the settings that are string maps."""
-
-SPECIAL = {"lease_ms": 0, "delete_unused_after_ms": 0}
-"""Values outside the limits that have a special meaning.
-
-With lease_ms 0, a received message is ready again immediately unless the receive sets a lease, as SQS allows. With
-delete_unused_after_ms 0, the queue is never deleted.
-"""
-
 
 class _Default(IntEnum):
     """Defaults that must not be the same object as an equal number that was decoded.
@@ -84,7 +52,7 @@ class _Default(IntEnum):
     SECOND = SECOND_MS
 
 
-# The docstrings of these types appear in /openapi.json, so they describe every field.
+# The docstrings and descriptions of these types appear in /openapi.json.
 
 
 class Backoff(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -95,10 +63,10 @@ class Backoff(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     `jitter_percent` percent.
     """
 
-    kind: Literal["fixed", "exponential"] = "exponential"
-    base_ms: int = _Default.SECOND
-    max_ms: int = 15 * MINUTE_MS
-    jitter_percent: int = 20
+    kind: Annotated[Literal["fixed", "exponential"], Part("kind")] = "exponential"
+    base_ms: Annotated[int, Part("first delay", (0, DAY_MS))] = _Default.SECOND
+    max_ms: Annotated[int, Part("longest delay", (0, _YEAR_MS))] = 15 * MINUTE_MS
+    jitter_percent: Annotated[int, Part("jitter, %", (0, 100))] = 20
 
 
 class Rate(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -107,103 +75,262 @@ class Rate(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
     A `burst` of 0 means the same as `messages`.
     """
 
-    messages: int
-    per_ms: int = _Default.SECOND
-    burst: int = 0
+    messages: Annotated[int, Part("messages", (1, 1_000_000), hint="no limit")]
+    per_ms: Annotated[int, Part("per", (1, DAY_MS))] = _Default.SECOND
+    burst: Annotated[int, Part("burst", (0, 1_000_000))] = 0
 
 
 class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """The settings of a queue. Times are in milliseconds, and a maximum of 0 means unlimited.
+    """The settings of a queue. Times are in milliseconds, and a maximum of 0 means unlimited."""
 
-    fifo: deliver the messages of each group in strict order. Later messages of a group wait while the group's first
-    message is leased or delayed. One receive can lease several messages of a group. If the first of those messages is
-    delivered again, the others may still be leased. Set `group_concurrency_max` to 1 to prevent that overlap. The
-    setting `fifo` cannot be changed after the queue is created.
-    lease_ms: the default time for which a received message is leased to its consumer.
-    attempts_max: the number of deliveries after which a failed message is dead-lettered. If there is no dead-letter
-    queue, the message stays in this queue as a dead message.
-    dead_letter_queue: the queue that receives dead-lettered messages. Both queues must be FIFO, or neither.
-    backoff: the delay before a retry, if the nack does not specify a delay. If unset, retries are immediate.
-    body_bytes_max: the maximum size of a message body.
-    retention_ms: how long a message is kept after it becomes available for delivery. A message's own `ttl_ms` overrides
-    this setting.
-    on_expiry: whether an expired message is dropped or moved to the dead-letter queue.
-    delay_ms: the default delivery delay of a message.
-    messages_max: the number of messages at which the queue is full.
-    bytes_max: the total size of the messages at which the queue is full.
-    overflow: what happens to a send when the queue is full. The choices are to reject the new message, to drop the
-    oldest ready messages, or to move the oldest ready messages to the dead-letter queue.
-    dedup_window_ms: how long dedup ids are remembered, even after their messages are removed. With 0, deduplication is
-    off.
-    dedup_max: the maximum number of dedup ids that are remembered.
-    dedup_by: whether a message without a dedup id is always accepted, deduplicated by its content, or rejected.
-    dedup_scope: whether dedup ids are compared within the whole queue or within the message's group.
-    fair: serve groups in turn, so that a group with a large backlog does not delay the others.
-    ageing_ms: a waiting message gains one priority level each time this interval passes. With 0, priorities never
-    change.
-    concurrency_max: the maximum number of leased messages in the whole queue.
-    group_concurrency_max: the maximum number of leased messages in each group.
-    rate: the maximum delivery rate of the whole queue.
-    group_rate: the maximum delivery rate of each group.
-    single_active: deliver to only one consumer, the active consumer. Another consumer can take over when the active
-    consumer has stopped polling or subscribing, and has received no message for the length of a lease.
-    wait_ms: the default time for which a receive waits for messages (long polling).
-    dead_letters_from: the queues that may use this one as their dead-letter queue. If unset, any queue may.
-    tags: free-form labels for the queue.
-    sqs: SQS attributes that are stored with the queue but do not affect delivery.
-    history_ms: how long the full history of a message is kept after the message is removed. With 0, only the events
-    that explain failures are recorded. If a message is removed without an ack, those events are kept for one more day.
-    delete_unused_after_ms: delete the queue and its messages when the queue has been unused for this long. Sends and
-    receives count as use. The queue is also in use while it has a subscription, a push target, or a leased or delayed
-    message. With 0, the queue is never deleted.
-    paused: deliver no messages. Sends, acks and retention are not affected. Replacing all settings with PUT does not
-    end a pause.
-    count_only_ready: count only ready messages towards `messages_max`, and ignore leased, delayed and dead messages.
-    When ignored messages become ready, the queue can exceed `messages_max`. A send to such an overfull queue evicts
-    only as many messages as the send adds.
-    age_warning_ms: the age at which an unfinished message is reported as a problem. The age counts from when the
-    message first became available for delivery. With 0, the limit is 15 minutes. For a leased message, that default
-    limit rises to `lease_ms` if `lease_ms` is longer. The default limit does not apply to a temporary queue, whose
-    `delete_unused_after_ms` is set to one day or less.
-    lease_warning_ms: if set, a leased message is reported as a problem when its current delivery has lasted this long,
-    regardless of the message's age. Task workers use this setting if their tasks have long timeouts.
-    loss_warning: report a problem if messages keep expiring or being dropped.
-    """
-
-    fifo: bool = False
-    lease_ms: int = 30 * SECOND_MS
-    attempts_max: int = 0
-    dead_letter_queue: str | None = None
-    backoff: Backoff | None = None
-    body_bytes_max: int = 1024 * 1024
-    retention_ms: int = 14 * DAY_MS
-    on_expiry: Literal["drop", "dead_letter"] = "drop"
-    delay_ms: int = 0
-    messages_max: int = 0
-    bytes_max: int = 0
-    overflow: Literal["reject", "drop_oldest", "dead_letter"] = "reject"
-    dedup_window_ms: int = 0
-    dedup_max: int = 100_000
-    dedup_by: Literal["id", "content", "required_id"] = "id"
-    dedup_scope: Literal["queue", "group"] = "queue"
-    fair: bool = False
-    ageing_ms: int = 0
-    concurrency_max: int = 0
-    group_concurrency_max: int = 0
-    rate: Rate | None = None
-    group_rate: Rate | None = None
-    single_active: bool = False
-    history_ms: int = 0
-    wait_ms: int = 0
-    dead_letters_from: list[str] | None = None
-    tags: dict[str, str] = {}
-    sqs: dict[str, str] = {}
-    delete_unused_after_ms: int = 0
-    paused: bool = False
-    count_only_ready: bool = False
-    lease_warning_ms: int = 0
-    loss_warning: bool = True
-    age_warning_ms: int = 0
+    fifo: Annotated[
+        bool,
+        Setting("FIFO", Section.ORDER, LEVEL_MIN),
+        Meta(
+            description="Deliver the messages of each group in strict order. Later messages of a group wait while the "
+            "group's first message is leased or delayed. One receive can lease several messages of a group. If the "
+            "first of those messages is delivered again, the others may still be leased. Set `group_concurrency_max` "
+            "to 1 to prevent that overlap. The setting `fifo` cannot be changed after the queue is created."
+        ),
+    ] = False
+    # A shorter lease could expire while the response is in transit. Twelve hours is the SQS maximum; an extend may hold
+    # a message longer. With 0, as in SQS, a received message is ready again at once unless the receive sets a lease.
+    lease_ms: Annotated[
+        int,
+        Setting("Lease", Section.DELIVERY, LEVEL_MIN, (SECOND_MS, 12 * 60 * MINUTE_MS), allows_zero=True),
+        Meta(description="The default time for which a received message is leased to its consumer."),
+    ] = 30 * SECOND_MS
+    # More than a thousand attempts would be unlimited in practice.
+    attempts_max: Annotated[
+        int,
+        Setting("Maximum attempts", Section.RETRIES, LEVEL_MIN, (0, 1000)),
+        Meta(
+            description="The number of deliveries after which a failed message is dead-lettered. If there is no "
+            "dead-letter queue, the message stays in this queue as a dead message."
+        ),
+    ] = 0
+    dead_letter_queue: Annotated[
+        str | None,
+        Setting("Dead-letter queue", Section.RETRIES, LEVEL_MIN, allowed="a queue name", hint="none"),
+        Meta(description="The queue that receives dead-lettered messages. Both queues must be FIFO, or neither."),
+    ] = None
+    backoff: Annotated[
+        Backoff | None,
+        Setting("Backoff", Section.RETRIES, LEVEL_MIN, example='{"base": "30s", "max": "10m"}'),
+        Meta(
+            description="The delay before a retry, if the nack does not specify a delay. If unset, retries are "
+            "immediate."
+        ),
+    ] = None
+    # One body must leave space for others in a log entry: see `limits.ENTRY_BYTES_MAX`.
+    body_bytes_max: Annotated[
+        int,
+        Setting("Maximum body size", Section.SIZE, LEVEL_MIN, (1, 1024 * 1024)),
+        Meta(description="The maximum size of a message body."),
+    ] = 1024 * 1024
+    # A queue is not an archive, and every retained message pins its log entry.
+    retention_ms: Annotated[
+        int,
+        Setting("Retention", Section.RETENTION, LEVEL_MIN, (MINUTE_MS, _YEAR_MS)),
+        Meta(
+            description="How long a message is kept after it becomes available for delivery. A message's own `ttl_ms` "
+            "overrides this setting."
+        ),
+    ] = 14 * DAY_MS
+    on_expiry: Annotated[
+        Literal["drop", "dead_letter"],
+        Setting("On expiry", Section.RETENTION, LEVEL_MIN),
+        Meta(description="Whether an expired message is dropped or moved to the dead-letter queue."),
+    ] = "drop"
+    # An individual message may be delayed for years.
+    delay_ms: Annotated[
+        int,
+        Setting("Delay", Section.DELIVERY, LEVEL_MIN, (0, _YEAR_MS)),
+        Meta(description="The default delivery delay of a message."),
+    ] = 0
+    # JSON parsers lose precision above 2^53.
+    messages_max: Annotated[
+        int,
+        Setting("Maximum messages", Section.SIZE, LEVEL_MIN, (0, 2**53)),
+        Meta(description="The number of messages at which the queue is full."),
+    ] = 0
+    bytes_max: Annotated[
+        int,
+        Setting("Maximum total size", Section.SIZE, LEVEL_MIN, (0, 2**53)),
+        Meta(description="The total size of the messages at which the queue is full."),
+    ] = 0
+    overflow: Annotated[
+        Literal["reject", "drop_oldest", "dead_letter"],
+        Setting("When full", Section.SIZE, LEVEL_MIN),
+        Meta(
+            description="What happens to a send when the queue is full. The choices are to reject the new message, to "
+            "drop the oldest ready messages, or to move the oldest ready messages to the dead-letter queue."
+        ),
+    ] = "reject"
+    # Two weeks is the longest retention in SQS. Every id in the window costs a record on disk.
+    dedup_window_ms: Annotated[
+        int,
+        Setting("Window", Section.DEDUPLICATION, LEVEL_MIN, (0, 14 * DAY_MS)),
+        Meta(
+            description="How long dedup ids are remembered, even after their messages are removed. With 0, "
+            "deduplication is off."
+        ),
+    ] = 0
+    dedup_max: Annotated[
+        int,
+        Setting("Maximum ids", Section.DEDUPLICATION, LEVEL_MIN, (1, 10_000_000)),
+        Meta(description="The maximum number of dedup ids that are remembered."),
+    ] = 100_000
+    dedup_by: Annotated[
+        Literal["id", "content", "required_id"],
+        Setting("Deduplicate by", Section.DEDUPLICATION, LEVEL_MIN),
+        Meta(
+            description="Whether a message without a dedup id is always accepted, deduplicated by its content, or "
+            "rejected."
+        ),
+    ] = "id"
+    dedup_scope: Annotated[
+        Literal["queue", "group"],
+        Setting("Scope", Section.DEDUPLICATION, LEVEL_MIN),
+        Meta(description="Whether dedup ids are compared within the whole queue or within the message's group."),
+    ] = "queue"
+    fair: Annotated[
+        bool,
+        Setting("Fair groups", Section.ORDER, LEVEL_MIN),
+        Meta(description="Serve groups in turn, so that a group with a large backlog does not delay the others."),
+    ] = False
+    # Steps below a second are finer than the corrections of the cluster clock.
+    ageing_ms: Annotated[
+        int,
+        Setting("Priority ageing", Section.ORDER, LEVEL_MIN, (0, _YEAR_MS)),
+        Meta(
+            description="A waiting message gains one priority level each time this interval passes. With 0, priorities "
+            "never change."
+        ),
+    ] = 0
+    concurrency_max: Annotated[
+        int,
+        Setting("Concurrency", Section.RATE, LEVEL_MIN, (0, 1_000_000)),
+        Meta(description="The maximum number of leased messages in the whole queue."),
+    ] = 0
+    group_concurrency_max: Annotated[
+        int,
+        Setting("Concurrency per group", Section.RATE, LEVEL_MIN, (0, 1_000_000)),
+        Meta(description="The maximum number of leased messages in each group."),
+    ] = 0
+    rate: Annotated[
+        Rate | None,
+        Setting("Rate limit", Section.RATE, LEVEL_MIN, example='{"messages": 10, "per": "1s"}'),
+        Meta(description="The maximum delivery rate of the whole queue."),
+    ] = None
+    group_rate: Annotated[
+        Rate | None,
+        Setting("Rate limit per group", Section.RATE, LEVEL_MIN, example='{"messages": 10, "per": "1s"}'),
+        Meta(description="The maximum delivery rate of each group."),
+    ] = None
+    single_active: Annotated[
+        bool,
+        Setting("Single active consumer", Section.RATE, LEVEL_MIN),
+        Meta(
+            description="Deliver to only one consumer, the active consumer. Another consumer can take over when the "
+            "active consumer has stopped polling or subscribing, and has received no message for the length of a "
+            "lease."
+        ),
+    ] = False
+    history_ms: Annotated[
+        int,
+        Setting("Message history", Section.RETENTION, LEVEL_MIN, (0, _YEAR_MS)),
+        Meta(
+            description="How long the full history of a message is kept after the message is removed. With 0, only the "
+            "events that explain failures are recorded. If a message is removed without an ack, those events are kept "
+            "for one more day."
+        ),
+    ] = 0
+    wait_ms: Annotated[
+        int,
+        Setting("Long polling", Section.DELIVERY, LEVEL_MIN, (0, WAIT_MS_MAX)),
+        Meta(description="The default time for which a receive waits for messages (long polling)."),
+    ] = 0
+    dead_letters_from: Annotated[
+        list[str] | None,
+        Setting(
+            "Allowed source queues",
+            Section.RETRIES,
+            LEVEL_MIN,
+            allowed=f"up to {SOURCES_MAX} queue names",
+            hint="any queue, or names with commas",
+            example='["orders", "mails"]',
+        ),
+        Meta(description="The queues that may use this one as their dead-letter queue. If unset, any queue may."),
+    ] = None
+    tags: Annotated[
+        dict[str, str],
+        Setting("Tags", Section.LABELS, LEVEL_MIN, members_max=TAGS_MAX, example='{"team": "billing"}'),
+        Meta(description="Free-form labels for the queue."),
+    ] = {}
+    sqs: Annotated[
+        dict[str, str],
+        Setting(
+            "SQS attributes",
+            Section.LABELS,
+            LEVEL_MIN,
+            members_max=SQS_MEMBERS_MAX,
+            example='{"KmsMasterKeyId": "alias/orders"}',
+        ),
+        Meta(description="SQS attributes that are stored with the queue but do not affect delivery."),
+    ] = {}
+    # A shorter time could elapse between two polls.
+    delete_unused_after_ms: Annotated[
+        int,
+        Setting(
+            "Delete when unused for", Section.RETENTION, UNUSED_QUEUES_LEVEL, (SECOND_MS, _YEAR_MS), allows_zero=True
+        ),
+        Meta(
+            description="Delete the queue and its messages when the queue has been unused for this long. Sends and "
+            "receives count as use. The queue is also in use while it has a subscription, a push target, or a leased "
+            "or delayed message. With 0, the queue is never deleted."
+        ),
+    ] = 0
+    paused: Annotated[
+        bool,
+        Setting("Paused", Section.DELIVERY, QUEUE_PAUSE_LEVEL),
+        Meta(
+            description="Deliver no messages. Sends, acks and retention are not affected. Replacing all settings with "
+            "PUT does not end a pause."
+        ),
+    ] = False
+    count_only_ready: Annotated[
+        bool,
+        Setting("Count only ready messages", Section.SIZE, COUNT_ONLY_READY_LEVEL),
+        Meta(
+            description="Count only ready messages towards `messages_max`, and ignore leased, delayed and dead "
+            "messages. When ignored messages become ready, the queue can exceed `messages_max`. A send to such an "
+            "overfull queue evicts only as many messages as the send adds."
+        ),
+    ] = False
+    lease_warning_ms: Annotated[
+        int,
+        Setting("Report a single delivery after", Section.WARNINGS, WORK_WARNINGS_LEVEL, (0, _YEAR_MS)),
+        Meta(
+            description="If set, a leased message is reported as a problem when its current delivery has lasted this "
+            "long, regardless of the message's age. Task workers use this setting if their tasks have long timeouts."
+        ),
+    ] = 0
+    loss_warning: Annotated[
+        bool,
+        Setting("Report lost messages", Section.WARNINGS, WORK_WARNINGS_LEVEL),
+        Meta(description="Report a problem if messages keep expiring or being dropped."),
+    ] = True
+    age_warning_ms: Annotated[
+        int,
+        Setting("Report unfinished messages after", Section.WARNINGS, MESSAGE_AGE_LEVEL, (0, _YEAR_MS)),
+        Meta(
+            description="The age at which an unfinished message is reported as a problem. The age counts from when the "
+            "message first became available for delivery. With 0, the limit is 15 minutes. For a leased message, that "
+            "default limit rises to `lease_ms` if `lease_ms` is longer. The default limit does not apply to a "
+            "temporary queue, whose `delete_unused_after_ms` is set to one day or less."
+        ),
+    ] = 0
 
     @property
     def allowed_age_ms(self) -> int:
@@ -241,11 +368,38 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
         return self.concurrency_max > 0 or self.single_active
 
 
+SETTINGS = read_settings(QueueSettings)
+PARTS = {name: read_parts(field.compound) for name, field in SETTINGS.items() if field.compound}
+"""The fields of each compound setting."""
+LIMITS = {name: field.declared.limits for name, field in SETTINGS.items() if field.declared.limits}
+SPECIAL = {name: 0 for name, field in SETTINGS.items() if field.declared.allows_zero}
+"""The allowed values outside the limits."""
+LABELS_MAX = {name: field.declared.members_max for name, field in SETTINGS.items() if field.declared.members_max}
+"""Maximum members of the settings that are string maps."""
+RATE_LIMITS = {part: field.declared.limits for part, field in PARTS["rate"].items() if field.declared.limits}
+_ADDED = {name: field for name, field in SETTINGS.items() if field.declared.level > LEVEL_MIN}
+
+
+def part_defaults(name: str) -> dict[str, Any]:
+    """Return the defaults of a compound setting's optional fields."""
+    return {part: field.default for part, field in PARTS[name].items() if field.default is not msgspec.NODEFAULT}
+
+
+def level_required(settings: QueueSettings) -> int:
+    """Return the lowest level that has every setting that differs from its default."""
+    used = (field for name, field in _ADDED.items() if getattr(settings, name) != field.default)
+    return max((field.declared.level for field in used), default=LEVEL_MIN)
+
+
 def rate_out_of_range(name: str, rate: Rate) -> tuple[str, int, int] | None:
     """Find the first member of the rate called `name` outside its limits, as (name, lowest, highest)."""
-    for part, (lowest, highest) in RATE_LIMITS.items():
-        if not lowest <= getattr(rate, part) <= highest:
-            return f"{name}.{part}", lowest, highest
+    return _part_out_of_range(name, rate, PARTS["rate"])
+
+
+def _part_out_of_range(name: str, value: object, parts: dict[str, Field[Part]]) -> tuple[str, int, int] | None:
+    for part, field in parts.items():
+        if (limits := field.declared.limits) and not limits[0] <= getattr(value, part) <= limits[1]:
+            return f"{name}.{part}", *limits
     return None
 
 
@@ -255,15 +409,10 @@ def out_of_range(settings: QueueSettings) -> tuple[str, int, int] | None:
         value = getattr(settings, name)
         if not lowest <= value <= highest and value != SPECIAL.get(name):
             return name, lowest, highest
-    for name in ("rate", "group_rate"):
-        rate = getattr(settings, name)
-        if rate is not None and (wrong := rate_out_of_range(name, rate)) is not None:
+    for name, parts in PARTS.items():
+        value = getattr(settings, name)
+        if value is not None and (wrong := _part_out_of_range(name, value, parts)) is not None:
             return wrong
-    backoff = settings.backoff
-    if backoff is not None:
-        for part, (lowest, highest) in BACKOFF_LIMITS.items():
-            if not lowest <= getattr(backoff, part) <= highest:
-                return f"backoff.{part}", lowest, highest
     return None
 
 

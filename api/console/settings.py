@@ -13,7 +13,6 @@ from urllib.parse import urlencode
 import msgspec
 from aiohttp import web
 
-from trimaran.api.console.display import formatting
 from trimaran.api.console.display import setting_fields as fields
 from trimaran.api.console.forms import require_encodable
 from trimaran.api.console.visit import Page, Visit, path_of
@@ -41,7 +40,7 @@ async def show(visit: Visit) -> web.Response:
     queue = await visit.get(path_of(visit.path_params["queue"]), returns=QueueOut)
     current = _texts(queue["settings"])
     typed = current if _is_too_large(visit.form) else current | _edited(visit.form)
-    for name in fields.PARTS:
+    for name in fields.PART_LABELS:
         typed |= fields.part_texts(name, typed[name])
     return await visit.render(
         "settings.html",
@@ -49,9 +48,9 @@ async def show(visit: Visit) -> web.Response:
         current=current,
         typed=typed,
         defaults=_texts(fields.DEFAULTS),
-        meanings=_meanings(),
+        meanings=fields.MEANINGS,
         groups=fields.GROUPS,
-        part_labels=fields.PARTS,
+        part_labels=fields.PART_LABELS,
         choices=fields.CHOICES,
         placeholders=fields.placeholders(),
         locked=_locked(visit, queue["settings"]),
@@ -69,11 +68,8 @@ def _locked(visit: Visit, settings: dict[str, Any]) -> dict[str, str]:
         locked |= dict.fromkeys(_NOT_FOR_FIFO, "Not available for a FIFO queue.")
     if is_subscription_queue(visit.path_params["queue"]):
         locked["delete_unused_after_ms"] = "Not available for the queue of an SNS subscription."
-    return locked
-
-
-def _meanings() -> dict[str, str]:
-    return {each: meaning for names, meaning in formatting.meanings() for each in names}
+    # The API omits the settings that the cluster's level lacks.
+    return locked | dict.fromkeys(fields.DEFAULTS.keys() - settings.keys(), "Available when the upgrade is finished.")
 
 
 async def post(visit: Visit) -> web.Response:
@@ -96,7 +92,7 @@ async def post(visit: Visit) -> web.Response:
         loss = (await visit.call("POST", path_of(name, "loss", "check"), new, returns=LossOut))["description"]
     saved = await _save(visit, name, differences, new) if do == "save" and not loss else None
     return await visit.render(
-        "settings_diff.html", queue=queue, differences=differences, meanings=_meanings(), saved=saved, loss=loss
+        "settings_diff.html", queue=queue, differences=differences, meanings=fields.MEANINGS, saved=saved, loss=loss
     )
 
 

@@ -5,25 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any, Literal, get_origin
 
-import msgspec
-
 from trimaran.api.input.values import parse_bool, parse_by_name, parse_count, require_unit
-from trimaran.storage.settings import LIMITS, Backoff, QueueSettings, Rate
+from trimaran.storage.settings import LIMITS, PARTS, SETTINGS
 
-_TYPES = {field.name: field.type for field in msgspec.structs.fields(QueueSettings)}
-JSON_EXAMPLES = {
-    "backoff": '{"base": "30s", "max": "10m"}',
-    "rate": '{"messages": 10, "per": "1s"}',
-    "group_rate": '{"messages": 10, "per": "1s"}',
-    "tags": '{"team": "billing"}',
-    "sqs": '{"KmsMasterKeyId": "alias/orders"}',
-    "dead_letters_from": '["orders", "mails"]',
-}
+JSON_EXAMPLES = {name: field.declared.example for name, field in SETTINGS.items() if field.declared.example}
 """An example for each setting whose value is a JSON object or array."""
-
-
-class NotAnIntegerError(ValueError):
-    """A setting needs a whole number, and has another value."""
+_NAMES = {*SETTINGS, *(part for parts in PARTS.values() for part in parts)}
 
 
 def field_name(key: str, value: object) -> str:
@@ -32,7 +19,7 @@ def field_name(key: str, value: object) -> str:
     The file may omit the suffix `_ms` from the name of a duration. For example, `lease` stands for `lease_ms`. The
     value must then have a unit, as in "30s". Raises `ValueError` if the unit is missing.
     """
-    if f"{key}_ms" not in (*_TYPES, *Backoff.__struct_fields__, *Rate.__struct_fields__):
+    if f"{key}_ms" not in _NAMES:
         return key
     require_unit(str(value))
     return f"{key}_ms"
@@ -44,7 +31,7 @@ def parse_queue_setting(name: str, text: str) -> Any:
     Only the form is parsed. The node checks the value, and whether there is such a setting.
     """
     text = text.strip()
-    kind = _TYPES.get(name)
+    kind = SETTINGS[name].type if name in SETTINGS else None
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):
@@ -61,10 +48,7 @@ def parse_queue_setting(name: str, text: str) -> Any:
         return {field_name(key, each): _with_unit(field_name(key, each), each) for key, each in value.items()}
     value = _with_unit(name, value)
     if kind is int and type(value) is not int:
-        try:
-            return parse_count(value if isinstance(value, str) else text)
-        except ValueError as error:
-            raise NotAnIntegerError(str(error)) from None
+        return parse_count(value if isinstance(value, str) else text)
     return value
 
 

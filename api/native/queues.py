@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType
 
 from trimaran.api.access.authentication import GRANT
 from trimaran.api.aws.sqs.native_settings import attribute_problems
-from trimaran.api.gateway.submit import query, submit
+from trimaran.api.gateway.submit import query, router_of, submit
 from trimaran.api.http.fields import Count, Time, describe, ref
 from trimaran.api.http.problem import SERVER, Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import MESSAGE_ID_MAX, choice, integer, queue_name, read, read_bytes, respond
@@ -22,6 +22,7 @@ from trimaran.api.native.losses import loss_of
 from trimaran.api.native.owners import OWNER, is_from_program
 from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
+from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.queues import (
     DeleteQueue,
@@ -35,12 +36,12 @@ from trimaran.storage.operations.queues import (
 )
 from trimaran.storage.operations.refusals import QUEUE_EXISTS, SETTINGS_CHANGED, Refused
 from trimaran.storage.rights import Right
-from trimaran.storage.settings import QueueSettings, contradiction, malformed
+from trimaran.storage.settings import SETTINGS, QueueSettings, contradiction, malformed
 from trimaran.storage.settings import out_of_range as setting_out_of_range
 
 SomeSettings = msgspec.defstruct(
     "SomeSettings",
-    [(field.name, field.type | UnsetType, UNSET) for field in msgspec.structs.fields(QueueSettings)],
+    [(name, field.type | UnsetType, UNSET) for name, field in SETTINGS.items()],
     kw_only=True,
     forbid_unknown_fields=True,
 )
@@ -162,7 +163,7 @@ async def put_queue(request: web.Request) -> web.Response:
         if only_new or problem.slug != QUEUE_EXISTS.replace("_", "-"):
             raise
         out = await _change_settings(request, name, {}, {})
-        if out.settings != msgspec.structs.asdict(settings):
+        if out.settings != _settings(settings, _too_new(request)):
             warning = "the request has no body, so the queue keeps its settings; send {} to reset them"
             out.warnings = [warning] if out.warnings is UNSET else [warning, *out.warnings]
         return respond(request, out)
@@ -247,7 +248,7 @@ def check_settings(name: str, settings: QueueSettings) -> None:
 def _put_out(
     request: web.Request, name: str, settings: QueueSettings, outcome: QueuePut, loss: Loss | None
 ) -> QueuePutOut:
-    out = QueuePutOut(name, msgspec.structs.asdict(settings), outcome.changed)
+    out = QueuePutOut(name, _settings(settings, _too_new(request)), outcome.changed)
     warnings = [each.as_warning() for each in attribute_problems(name, settings)]
     if loss is not None and outcome.changed:
         warnings.append(f"this change {loss.description}")
@@ -266,13 +267,14 @@ async def list_queues(request: web.Request) -> web.Response:
     """List queues by name, with settings and counts."""
     limit = integer(request, "limit", 1000, 1, 1000)
     (outcome, _), headers = await query(request, ListQueues(request.query.get("after", ""), limit, oldest=True))
-    return respond(request, QueuesOut([_queue(info) for info in outcome.queues]), headers=headers)
+    too_new = _too_new(request)
+    return respond(request, QueuesOut([_queue(info, too_new) for info in outcome.queues]), headers=headers)
 
 
 async def get_queue(request: web.Request) -> web.Response:
     """Get a queue's settings and counts."""
     (outcome, _), headers = await query(request, GetQueue(queue_name(request)))
-    return respond(request, _queue(outcome), headers=headers)
+    return respond(request, _queue(outcome, _too_new(request)), headers=headers)
 
 
 async def delete_queue(request: web.Request) -> web.Response:
@@ -289,10 +291,10 @@ async def purge_queue(request: web.Request) -> web.Response:
     return respond(request, PurgedOut(outcome.count))
 
 
-def _queue(info: QueueInfo) -> QueueOut:
+def _queue(info: QueueInfo, too_new: list[str]) -> QueueOut:
     return QueueOut(
         queue=info.queue,
-        settings=msgspec.structs.asdict(info.settings),
+        settings=_settings(info.settings, too_new),
         created=timestamp(info.created_ms),
         ready=info.ready,
         leased=info.leased,
@@ -316,6 +318,25 @@ def _filter(filter_index: FilterIndexInfo) -> QueueFilterOut:
         unindexed=filter_index.unindexed,
         given_up=filter_timeout(filter_index.timed_out_id),
     )
+
+
+def _too_new(request: web.Request) -> list[str]:
+    """Return the names of the settings that the cluster's level lacks."""
+    level = max(router_of(request).level_for(""), LEVEL_SERVED)
+    return [name for name, field in SETTINGS.items() if field.declared.level > level]
+
+
+def _settings(settings: QueueSettings, too_new: list[str]) -> dict[str, Any]:
+    """Return a queue's settings for a response, including those that have their default values.
+
+    Unused settings in `too_new` are omitted. A client may send the response back to a node of the previous release,
+    which would refuse an unknown field.
+    """
+    out = msgspec.structs.asdict(settings)
+    for name in too_new:
+        if out[name] == SETTINGS[name].default:
+            del out[name]
+    return out
 
 
 _LAST_ID = in_query(

@@ -1,45 +1,19 @@
-"""queue-settings.md: defaults and ranges from `QueueSettings`, and descriptions from its docstring."""
+"""queue-settings.md, from the fields of `QueueSettings`."""
 
-import inspect
-import re
-from typing import Literal, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
 import msgspec
-from msgspec.structs import FieldInfo, fields
 
 from docs.generate.markup import bounds, codes, fenced, inline, prose, quantity, size, table
-from trimaran.storage.limits import LABELS_BYTES_MAX, SOURCES_MAX
-from trimaran.storage.settings import (
-    BACKOFF_LIMITS,
-    LABELS_MAX,
-    LIMITS,
-    RATE_LIMITS,
-    SPECIAL,
-    Backoff,
-    QueueSettings,
-    Rate,
-)
+from trimaran.storage.limits import LABELS_BYTES_MAX
+from trimaran.storage.setting_declarations import Field, read_parts
+from trimaran.storage.settings import LABELS_MAX, SETTINGS, SPECIAL
 
-_ALLOWED = {
-    "dead_letter_queue": "a queue name",
-    "backoff": "a [backoff](#backoff)",
-    "rate": "a [rate](#rate)",
-    "group_rate": "a [rate](#rate)",
-    "dead_letters_from": f"up to {SOURCES_MAX} queue names",
-    **{name: f"up to {count} strings by name, {size(LABELS_BYTES_MAX)} in total" for name, count in LABELS_MAX.items()},
-}
-"""The allowed values of the settings that are not numbers, booleans or choices."""
 _HEADER = ("Setting", "Default", "Allowed", "Description")
 
 
 def blocks() -> list[str]:
     """Return the page."""
-    _, *entries = re.split(r"^(\w+(?:, \w+)*): ", inspect.getdoc(QueueSettings) or "", flags=re.MULTILINE)
-    descriptions = {
-        name: inline(text[0].upper() + text[1:])
-        for names, text in zip(entries[::2], entries[1::2], strict=True)
-        for name in names.split(", ")
-    }
     page = [
         "# Queue settings",
         prose("""Give settings when you [create or change a queue](../use/queues.md#create-and-manage-queues). In JSON,
@@ -49,32 +23,40 @@ def blocks() -> list[str]:
             """curl -X PATCH localhost:7700/v1/queues/orders --json '{"attempts_max": 5, "lease_ms": 60000}'""",
             "sh",
         ),
-        table(_HEADER, (_row(field, LIMITS, descriptions[field.name]) for field in fields(QueueSettings))),
+        _table(SETTINGS),
     ]
-    for kind, limits in ((Backoff, BACKOFF_LIMITS), (Rate, RATE_LIMITS)):
-        page += [f"## {kind.__name__}", prose(inline(kind.__doc__ or ""))]
-        page.append(table(_HEADER, (_row(field, limits, "") for field in fields(kind))))
+    for kind in dict.fromkeys(field.compound for field in SETTINGS.values() if field.compound):
+        page += [f"## {kind.__name__}", prose(inline(kind.__doc__)), _table(read_parts(kind))]
     return page
 
 
-def _row(field: FieldInfo, limits: dict[str, tuple[int, int]], description: str) -> tuple[str, ...]:
-    name = field.name
-    if name in limits:
-        allowed = (f"{SPECIAL[name]}, or " if name in SPECIAL else "") + bounds(name, *limits[name])
-    elif get_origin(field.type) is Literal:
-        allowed = codes(get_args(field.type))
-    else:
-        allowed = "`true`, `false`" if field.type is bool else _ALLOWED[name]
-    return f"`{name}`", _default(field), allowed, description
+def _table(fields: dict[str, Field[Any]]) -> str:
+    rows = (
+        (f"`{name}`", _default(name, field.default), _allowed(name, field), inline(field.description))
+        for name, field in fields.items()
+    )
+    return table(_HEADER, rows)
 
 
-def _default(field: FieldInfo) -> str:
-    value = field.default
-    if field.required:
+def _allowed(name: str, field: Field[Any]) -> str:
+    if field.declared.limits:
+        return (f"{SPECIAL[name]}, or " if name in SPECIAL else "") + bounds(name, *field.declared.limits)
+    if get_origin(field.type) is Literal:
+        return codes(get_args(field.type))
+    if field.compound:
+        kind = field.compound.__name__.lower()
+        return f"a [{kind}](#{kind})"
+    if name in LABELS_MAX:
+        return f"up to {LABELS_MAX[name]} strings by name, {size(LABELS_BYTES_MAX)} in total"
+    return "`true`, `false`" if field.type is bool else field.declared.allowed
+
+
+def _default(name: str, value: Any) -> str:
+    if value is msgspec.NODEFAULT:
         return "required"
-    if value is None or value is msgspec.NODEFAULT:
+    if value in (None, {}, []):
         return "none"
     if isinstance(value, bool | str):
         return f"`{str(value).lower()}`"
-    readable = quantity(field.name, int(value))
+    readable = quantity(name, int(value))
     return f"`{int(value)}`" + (f" ({readable})" if " " in readable else "")

@@ -8,15 +8,10 @@ import msgspec
 
 from trimaran.storage.instants import Instant, Since
 from trimaran.storage.levels import (
-    COUNT_ONLY_READY_LEVEL,
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
-    MESSAGE_AGE_LEVEL,
     OWNERS_LEVEL,
-    QUEUE_PAUSE_LEVEL,
     RETROACTIVE_DELAY_LEVEL,
-    UNUSED_QUEUES_LEVEL,
-    WORK_WARNINGS_LEVEL,
 )
 from trimaran.storage.limits import TAGS_MAX
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
@@ -24,7 +19,7 @@ from trimaran.storage.operations.filter_indexes import FilterIndexInfo
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Counts
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, malformed, out_of_range
+from trimaran.storage.settings import QUEUE_NAME, QueueSettings, contradiction, level_required, malformed, out_of_range
 from trimaran.storage.subscription_queues import is_subscription_queue
 
 # --- operations -------------------------------------------------------------------------------------------------------
@@ -42,7 +37,9 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     instead_of: QueueSettings | None = None
     """Compare-and-set: refuse unless the queue exists with exactly these settings. Only this form ends a pause."""
     pause: bool = False
-    """Refuse to create the queue while its name is reserved by a `DeleteQueue` with `pause`."""
+    """Whether to refuse the creation if a queue of this name was deleted less than `QUEUE_PAUSE_MS` ago, as SQS does.
+    Only a `DeleteQueue` with `pause` counts. This field is unrelated to the setting `paused`.
+    """
     owner: str = ""
     """The access key whose quota a new queue uses; empty if there is none."""
     retroactive_delay: bool = False
@@ -64,17 +61,12 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
 
     @property
     def level_required_by_values(self) -> int:
-        compared = [self.settings] if self.instead_of is None else [self.settings, self.instead_of]
-        sets_warnings = any(each.lease_warning_ms or not each.loss_warning for each in compared)
         return max(
-            MESSAGE_AGE_LEVEL if any(each.age_warning_ms for each in compared) else LEVEL_MIN,
-            WORK_WARNINGS_LEVEL if sets_warnings else LEVEL_MIN,
-            COUNT_ONLY_READY_LEVEL if any(each.count_only_ready for each in compared) else LEVEL_MIN,
+            level_required(self.settings),
+            LEVEL_MIN if self.instead_of is None else level_required(self.instead_of),
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
-            QUEUE_PAUSE_LEVEL if any(each.paused for each in compared) else LEVEL_MIN,
             OWNERS_LEVEL if self.by_program or self.declared else LEVEL_MIN,
             RETROACTIVE_DELAY_LEVEL if self.retroactive_delay else LEVEL_MIN,
-            UNUSED_QUEUES_LEVEL if any(each.delete_unused_after_ms for each in compared) else LEVEL_MIN,
         )
 
     def without_optional_values(self) -> Self:

@@ -6,14 +6,11 @@ import json
 import re
 from collections.abc import AsyncIterator
 
-import msgspec
 import pytest
 
 from tests.api.fake_client import Gateway, gateway
 from tests.api.validated_requests import ask
 from tests.cli.test_message import Trimaran, trimaran
-from trimaran.api.input import queue_settings
-from trimaran.storage.settings import QueueSettings
 
 pytestmark = pytest.mark.slow
 
@@ -83,12 +80,6 @@ async def test_setting_that_takes_json_shows_an_example_that_works(trimaran: Tri
     assert example.partition("=")[0] == re.split(r"[.=]", wrong)[0]
     code, output, hints = await trimaran("queues", "set", "q", example)
     assert (code, output, "for example" in hints) == (0, "queue q is changed\n", False)
-
-
-def test_every_setting_that_takes_json_has_an_example() -> None:
-    defaults = msgspec.structs.asdict(QueueSettings())
-    not_scalar = {name for name, default in defaults.items() if not isinstance(default, int | str)}
-    assert queue_settings.JSON_EXAMPLES.keys() == not_scalar - {"dead_letter_queue"}
 
 
 async def test_queue_create_with_set_changes_only_the_named_settings_of_an_existing_queue(trimaran: Trimaran) -> None:

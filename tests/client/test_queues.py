@@ -13,9 +13,7 @@ import pytest
 
 from tests.api.fake_client import START_MS, Gateway
 from trimaran import APIError, AsyncClient, Full, NotFound
-from trimaran.client.options import DURATIONS, Settings
 from trimaran.storage.operations.send import Send
-from trimaran.storage.settings import QueueSettings
 
 
 @dataclass
@@ -91,11 +89,6 @@ async def test_decode_error_shows_the_body(client: AsyncClient) -> None:
     (message,) = await client.queue("q", Order).receive_batch()
     with pytest.raises(ValueError, match="cannot decode the body 'one sloop' as Order: JSON is malformed"):
         str(message.body)
-
-
-def test_settings_cover_every_queue_setting() -> None:
-    ours = {f"{name}_ms" if name in DURATIONS else name for name in Settings.__annotations__}
-    assert ours == {field.name for field in msgspec.structs.fields(QueueSettings)} - {"sqs"}
 
 
 async def test_options_accept_python_durations_and_times(client: AsyncClient, node: Gateway) -> None:

@@ -1,12 +1,11 @@
-"""Formatting of bodies, durations, sizes and setting descriptions."""
+"""Formatting of bodies, durations and sizes."""
 
 from __future__ import annotations
 
 import pytest
 
 from trimaran.api.console.display.bodies import DEPTH_MAX, LINES_MAX, SHOWN_BYTES, SHOWN_CHARACTERS, format_body
-from trimaran.api.console.display.formatting import meanings, size, span
-from trimaran.storage.settings import QueueSettings
+from trimaran.api.console.display.formatting import size, span
 
 
 def test_json_body_keeps_number_digits_and_duplicate_members() -> None:
@@ -60,7 +59,5 @@ def test_durations_have_at_most_two_units(milliseconds: int, expected: str) -> N
     assert span(milliseconds) == expected
 
 
-def test_every_setting_has_a_description() -> None:
-    assert {name for names, _ in meanings() for name in names} == set(QueueSettings.__struct_fields__)
-    assert all(meaning.endswith(".") for _, meaning in meanings())
+def test_sizes_have_binary_units() -> None:
     assert (size(1023), size(1536), size(20 * 2**20)) == ("1023 B", "1.5 KiB", "20 MiB")

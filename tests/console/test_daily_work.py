@@ -19,9 +19,7 @@ from tests.console.test_browse import JOBS, fail, listed
 from tests.console.test_previews import SETTINGS, review, settings
 from tests.console.visitor import Page, Visitor, visited
 from tests.waiting import eventually
-from trimaran.api.console.display import setting_fields
 from trimaran.storage.operations.entry import Keyed
-from trimaran.storage.settings import QueueSettings
 from trimaran.testing import InMemoryCluster
 
 HERE = "/queues/jobs"
@@ -173,11 +171,6 @@ async def test_queue_is_paused_and_resumed_with_a_badge() -> None:
         assert len(await receipts(visitor.node, "jobs", 1)) == 1
         log = (await visitor.get("/changes")).text
         assert re.search(r"resume queue jobs paused true → false .* put queue jobs lease_ms 30 s → 5 s done", log)
-
-
-def test_settings_form_has_every_setting_once() -> None:
-    names = [name for labels in setting_fields.GROUPS.values() for name in labels]
-    assert sorted(names) == sorted(QueueSettings.__struct_fields__)
 
 
 async def test_settings_take_units_and_separate_fields_for_backoff_and_rates() -> None:

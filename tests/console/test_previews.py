@@ -8,7 +8,7 @@ import pytest
 
 from tests.api.validated_requests import ask, receipts, send
 from tests.console.visitor import Page, Visitor, visited
-from trimaran.api.console.display.formatting import meanings
+from trimaran.api.console.display.setting_fields import MEANINGS
 from trimaran.storage.operations.entry import Keyed
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.settings import QueueSettings
@@ -35,7 +35,7 @@ async def test_settings_are_saved_after_review_and_can_be_undone() -> None:
         assert "No changes" in (await review(visitor, lease_ms="30000")).text
         cleared = dict.fromkeys(("backoff", "tags", "dead_letters_from"), "")
         page = await review(visitor, lease_ms="120 s", dead_letter_queue="7", fair="true", **cleared)
-        description = next(text for names, text in meanings() if "lease_ms" in names)
+        description = MEANINGS["lease_ms"]
         assert f"lease_ms 30 s 2 min {description}" in page.text
         assert await settings(visitor) == before
         again = await visitor.send(SETTINGS, page.form(do="save") | {"do": "edit"})

@@ -10,11 +10,10 @@ import pytest
 
 from tests.client.pages import read_page
 from trimaran import AccessDenied, Client, NotFound
-from trimaran.cli.definitions import resources
 from trimaran.cli.main import run
 from trimaran.client.background import in_background
-from trimaran.client.declarations import NESTED_DEFAULTS, create_command, differences, set_command
-from trimaran.client.options import encode_settings
+from trimaran.client.declarations import create_command, differences, set_command
+from trimaran.client.options import NESTED_DEFAULTS, encode_settings
 from trimaran.tasks import App, TaskFailed, Worker
 from trimaran.tasks.schedules import sync_schedules
 from trimaran.testing import InMemoryCluster
@@ -369,13 +368,6 @@ def test_printed_commands_store_the_values(settings, operator):
         operator(client, set_command("changed", settings))
         for name in ("created", "changed"):
             assert not differences(client.queue(name).info()["settings"], settings)
-
-
-def test_client_knows_the_defaults_that_responses_omit():
-    for name, defaults in NESTED_DEFAULTS.items():
-        assert defaults == {
-            field: value for field, value in resources.NESTED_DEFAULTS[name].items() if field != "messages"
-        }
 
 
 def test_client_without_a_key_is_told_the_variable():

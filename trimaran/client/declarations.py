@@ -12,16 +12,7 @@ import shlex
 from collections.abc import Mapping
 from typing import Any
 
-_RATE_DEFAULTS = {"per_ms": 1000, "burst": 0}
-NESTED_DEFAULTS: dict[str, dict[str, Any]] = {
-    "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 900_000, "jitter_percent": 20},
-    "rate": _RATE_DEFAULTS,
-    "group_rate": _RATE_DEFAULTS,
-}
-"""For each setting whose value is an object, such as `rate`, the default values of the object's fields.
-
-A comparison needs these values, because a node's response omits any field that has its default value.
-"""
+from trimaran.client.options import NESTED_DEFAULTS
 
 
 def differences(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> dict[str, Any]:

@@ -39,6 +39,9 @@ class Options(Changes, total=False):
     """A deduplication id. Sending it again within the queue's `dedup_window` creates no new message."""
 
 
+# --- generated from the server's queue settings by `make reference`: do not edit ---
+
+
 class Settings(TypedDict, total=False):
     """Queue settings, as in the HTTP API but with durations as seconds or `timedelta` and without the `_ms` suffix.
 
@@ -75,9 +78,32 @@ class Settings(TypedDict, total=False):
     delete_unused_after: Duration
     paused: bool
     count_only_ready: bool
-    age_warning: Duration
     lease_warning: Duration
     loss_warning: bool
+    age_warning: Duration
+
+
+DURATIONS = {
+    "lease",
+    "retention",
+    "delay",
+    "dedup_window",
+    "ageing",
+    "history",
+    "wait",
+    "delete_unused_after",
+    "lease_warning",
+    "age_warning",
+}
+"""The settings that are durations. The HTTP API takes them in milliseconds, with the suffix `_ms`."""
+NESTED_DEFAULTS: dict[str, dict[str, Any]] = {
+    "backoff": {"kind": "exponential", "base_ms": 1000, "max_ms": 900000, "jitter_percent": 20},
+    "rate": {"per_ms": 1000, "burst": 0},
+    "group_rate": {"per_ms": 1000, "burst": 0},
+}
+"""The defaults of the fields of each setting that is an object. A response omits a field that has its default."""
+
+# --- end of the generated part ---
 
 
 class PushOptions(TypedDict, total=False):
@@ -93,13 +119,6 @@ class PushOptions(TypedDict, total=False):
     """Headers for every request. They replace all earlier ones."""
     secret: str
     """The signing secret: `whsec_` and 24 to 64 bytes in base64. By default, a new target gets a random one."""
-
-
-DURATIONS = frozenset(
-    {"lease", "retention", "delay", "dedup_window", "ageing", "history", "wait", "delete_unused_after"}
-    | {"age_warning", "lease_warning"}
-)
-"""The settings that are durations. The HTTP API takes them in milliseconds, with the suffix `_ms`."""
 
 
 def milliseconds(duration: Duration) -> int:

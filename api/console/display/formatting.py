@@ -15,7 +15,6 @@ from markupsafe import Markup
 
 from trimaran.api.input.values import approximate_size
 from trimaran.storage.base.wording import counted
-from trimaran.storage.settings import QueueSettings
 
 _UNITS = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s"))
 _NOT_PLAIN_ASCII = re.compile(r"[^\x20-\x7e\t\n]")
@@ -135,15 +134,6 @@ def around(excerpt: str, text: str) -> tuple[str, str, str]:
     """Split an excerpt into the part before `text`, the match, and the part after it."""
     found = re.search(re.escape(text), excerpt, re.IGNORECASE)
     return (excerpt, "", "") if found is None else (excerpt[: found.start()], found[0], excerpt[found.end() :])
-
-
-def meanings() -> list[tuple[list[str], str]]:
-    """Return the queue settings with their descriptions, parsed from the docstring of `QueueSettings`."""
-    docstring = " ".join((QueueSettings.__doc__ or "").split())
-    fields = "|".join(QueueSettings.__struct_fields__)
-    found = re.split(rf"(?:^|(?<=[.;]) )((?:(?:{fields}), )*(?:{fields})): ", docstring)[1:]
-    pairs = zip(found[::2], found[1::2], strict=True)
-    return [(names.split(", "), sentence(meaning.strip().rstrip(";.").replace("`", ""))) for names, meaning in pairs]
 
 
 def version(directory: Path) -> str:

@@ -13,69 +13,25 @@ import msgspec
 
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.input.queue_settings import parse_queue_setting
-from trimaran.storage.settings import Backoff, QueueSettings, Rate, out_of_range
+from trimaran.storage.setting_declarations import Section
+from trimaran.storage.settings import LABELS_MAX, PARTS, SETTINGS, QueueSettings, out_of_range, part_defaults
 
-DEFAULTS = msgspec.structs.asdict(QueueSettings())
+DEFAULTS = {name: field.default for name, field in SETTINGS.items()}
 CHOICES = {
-    field.name: ("false", "true") if field.type is bool else get_args(field.type)
-    for field in msgspec.structs.fields(QueueSettings)
+    name: ("false", "true") if field.type is bool else get_args(field.type)
+    for name, field in SETTINGS.items()
     if field.type is bool or get_origin(field.type) is Literal
-} | {"backoff.kind": ("none", "fixed", "exponential")}
+} | {"backoff.kind": ("none", *get_args(PARTS["backoff"]["kind"].type))}
 GROUPS = {
-    "Delivery": {"lease_ms": "Lease", "delay_ms": "Delay", "wait_ms": "Long polling", "paused": "Paused"},
-    "Retries and dead letters": {
-        "attempts_max": "Maximum attempts",
-        "backoff": "Backoff",
-        "dead_letter_queue": "Dead-letter queue",
-        "dead_letters_from": "Allowed source queues",
-    },
-    "Retention": {
-        "retention_ms": "Retention",
-        "on_expiry": "On expiry",
-        "history_ms": "Message history",
-        "delete_unused_after_ms": "Delete when unused for",
-    },
-    "Size limits": {
-        "body_bytes_max": "Maximum body size",
-        "messages_max": "Maximum messages",
-        "count_only_ready": "Count only ready messages",
-        "bytes_max": "Maximum total size",
-        "overflow": "When full",
-    },
-    "Rate and concurrency": {
-        "rate": "Rate limit",
-        "group_rate": "Rate limit per group",
-        "concurrency_max": "Concurrency",
-        "group_concurrency_max": "Concurrency per group",
-        "single_active": "Single active consumer",
-    },
-    "Order": {"fifo": "FIFO", "fair": "Fair groups", "ageing_ms": "Priority ageing"},
-    "Deduplication": {
-        "dedup_window_ms": "Window",
-        "dedup_by": "Deduplicate by",
-        "dedup_scope": "Scope",
-        "dedup_max": "Maximum ids",
-    },
-    "Warnings": {
-        "age_warning_ms": "Report unfinished messages after",
-        "lease_warning_ms": "Report a single delivery after",
-        "loss_warning": "Report lost messages",
-    },
-    "Labels": {"tags": "Tags", "sqs": "SQS attributes"},
+    section: {name: field.declared.label for name, field in SETTINGS.items() if field.declared.section is section}
+    for section in Section
 }
-"""The label of each setting, by section. A test checks that no setting is missing."""
-_RATE_PARTS = {"messages": "messages", "per_ms": "per", "burst": "burst"}
-PARTS = {
-    "backoff": {"kind": "kind", "base_ms": "first delay", "max_ms": "longest delay", "jitter_percent": "jitter, %"},
-    "rate": _RATE_PARTS,
-    "group_rate": _RATE_PARTS,
-}
+"""The label of each setting, by section."""
+PART_LABELS = {name: {part: field.declared.label for part, field in parts.items()} for name, parts in PARTS.items()}
 """The labels of the parts of compound settings. The first part switches the setting on."""
+MEANINGS = {name: field.description.replace("`", "") for name, field in SETTINGS.items()}
 NO_QUEUES = "(none)"
 """The text of an empty list of queues. An empty field means that any queue is allowed."""
-_EMPTY_HINTS = {"dead_letter_queue": "none", "dead_letters_from": "any queue, or names with commas"}
-_EMPTY_HINTS |= {"tags": 'e.g. {"team": "shop"}', "rate.messages": "no limit", "group_rate.messages": "no limit"}
-_TYPES: dict[str, type[Backoff | Rate]] = {"backoff": Backoff, "rate": Rate, "group_rate": Rate}
 _TIME_UNITS = {"d": 86_400_000, "h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1}
 _SIZE_UNITS = {"TiB": 2**40, "GiB": 2**30, "MiB": 2**20, "KiB": 2**10, "GB": 10**9, "MB": 10**6, "kB": 1000, "B": 1}
 
@@ -125,7 +81,7 @@ def _parse(name: str, text: str, *, is_number: bool) -> Any:
 def part_texts(name: str, text: str) -> dict[str, str]:
     """Return the fields of a compound setting's parts, for its canonical text. They are empty if it is not set."""
     try:
-        parts = msgspec.structs.asdict(msgspec.json.decode(text, type=_TYPES[name]))
+        parts = msgspec.structs.asdict(msgspec.json.decode(text, type=SETTINGS[name].compound))
     except (msgspec.MsgspecError, RecursionError):
         parts = dict.fromkeys(PARTS[name]) | ({"kind": "none"} if name == "backoff" else {})
     return {f"{name}.{part}": text_of(part, value) for part, value in parts.items()}
@@ -134,18 +90,18 @@ def part_texts(name: str, text: str) -> dict[str, str]:
 def join_parts(form: dict[str, str]) -> dict[str, str]:
     """Return the form with the canonical text of each compound setting that it has in parts. Raises `Problem`."""
     joined = dict(form)
-    for name, labels in PARTS.items():
-        first = next(iter(labels))
+    for name, declared in PARTS.items():
+        first = next(iter(declared))
         if name in form or f"{name}.{first}" not in form:
             continue
-        typed = {part: text for part in labels if (text := form.get(f"{name}.{part}", "").strip())}
+        typed = {part: text for part in declared if (text := form.get(f"{name}.{part}", "").strip())}
         if typed.get(first, "none") == "none":
             if typed.keys() - {first} and not form.get(f"was.{name}"):
                 raise invalid(f"{name}.{first}", "this is needed for the other fields", "Set it, or clear them.")
             joined[name] = ""
             continue
         parts = {part: _parse(f"{name}.{part}", text, is_number=part != "kind") for part, text in typed.items()}
-        defaults = _part_defaults(name)
+        defaults = part_defaults(name)
         joined[name] = text_of(name, {part: value for part, value in parts.items() if value != defaults.get(part)})
     return joined
 
@@ -154,17 +110,16 @@ def canonical(name: str, value: Any) -> Any:
     """Omit the parts of a compound value that are at their defaults, which the API does only for some."""
     if name not in PARTS or not isinstance(value, dict):
         return value
-    return {part: each for part, each in value.items() if each != _part_defaults(name).get(part)}
-
-
-def _part_defaults(name: str) -> dict[str, Any]:
-    return {field.name: field.default for field in msgspec.structs.fields(_TYPES[name]) if not field.required}
+    return {part: each for part, each in value.items() if each != part_defaults(name).get(part)}
 
 
 def placeholders() -> dict[str, str]:
     """Return the hint that each field shows while it is empty: usually its default."""
-    parts = {f"{name}.{part}": text_of(part, value) for name in PARTS for part, value in _part_defaults(name).items()}
-    return texts_of(DEFAULTS) | parts | _EMPTY_HINTS
+    hints = {name: field.declared.hint or text_of(name, field.default) for name, field in SETTINGS.items()}
+    hints |= {name: f"e.g. {SETTINGS[name].declared.example}" for name in LABELS_MAX}
+    for name, parts in PARTS.items():
+        hints |= {f"{name}.{part}": each.declared.hint or text_of(part, each.default) for part, each in parts.items()}
+    return hints
 
 
 def in_words(name: str, text: str) -> str:

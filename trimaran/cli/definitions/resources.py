@@ -14,7 +14,7 @@ import msgspec
 
 from trimaran.cli.terminal.client import path_of
 from trimaran.storage.records.push import PushSettings
-from trimaran.storage.settings import Backoff, QueueSettings, Rate
+from trimaran.storage.settings import PARTS, QueueSettings, part_defaults
 
 Kind = Literal["queue", "push", "topic", "subscription", "schedule", "quota"]
 Fields = dict[str, Any]
@@ -35,8 +35,7 @@ DEFAULTS: dict[Kind, Fields] = {
     "quota": dict.fromkeys(("queues", "topics", "schedules", "parties", "stored_bytes", "requests_per_s"), 0),
 }
 NESTED_DEFAULTS: dict[str, Fields] = {
-    "backoff": msgspec.structs.asdict(Backoff()),
-    **dict.fromkeys(("rate", "group_rate"), msgspec.structs.asdict(Rate(0))),
+    **{name: dict.fromkeys(parts, 0) | part_defaults(name) for name, parts in PARTS.items()},
     "message": dict.fromkeys(("body", "body_json", "body_base64", "group", "key", "dedup_id", "producer"))
     | {"attributes": {}, "attribute_types": {}, "priority": None, "unique": False, "delay_ms": None, "ttl_ms": None},
 }
