@@ -65,9 +65,6 @@ __all__ = [
     "TrimaranError",
     "Unavailable",
 ]
-_LEGACY_NAMES = ("GiveUp", "Later", "NoAnswer", "NotAllowed", "Refused", "TooMany")
-"""Undocumented aliases: see `trimaran.client.aliases`."""
-__all__.extend(_LEGACY_NAMES)
 
 _MODULES = {
     "trimaran.client.blocking": ("Client", "Message", "Queue", "Schedule", "Topic"),

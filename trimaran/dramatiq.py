@@ -80,7 +80,7 @@ class TrimaranBroker(Broker):
 
     def _declared(self, name: str) -> Queue[Any]:
         queue = self.queue(name)
-        LOOP.run(queue.core.declare())
+        LOOP.run(queue.core.create())
         return queue
 
     def declare_queue(self, queue_name: str) -> None:

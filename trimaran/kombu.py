@@ -27,7 +27,6 @@ from trimaran.adapters.kombu_publisher import Publisher
 from trimaran.adapters.kombu_waker import HubWaker
 from trimaran.adapters.kombu_worker import patch_celery_worker
 from trimaran.adapters.versions import warn_if_too_old
-from trimaran.client.aliases import Aliased
 from trimaran.client.background import LOOP
 from trimaran.common.threads import Event
 
@@ -48,7 +47,7 @@ class Channel(ProducingChannel, ConsumingChannel):
     do_restore = False
 
 
-class Transport(virtual.Transport, Aliased):
+class Transport(virtual.Transport):
     """A kombu transport with one client for all nodes in the connection's URLs.
 
     `ssl` (`broker_use_ssl` in Celery) enables HTTPS. Pass `{"ca_certs": "ca.pem"}` to trust a private CA. If the URL

@@ -24,7 +24,6 @@ from trimaran.adapters.broker_arguments import message_options, translate_argume
 from trimaran.adapters.intake import BrokerPrefetcher
 from trimaran.adapters.payloads import from_body, not_stored, to_body, to_note
 from trimaran.adapters.versions import warn_if_too_old
-from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, TrimaranError, Unavailable
@@ -41,7 +40,7 @@ PREFETCH = 20
 log = logging.getLogger("trimaran")
 
 
-class TrimaranBroker(AsyncBroker, Aliased):
+class TrimaranBroker(AsyncBroker):
     """A taskiq broker backed by a Trimaran cluster. It supports the labels `delay` (seconds) and `priority` (0 to 9).
 
     Args:
@@ -90,7 +89,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
     async def startup(self) -> None:
         """Create the queue if it does not exist."""
         await super().startup()
-        await self.queue.declare()
+        await self.queue.create()
 
     async def shutdown(self) -> None:
         """Wait for pending acks, release all unsettled messages, and close the connections."""
@@ -112,7 +111,7 @@ class TrimaranBroker(AsyncBroker, Aliased):
         try:
             await queue.send(body, **options)
         except NotFound:
-            await (await queue.declare()).send(body, **options)
+            await (await queue.create()).send(body, **options)
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yield tasks as they arrive. Their leases are extended until they are acked."""
@@ -228,7 +227,7 @@ class TrimaranResults(AsyncResultBackend[Any]):
         try:
             await self._late.send(note, key=task_id)
         except NotFound:
-            await self._late.declare(history=(await self._broker.queue.info())["settings"]["history_ms"] / 1000)
+            await self._late.create(history=(await self._broker.queue.info())["settings"]["history_ms"] / 1000)
             await self._late.send(note, key=task_id)
         # An ack with a note stores the result. Workers may ack each other's results, and taking two also clears those
         # that a crashed worker left.

@@ -11,7 +11,6 @@ from itertools import pairwise
 from typing import Any, get_origin
 
 from docs.generate.markup import anchor, fenced, inline, prose, table
-from trimaran.client.aliases import ATTRIBUTES, GLOBALS
 
 _MODULES: dict[str, tuple[str, ...] | None] = {
     "trimaran": None,
@@ -37,7 +36,7 @@ def blocks() -> list[str]:
     seen = set[object]()
     for name, listed in _MODULES.items():
         module = import_module(name)
-        public = {each: getattr(module, each) for each in listed or module.__all__ if each not in GLOBALS}
+        public = {each: getattr(module, each) for each in listed or module.__all__}
         index.append((f"`{name}`", ", ".join(f"[`{each}`]({anchor(each)})" for each in public)))
         sections += [f"## Module {name}", *(() if listed else _docstring(module.__doc__))]
         for each, value in public.items():
@@ -81,7 +80,6 @@ def _class(cls: type) -> Iterator[str]:
         yield f"A subclass of `{cls.__bases__[0].__name__}`."
         bases = [cls]
     bases += [base for base in getattr(cls, "__orig_bases__", ()) if isinstance(base, type) and issubclass(base, dict)]
-    aliases = {name for base in bases for name in ATTRIBUTES.get(base.__name__, {})}
     attributes: dict[str, tuple[str, str]] = {}
     methods: dict[str, Any] = {}
     for base in reversed(bases):
@@ -93,7 +91,7 @@ def _class(cls: type) -> Iterator[str]:
                 methods[name] = member
 
     def is_public(name: str, doc: str) -> bool:
-        return not (name.startswith("_") or name in aliases or doc.startswith("Internal:"))
+        return not (name.startswith("_") or doc.startswith("Internal:"))
 
     rows = [
         (f"`{name}`", " or ".join(f"`{part}`" for part in re.split(r" \| (?![^\[]*\])", kind) if part), inline(doc))

@@ -148,10 +148,10 @@ async def test_transaction_stores_notes_only_if_it_commits(client: AsyncTestClie
 async def test_receive_retry_may_use_a_different_wait_time(client: AsyncTestClient) -> None:
     await client.queue("jobs").send("a")
     requested = [
-        await client.request("POST", f"{JOBS}/receive", {"max": 1, "wait_ms": wait_ms}, once="mine")
+        await client.request("POST", f"{JOBS}/receive", {"max": 1, "wait_ms": wait_ms}, idempotency_key="mine")
         for wait_ms in (5000, 0)
     ]
     assert [found["messages"][0]["message_id"] for found in requested] == [1, 1]
     with pytest.raises(APIError) as refused:
-        await client.request("POST", f"{JOBS}/receive", {"max": 2, "wait_ms": 0}, once="mine")
+        await client.request("POST", f"{JOBS}/receive", {"max": 2, "wait_ms": 0}, idempotency_key="mine")
     assert refused.value.error_type == "idempotency-mismatch"

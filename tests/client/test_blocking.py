@@ -27,7 +27,6 @@ from trimaran import (
     Schedule,
     Topic,
 )
-from trimaran.client.aliases import ATTRIBUTES
 from trimaran.client.background import LOOP
 
 
@@ -36,7 +35,6 @@ def test_blocking_and_async_classes_have_the_same_methods() -> None:
         "core",
         "reset_after_fork",
         "post",
-        "declare",
         "flush",
         "run_cleanup",
         "start_release",
@@ -48,7 +46,6 @@ def test_blocking_and_async_classes_have_the_same_methods() -> None:
         "starts_span",
         "traceback",
     }
-    inner |= {alias for aliases in ATTRIBUTES.values() for alias in aliases}
     pairs = ((Client, AsyncClient), (Queue, AsyncQueue), (Topic, AsyncTopic), (Message, AsyncMessage))
     for blocking, other in (*pairs, (Schedule, AsyncSchedule)):
         words = [{name for name in dir(each) if name[0] != "_"} - inner for each in (blocking, other)]
@@ -136,18 +133,18 @@ async def test_receive_generator_can_be_garbage_collected_on_any_thread(node: Ga
 
 EXITS = {
     "as if nothing were open": "",
-    "with a loop left half-way": "receiving = queue.receive(ahead=2); message = next(receiving)",
-    "by an exception": "for message in queue.receive(ahead=2): raise SystemExit",
-    "by Ctrl-C": "import os, signal\nfor message in queue.receive(ahead=2):\n"
-    "  with message: os.kill(os.getpid(), signal.SIGINT); queue.take()",
+    "with a loop left half-way": "receiving = queue.receive(prefetch=2); message = next(receiving)",
+    "by an exception": "for message in queue.receive(prefetch=2): raise SystemExit",
+    "by Ctrl-C": "import os, signal\nfor message in queue.receive(prefetch=2):\n"
+    "  with message: os.kill(os.getpid(), signal.SIGINT); queue.receive_batch()",
     "by SIGTERM": "import os, signal\nsignal.signal(signal.SIGTERM, lambda *_: sys.exit())\n"
-    "for message in queue.receive(ahead=2):\n  with message: os.kill(os.getpid(), signal.SIGTERM); queue.take()",
+    "for message in queue.receive(prefetch=2):\n  with message: os.kill(os.getpid(), signal.SIGTERM); queue.receive_batch()",
     "by SIGTERM with asyncio": """
 import asyncio, os, signal, trimaran
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 async def main():
     async with trimaran.AsyncClient() as client:
-        async for message in client.queue("q", int).receive(ahead=2):
+        async for message in client.queue("q", int).receive(prefetch=2):
             async with message:
                 asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGTERM)
                 await asyncio.Event().wait()
@@ -159,7 +156,7 @@ asyncio.run(main())
 @pytest.mark.extended
 @pytest.mark.parametrize("end", EXITS.values(), ids=EXITS.keys())
 async def test_program_exit_silently_releases_messages(node: Gateway, end: str) -> None:
-    program = f"import sys, trimaran\nqueue = trimaran.Client().queue('q', int).create()\nqueue.send_all([1, 2])\n{end}"
+    program = f"import sys, trimaran\nqueue = trimaran.Client().queue('q', int).create()\nqueue.send_batch([1, 2])\n{end}"
     done = await asyncio.to_thread(
         subprocess.run,
         [sys.executable, "-c", program],

@@ -125,15 +125,14 @@ def odd():
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("option", ["QUEUE_SETTINGS", "SETTINGS"], ids=["current option", "legacy option"])
-def test_django_docs_samples_run(tmp_path: Path, option: str) -> None:
+def test_django_docs_samples_run(tmp_path: Path) -> None:
     with InMemoryCluster() as client:
         client.advance_time(60)  # Put the cluster's clock ahead of the worker's.
-        run_scenario(client, tmp_path, option)
+        run_scenario(client, tmp_path)
         assert client.queue("default").info()["settings"]["history_ms"] == 600_000
 
 
-def run_scenario(client: TestClient, directory: Path, option: str) -> None:
+def run_scenario(client: TestClient, directory: Path) -> None:
     page = read_page("django.md")
     settings, tasks, use, outcome, later, options, tests = re.findall(
         r"```python\n(.*?)```", page.replace(NODES, client.url), re.DOTALL
@@ -143,7 +142,7 @@ def run_scenario(client: TestClient, directory: Path, option: str) -> None:
         settings += 'INSTALLED_APPS += ["django_tasks"]\n'
         tasks = tasks.replace("from django.tasks", "from django_tasks")
     (directory / "settings.py").write_text(
-        settings + f"USE_TZ = True\nTASKS['default']['OPTIONS'][{option!r}] = {{'history': 600}}\n"
+        settings + "USE_TZ = True\nTASKS['default']['OPTIONS']['QUEUE_SETTINGS'] = {'history': 600}\n"
     )
     (directory / "shop").mkdir()
     (directory / "shop/__init__.py").touch()
@@ -152,10 +151,9 @@ def run_scenario(client: TestClient, directory: Path, option: str) -> None:
     environment = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(directory)}
     scenario = SCENARIO.replace("exec(USE)", use + later).replace("exec(OUTCOME)", outcome)
     assert f"```text\n{run_python(environment, '-c', scenario).stdout}```" in page
-    if option == "QUEUE_SETTINGS":
-        sent = client.queue("default").info()["counts"]["sent"]
-        assert "Ran 1 test" in run_python(environment, "-m", "django", "test", "shop").stderr
-        assert client.queue("default").info()["counts"]["sent"] == sent
+    sent = client.queue("default").info()["counts"]["sent"]
+    assert "Ran 1 test" in run_python(environment, "-m", "django", "test", "shop").stderr
+    assert client.queue("default").info()["counts"]["sent"] == sent
 
 
 def run_python(environment: dict[str, str], *arguments: str) -> subprocess.CompletedProcess[str]:

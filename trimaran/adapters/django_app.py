@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import module_has_submodule
 
 from trimaran.adapters.django_api import InvalidTask, signals
@@ -23,7 +24,6 @@ from trimaran.adapters.django_attempt import keep_records, like_a_request
 from trimaran.adapters.django_outbox import other_databases, outbox_database
 from trimaran.adapters.django_priorities import Priorities
 from trimaran.adapters.django_results import Record, load_task, to_note
-from trimaran.client.aliases import DJANGO_OPTIONS, translate
 from trimaran.client.names import sanitize_name
 from trimaran.outbox.database import Database
 from trimaran.tasks.app import App
@@ -31,6 +31,7 @@ from trimaran.tasks.hooks import Failure
 from trimaran.tasks.signature import CallBody, Signature
 from trimaran.tasks.task import Task
 
+OPTIONS = ("URL", "KEY", "CA", "ENQUEUE_TIMEOUT", "QUEUE_SETTINGS", "PRIORITIES", "OUTBOX", "MODULES")
 PLAIN = "django"
 """The task name in the messages of Django tasks without a timeout."""
 TIMED = "django-with-timeout"
@@ -66,7 +67,11 @@ class DjangoApp(App):
     """An application whose tasks are those of a Django project."""
 
     def __init__(self, backend: Any) -> None:
-        options = translate(backend.options, DJANGO_OPTIONS, "OPTIONS")
+        options = backend.options
+        if unknown := options.keys() - OPTIONS:
+            raise ImproperlyConfigured(
+                f"the task backend {backend.alias!r} has the unknown option {min(unknown)!r}: use {', '.join(OPTIONS)}"
+            )
         self.priorities = Priorities(options.get("PRIORITIES"))
         self._backend = backend
         self._queue_settings = options.get("QUEUE_SETTINGS", {})

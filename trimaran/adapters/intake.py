@@ -59,7 +59,7 @@ class BrokerPrefetcher(Prefetcher):
 
     async def start(self, framework: str = "the framework") -> None:
         """Create the queue if it does not exist, and start fetching. Warnings name the `framework`."""
-        await self._queue.declare()
+        await self._queue.create()
         info = await self._queue.info()
         warn_about_rules(framework, info)
         await self.resume(self._prefetch_min)
@@ -105,7 +105,7 @@ class BrokerPrefetcher(Prefetcher):
                 log.warning("receiving from %s failed, retrying: %s", self._queue.name, error)
                 if isinstance(error, NotFound):
                     with suppress(TrimaranError):
-                        await self._queue.declare()
+                        await self._queue.create()
                 self._temporary_error = None
             await self.refill()
             await self.release_surplus()

@@ -151,7 +151,7 @@ class Topology(virtual.Channel):
     def _create(self, queue: str, settings: dict[str, Any]) -> None:
         """Create a queue. A cluster at a lower level, or an older node, gets it without the newer settings."""
         try:
-            LOOP.run(self._queue(queue).core.declare(**settings))
+            LOOP.run(self._queue(queue).core.create(**settings))
         except APIError as rejection:
             newer = [name for name in NEWER_SETTINGS if name in settings]
             is_named = any(name in str(rejection.problem) for name in newer)

@@ -62,8 +62,7 @@ def patch_celery_worker() -> None:
     )
 
 
-adapt_worker = patch_celery_worker
-"""The former name of `patch_celery_worker`. It is kept because the test suite of release 0.5.0 imports it."""
+
 
 
 def _watch_revocations() -> None:

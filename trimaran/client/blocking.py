@@ -8,7 +8,6 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.background import CLIENTS, LOOP
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
@@ -26,7 +25,7 @@ T = TypeVar("T")
 S = TypeVar("S")
 
 
-class Client(Aliased):
+class Client:
     """A blocking client for a Trimaran cluster, for scripts, threads, Django and Flask.
 
         with Client("http://a:7700,http://b:7700") as client:
@@ -133,7 +132,7 @@ class Client(Aliased):
         self.close()
 
 
-class Queue(Aliased, Generic[T]):
+class Queue(Generic[T]):
     """A handle for a queue, returned by `Client.queue`. `AsyncQueue` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:
@@ -310,7 +309,7 @@ class Queue(Aliased, Generic[T]):
         LOOP.run(self.core.delete_push_target())
 
 
-class Topic(Aliased, Generic[T]):
+class Topic(Generic[T]):
     """A handle for a topic, returned by `Client.topic`. `AsyncTopic` documents each method's arguments and errors."""
 
     def __init__(self, client: Client, name: str, body_type: type[T] | None) -> None:

@@ -8,7 +8,6 @@ from typing import Any, Self, TypeVar, overload
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.nodes import Nodes
@@ -26,7 +25,7 @@ T = TypeVar("T")
 RETRY_TIMEOUT_S = 60.0
 
 
-class AsyncClient(BaseClient, Aliased):
+class AsyncClient(BaseClient):
     """An asyncio client for a Trimaran cluster.
 
         async with AsyncClient("http://a:7700,http://b:7700") as client:

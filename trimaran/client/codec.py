@@ -38,7 +38,9 @@ class BodyCodec(Generic[T]):
             self._classes = (body_type, int) if body_type is float else (body_type,)
 
     def message(self, body: T, options: Options) -> dict[str, Any]:
-        """Return a message in the format of the HTTP API. Raises `TypeError` if the body cannot be encoded."""
+        """Return a message in the format of the HTTP API. Raises `TypeError` if the body or an option is invalid."""
+        if options and (unknown := options.keys() - Options.__annotations__.keys()):
+            raise TypeError(f"a message cannot have the option {min(unknown)!r}")
         if not isinstance(body, self._classes):
             raise TypeError(
                 f"this queue's body type is {self._classes[0].__name__}, not {type(body).__name__}: {body!r:.100}"

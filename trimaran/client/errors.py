@@ -16,7 +16,6 @@ from __future__ import annotations
 import re
 from typing import Any, Literal
 
-from trimaran.client.aliases import Aliased, add_legacy_names
 from trimaran.client.options import Duration
 from trimaran.client.subtypes import subtype_of
 
@@ -91,7 +90,7 @@ class DeadLetter(Exception):
     """
 
 
-class APIError(TrimaranError, Aliased):
+class APIError(TrimaranError):
     """The cluster rejected the request.
 
     Attributes:
@@ -163,7 +162,6 @@ def api_error(status: int, problem: dict[str, Any]) -> APIError:
     return _BY_STATUS.get(status, APIError)(status, problem)
 
 
-add_legacy_names(globals())
 
 
 def describe_cause(title: str, detail: str) -> str:

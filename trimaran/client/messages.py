@@ -11,7 +11,6 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.base_queue import Ack, BaseQueue
 from trimaran.client.errors import APIError, Conflict, DeadLetter, LeaseLost, NotFound, RetryLater, Unavailable
 from trimaran.client.leases import RENEWAL_DIVISOR, now_s
@@ -41,7 +40,7 @@ def fit_reason(reason: str) -> str:
     return encoded[:REASON_BYTES_MAX].decode(errors="ignore")
 
 
-class BaseMessage(Aliased, Generic[T]):
+class BaseMessage(Generic[T]):
     """The fields of a received message, shared by the blocking and asyncio classes.
 
     Attributes:

@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar, Unpack
 from urllib.parse import quote, urlencode
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
 from trimaran.client.base_queue import BaseQueue
 from trimaran.client.batcher import Batcher
@@ -50,7 +49,7 @@ def message_bytes(message: dict[str, Any]) -> int:
     return 100 + len(message["body"])
 
 
-class AsyncQueue(BaseQueue[T], Aliased):
+class AsyncQueue(BaseQueue[T]):
     """A handle for a queue, returned by `AsyncClient.queue`.
 
     All methods except `create` raise `NotFound` if the queue does not exist. Durations are seconds or `timedelta`.
@@ -83,10 +82,6 @@ class AsyncQueue(BaseQueue[T], Aliased):
                     return self
             raise
         return self
-
-    async def declare(self, **settings: Unpack[Settings]) -> Self:
-        """Internal: the same as `create`. The task worker and the framework adapters call this method."""
-        return await self.create(**settings)
 
     async def send(self, body: T, *, idempotency_key: str | None = None, **options: Unpack[Options]) -> int:
         """Send a message, and return its id once a majority of the replicas has it on disk.

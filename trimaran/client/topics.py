@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import Any, Generic, Self, TypeVar, Unpack
 from urllib.parse import quote
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.base_client import BaseClient
 from trimaran.client.codec import BodyCodec
 from trimaran.client.options import (
@@ -19,7 +18,7 @@ from trimaran.client.transport.attempts import Request
 T = TypeVar("T")
 
 
-class AsyncTopic(Aliased, Generic[T]):
+class AsyncTopic(Generic[T]):
     """A handle for a topic, returned by `AsyncClient.topic`.
 
     Each published message is copied to the queue of every matching subscription.

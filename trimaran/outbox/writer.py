@@ -32,8 +32,6 @@ class _Encoder:
     def _message_row(self, kind: str, name: str, body: Any, options: Options, routing_key: str = "") -> Row:
         if not isinstance(name, str):
             raise TypeError(f"give the name of the {kind} as text, not {name!r:.100}")
-        if unknown := options.keys() - Options.__annotations__.keys():
-            raise TypeError(f"a message in the outbox cannot have the option {min(unknown)}")
         message = _CODEC.message(body, options) | ({"routing_key": routing_key} if routing_key else {})
         return self._row(str(uuid4()), f"{kind}s/" + name, with_current_trace(message, ATTRIBUTES_MAX))
 

@@ -13,7 +13,6 @@
 Start a worker with `trimaran work MODULE:app`. Tasks run at least once.
 """
 
-from trimaran.client.aliases import add_legacy_names
 from trimaran.client.errors import DeadLetter, RetryLater, TaskFailed
 from trimaran.tasks.app import App
 from trimaran.tasks.hooks import Failure
@@ -49,4 +48,3 @@ __all__ = [
 ]
 
 
-add_legacy_names(globals())

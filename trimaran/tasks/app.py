@@ -10,7 +10,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
-from trimaran.client.aliases import TASK_OPTIONS, Aliased, translate
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
@@ -65,7 +64,7 @@ class TaskSchedule:
         return {"queue": self.task.queue, "overlap": "skip", **self.times, "message": message}
 
 
-class App(Aliased):
+class App:
     """A registry of tasks. Define tasks with `@app.task`, and run them with `trimaran work MODULE:app`.
 
     Args:
@@ -381,7 +380,6 @@ class App(Aliased):
         self, client: AsyncClient, task: Task[Any, Any, Any], arguments: dict[str, Any], options: TaskOptions
     ) -> tuple[str, int]:
         """Internal: enqueue a call, creating the queue if necessary. Returns the queue name and the message id."""
-        options = cast(TaskOptions, translate(options, TASK_OPTIONS, "App.send()"))
         return await send_call(self, client, task, arguments, options)
 
     async def create_queue(self, queue: AsyncQueue[Any]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.background import in_background
 from trimaran.client.blocking import Client
 from trimaran.client.client import AsyncClient
@@ -75,7 +74,7 @@ class JobRef(Generic[T]):
             await client.queue(state.queue, str).cancel(state.id)  # The job was redriven, and has a new id.
 
 
-class Job(Aliased, Generic[T]):
+class Job(Generic[T]):
     """A handle for an enqueued task, returned by `Task.enqueue`.
 
     Attributes:
@@ -143,7 +142,7 @@ class Job(Aliased, Generic[T]):
         return f"<job {self.id} of {self.queue}: {self._ref.signature.name}>"
 
 
-class AsyncJob(Aliased, Generic[T]):
+class AsyncJob(Generic[T]):
     """The asyncio version of `Job`, returned by `Task.aenqueue`."""
 
     def __init__(self, ref: JobRef[T]) -> None:

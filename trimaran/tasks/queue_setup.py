@@ -194,7 +194,7 @@ async def _create_or_update(queue: AsyncQueue[Any], declared: Settings) -> None:
         if refusal.error_type != "queue-exists":
             raise
         if declared:
-            await queue.declare(**await _with_attempts_tag(queue, declared))
+            await queue.create(**await _with_attempts_tag(queue, declared))
 
 
 async def _with_attempts_tag(queue: AsyncQueue[Any], declared: Settings) -> Settings:
@@ -236,7 +236,7 @@ async def _set_lease_warning(app: Application, queue: AsyncQueue[Any], lease_war
     stored_ms = (await queue.info())["settings"].get("lease_warning_ms")
     if stored_ms == 0:
         with suppress(APIError):  # The access key may not allow the change.
-            await queue.declare(lease_warning=lease_warning_s)
+            await queue.create(lease_warning=lease_warning_s)
             return
     if stored_ms is not None and stored_ms < 1000 * (lease_warning_s - LEASE_WARNING_MARGIN_S):
         command = set_command(queue.name, encode_settings({"lease_warning": round(lease_warning_s)}))

@@ -7,7 +7,6 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.codec import to_json
 from trimaran.client.errors import RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage
@@ -17,7 +16,7 @@ PROGRESS_INTERVAL_S = 0.2
 """Minimum interval between a task's progress reports, because every replica writes each one to disk."""
 
 
-class RunningTask(Aliased):
+class RunningTask:
     """The current execution of a task, returned by `current_task()`.
 
     Attributes:

@@ -7,7 +7,6 @@ from copy import copy
 from functools import update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.client.options import Options
@@ -42,7 +41,7 @@ class TaskSender(Clients, Protocol):
         """Enqueue a call, and return the queue name and the message id."""
 
 
-class Task(Aliased, Generic[P, R, T]):
+class Task(Generic[P, R, T]):
     """A function registered with `@app.task`.
 
     `P` is the function's parameters and `R` its return type. `T` is the type of a job's result, which for an `async`

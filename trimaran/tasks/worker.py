@@ -11,7 +11,6 @@ from contextvars import copy_context
 from types import SimpleNamespace
 from typing import Any
 
-from trimaran.client.aliases import Aliased
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import NotFound, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
@@ -44,7 +43,7 @@ ERROR_BACKOFF_S = 1.0
 log = logging.getLogger("trimaran")
 
 
-class Worker(Aliased):
+class Worker:
     """Runs an application's tasks: `async` functions on the event loop, and regular functions in a thread pool.
 
     Use this class to embed a worker in your own program. Unlike `trimaran work`, this class runs all tasks in the

@@ -23,11 +23,9 @@ if sys.platform == "win32":
 if find_spec("pysyncobj") is None:
     raise ImportError("trimaran.testing needs the extra `server`: pip install '/path/to/trimaran[server]'")
 
-from trimaran.client.aliases import add_legacy_names
 from trimaran.testing.cluster import AsyncTestClient, InMemoryCluster, TestClient
 from trimaran.testing.enqueued import EnqueuedJob
 
 __all__ = ["AsyncTestClient", "EnqueuedJob", "InMemoryCluster", "TestClient"]
 
 
-add_legacy_names(globals())

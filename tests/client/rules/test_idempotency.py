@@ -69,7 +69,7 @@ def test_idempotency_key_is_omitted_from_requests_on_receipts(cluster: Cluster) 
 
 def test_idempotent_creation_repeats_its_conditions(cluster: Cluster) -> None:
     cluster.script("q", LOST)
-    cluster.run(cluster.client().queue("q").declare())
+    cluster.run(cluster.client().queue("q").create())
     assert [(call.headers["If-None-Match"], call.headers["Trimaran-Owner"]) for call in cluster.calls()] == [
         ("*", "program")
     ] * 2

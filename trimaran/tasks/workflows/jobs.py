@@ -17,7 +17,7 @@ from trimaran.tasks.deadlocks import check_wait
 from trimaran.tasks.signature import NoResult, UnknownCall
 from trimaran.tasks.status import JobState, Status, wait_until_ended
 from trimaran.tasks.workflows import results
-from trimaran.tasks.workflows.fallback.ref import LegacyRef
+from trimaran.tasks.workflows.fallback.ref import FallbackRef
 from trimaran.tasks.workflows.ids import outbox_age_s
 from trimaran.tasks.workflows.results import TaskRegistry
 
@@ -135,10 +135,10 @@ def _reason(workflow: dict[str, Any]) -> str:
     return f"step {step['name']}{place}: {step['reason']}"
 
 
-def parse_id(app: TaskRegistry, handle_id: str) -> WorkflowRef | LegacyRef:
+def parse_id(app: TaskRegistry, handle_id: str) -> WorkflowRef | FallbackRef:
     """Return the reference for the id of a handle. Raises `ValueError` if it is malformed."""
     parts = _ID.fullmatch(handle_id)
-    return LegacyRef(app, handle_id) if parts is None else WorkflowRef(app, *parts.groups())
+    return FallbackRef(app, handle_id) if parts is None else WorkflowRef(app, *parts.groups())
 
 
 class WorkflowJob:
@@ -148,7 +148,7 @@ class WorkflowJob:
         id: The workflow's id. Pass it to `App.workflow` to get a handle in another process.
     """
 
-    def __init__(self, ref: WorkflowRef | LegacyRef) -> None:
+    def __init__(self, ref: WorkflowRef | FallbackRef) -> None:
         self._ref = ref
         self.id = ref.id
 
@@ -187,7 +187,7 @@ class WorkflowJob:
 class AsyncWorkflowJob:
     """The asyncio version of `WorkflowJob`, returned by `Workflow.aenqueue`."""
 
-    def __init__(self, ref: WorkflowRef | LegacyRef) -> None:
+    def __init__(self, ref: WorkflowRef | FallbackRef) -> None:
         self._ref = ref
         self.id = ref.id
 

@@ -149,6 +149,10 @@ class OptionTests(Case):
         with with_options(ENQUEUE_TIMEOUT=2):
             assert backend.app.enqueue_timeout_s == 2
 
+    def test_unknown_option_is_refused(self):
+        with self.assertRaisesMessage(Exception, "unknown option 'QUEUE_SETINGS'"), with_options(QUEUE_SETINGS={}):
+            tasks.echo.enqueue()
+
     def test_priorities_keep_their_order(self):
         for priority in DEFAULT_SCALE:
             tasks.echo.using(priority=priority).enqueue()

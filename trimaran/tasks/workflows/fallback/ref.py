@@ -25,7 +25,7 @@ _ID = re.compile(r"([0-9a-f]{32}):([1-9][0-9]{0,4}):([\w.-]+(?:,[\w.-]+)*)", re.
 """A workflow's id: a random number, the number of its nodes, and the names of its queues."""
 
 
-class LegacyRef:
+class FallbackRef:
     """The counterpart of `WorkflowRef`."""
 
     def __init__(self, app: TaskRegistry, workflow_id: str) -> None:
