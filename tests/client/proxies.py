@@ -13,7 +13,7 @@ from tests.waiting import eventually
 
 
 @asynccontextmanager
-async def without_stream(node, respond, *, knows_ack=True):
+async def without_stream(node, respond):
     """Yield the URL of a proxy that answers `/v1/stream` with `respond(request)`, and a list of the other requests."""
     seen = []
 
@@ -22,8 +22,6 @@ async def without_stream(node, respond, *, knows_ack=True):
             return respond(request)
         body = await request.read()
         seen.append((request.path.rpartition("/")[2], msgspec.msgpack.decode(body) if body else {}))
-        if "ack" in seen[-1][1] and not knows_ack:
-            return web.json_response({"type": "invalid-request", "detail": "unknown field `ack`"}, status=400)
         async with node.http.request(request.method, request.path_qs, data=body, headers=request.headers) as reply:
             return web.Response(status=reply.status, body=await reply.read(), content_type=reply.content_type)
 

@@ -138,7 +138,8 @@ EXITS = {
     "by Ctrl-C": "import os, signal\nfor message in queue.receive(prefetch=2):\n"
     "  with message: os.kill(os.getpid(), signal.SIGINT); queue.receive_batch()",
     "by SIGTERM": "import os, signal\nsignal.signal(signal.SIGTERM, lambda *_: sys.exit())\n"
-    "for message in queue.receive(prefetch=2):\n  with message: os.kill(os.getpid(), signal.SIGTERM); queue.receive_batch()",
+    "for message in queue.receive(prefetch=2):\n"
+    "  with message: os.kill(os.getpid(), signal.SIGTERM); queue.receive_batch()",
     "by SIGTERM with asyncio": """
 import asyncio, os, signal, trimaran
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
@@ -156,7 +157,7 @@ asyncio.run(main())
 @pytest.mark.extended
 @pytest.mark.parametrize("end", EXITS.values(), ids=EXITS.keys())
 async def test_program_exit_silently_releases_messages(node: Gateway, end: str) -> None:
-    program = f"import sys, trimaran\nqueue = trimaran.Client().queue('q', int).create()\nqueue.send_batch([1, 2])\n{end}"
+    program = f"import sys, trimaran\nqueue = trimaran.Client().queue('q').create()\nqueue.send_batch([1, 2])\n{end}"
     done = await asyncio.to_thread(
         subprocess.run,
         [sys.executable, "-c", program],

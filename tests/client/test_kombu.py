@@ -25,7 +25,6 @@ from trimaran import Client, Full, NotFound
 from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.kombu_topology import _is_celery_reply_queue
 from trimaran.client.names import sanitize_name
-from trimaran.cluster.replica.host import ReplicaSettings
 from trimaran.node.certificates import CA_CERT
 from trimaran.testing import InMemoryCluster, TestClient
 
@@ -309,16 +308,6 @@ def test_kombu_expires_deletes_an_unused_queue_and_a_declaration_is_a_use(scenar
     assert queue_names(cluster) == []
 
 
-def test_kombu_expires_is_left_out_at_level_7(monkeypatch, caplog):
-    monkeypatch.setitem(ReplicaSettings.__init__.__kwdefaults__, "level_max", 7)
-    warn_once.cache_clear()
-    with InMemoryCluster() as cluster, Connection(cluster.url.replace("http", "trimaran")) as connection:
-        Queue("q", expires=300, max_length=5)(connection.channel()).declare()
-        settings = cluster.queue("q").info()["settings"]
-        assert (settings["messages_max"], settings["delete_unused_after_ms"]) == (5, 0)
-    assert "until the cluster's upgrade is finished" in caplog.text
-
-
 def test_kombu_consumer_continues_if_its_queue_expired_during_a_stall(scenario, cluster):
     with scenario.consumer(Queue("mailbox", Exchange("news", type="fanout"), expires=10)):
         cluster.queue("mailbox").delete()
@@ -472,20 +461,6 @@ def test_kombu_max_length_can_bound_unacked_messages(scenario, arguments):
     queue.get()
     with pytest.raises(Full):
         Producer(scenario.connection).publish(1, routing_key="q")
-
-
-def test_kombu_max_length_counts_all_messages_at_level_9(monkeypatch, caplog):
-    monkeypatch.setitem(ReplicaSettings.__init__.__kwdefaults__, "level_max", 9)
-    warn_once.cache_clear()
-    with InMemoryCluster() as cluster, Connection(cluster.url.replace("http", "trimaran")) as connection:
-        Queue("q", expires=300, max_length=5)(connection.channel()).declare()
-        settings = cluster.queue("q").info()["settings"]
-    assert [settings[name] for name in ("messages_max", "count_only_ready", "delete_unused_after_ms")] == [
-        5,
-        0,
-        300_000,
-    ]
-    assert "also counts unacked messages" in caplog.text
 
 
 def test_celery_without_its_private_list_of_apps_uses_the_current_one_and_warns(monkeypatch, caplog):

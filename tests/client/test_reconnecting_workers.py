@@ -6,15 +6,11 @@ import sys
 from contextlib import asynccontextmanager
 
 import pytest
-from aiohttp import web
 
-from tests.client.proxies import without_stream
 from tests.stream.peer import TIMEOUT_S, streams_of
 from tests.tcp_proxy import Link
 from tests.waiting import eventually
-from trimaran import AsyncClient
-from trimaran.api.stream import frames
-from trimaran.client import base_queue, workers
+from trimaran.client import workers
 from trimaran.client.prefetcher import Prefetcher
 from trimaran.taskiq import TrimaranBroker
 from trimaran.tasks import App
@@ -96,12 +92,10 @@ async def test_job_that_restarts_without_a_stream_is_not_ended_with_the_stream(n
         assert (await client.queue("tasks").info())["leased"] == 1
 
 
-@pytest.mark.parametrize("features", [frames.FEATURES, []], ids=["this release", "an older one"])
-async def test_worker_reconnects_without_the_usual_delay(node, client, monkeypatch, features):
+async def test_worker_reconnects_without_the_usual_delay(node, client, monkeypatch):
     monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "60")
     monkeypatch.setattr("trimaran.client.transport.stream.REOPEN_AFTER_FAILURE_S", 3600)
     async with busy_worker(node, client) as (link, worker, events):
-        monkeypatch.setattr(frames, "FEATURES", features)
         link.is_down = True
         link.disconnect()
         await eventually(lambda: worker._prefetcher._grace_timers)
@@ -182,34 +176,6 @@ async def test_worker_stays_subscribed_to_a_removed_queue_until_its_messages_are
     await prefetcher.settle(receipt, lambda message: message.ack())
     await eventually(lambda: ("jobs", prefetcher.name) not in node.client.announcer, timeout_s=TIMEOUT_S)
     await prefetcher.close()
-
-
-@pytest.mark.parametrize("has_stream", [True, False])
-async def test_worker_omits_the_fields_that_an_older_node_refuses(node, client, monkeypatch, has_stream):
-    monkeypatch.setattr(frames, "FEATURES", [])
-    await (await client.queue("jobs").create()).send("a")
-    refused = []
-    exactly = base_queue.BaseQueue._receive_exactly
-
-    async def receive_from_older_node(queue, params):
-        if unknown := params.keys() & {*base_queue.NEW_FIELDS}:
-            refused.append(unknown)
-            raise base_queue.APIError(400, {"detail": f"Object contains unknown field `{unknown.pop()}`"})
-        return await exactly(queue, params)
-
-    monkeypatch.setattr(base_queue.BaseQueue, "_receive_exactly", receive_from_older_node)
-    async with (
-        without_stream(node, lambda _: web.Response(status=404)) as (proxy, _),
-        AsyncClient(f"http://127.0.0.1:{node.port}" if has_stream else proxy) as own,
-    ):
-        prefetcher = Prefetcher(lambda error: None)
-        await prefetcher.add_queue(own.queue("jobs", str))
-        await eventually(lambda: prefetcher.fetched)
-        await client.queue("jobs").send("b")
-        await eventually(lambda: len(prefetcher.fetched) == 2)
-        subscriptions = [each for stream in streams_of(node).open for each in stream.subscriptions.values()]
-        assert (len(refused), {each.return_after_ms for each in subscriptions} <= {None}) == (1, True)
-        await prefetcher.close()
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("", 3), (" 1.5 ", 1.5), ("60", 60), ("Never", None)])

@@ -294,31 +294,14 @@ async def test_idle_stream_is_closed(queue, step):
     assert await queue.send(2) == 2
 
 
-def status(code):
-    return lambda request: web.Response(status=code)
-
-
-def forbid_upgrade(request):
-    return web.Response(status=403 if "Upgrade" in request.headers else 426)
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("respond", "knows_ack", "carried"),
-    [
-        pytest.param(status(404), False, {0}, id="older node"),
-        pytest.param(status(426), True, range(COUNT // 2, COUNT), id="upgrade dropped"),
-        pytest.param(forbid_upgrade, True, range(COUNT // 2, COUNT), id="upgrade forbidden"),
-        pytest.param(status(426), False, {1}, id="older node behind the same load balancer"),
-    ],
-)
-async def test_fallback_carries_acks_only_to_nodes_that_accept_them(node, respond, knows_ack, carried, caplog):
-    async with without_stream(node, respond, knows_ack=knows_ack) as (url, seen), AsyncClient(url) as client:
+async def test_fallback_carries_most_acks_in_its_polls(node, caplog):
+    async with without_stream(node, lambda _: web.Response(status=426)) as (url, seen), AsyncClient(url) as client:
         queue = await client.queue("q", int).create()
         await queue.send_batch(range(COUNT))
         assert await consume(queue, COUNT) == list(range(COUNT))
         assert await states(queue) == []
-        assert sum("ack" in body for _, body in seen) in carried
+        assert sum("ack" in body for _, body in seen) in range(COUNT // 2, COUNT)
     assert "could not settle" not in caplog.text
 
 

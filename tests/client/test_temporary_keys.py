@@ -276,7 +276,7 @@ async def test_refused_token_raises_the_cause(site, token_file):
         (200, AccessDenied, "is not a Trimaran node"),
         (307, AccessDenied, "redirects"),
         (400, AccessDenied, "responded with 400"),
-        (404, AccessDenied, "does not serve /v1/temporary-keys. Upgrade"),
+        (404, AccessDenied, "does not serve /v1/temporary-keys"),
         (502, Unavailable, "cannot get a temporary key"),
     ],
 )

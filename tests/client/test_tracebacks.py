@@ -88,14 +88,14 @@ def test_huge_traceback_keeps_the_outer_and_inner_frames_of_each_cause():
 async def test_refused_traceback_is_omitted_from_this_nack_and_the_next(client, monkeypatch):
     messages, request, sent = await received(client, 2), client.nodes.request, []
 
-    async def older_node(method, path, params=None, **options):
+    async def proxy(method, path, params=None, **options):
         if path.endswith("/nack"):
             sent.append("traceback" in params)
             if sent[-1]:
                 raise APIError(400, {})
         return await request(method, path, params, **options)
 
-    monkeypatch.setattr(client.nodes, "request", older_node)
+    monkeypatch.setattr(client.nodes, "request", proxy)
     for message in messages:
         async with message:
             charge()

@@ -2,16 +2,16 @@
 
 import pytest
 
-from trimaran import Conflict
+from trimaran import AccessDenied
 from trimaran.tasks.workflows import upload
 
 
 @pytest.fixture
 def without_record(monkeypatch):
-    """Reject uploads as a cluster at level 8 does, so that workflows are enqueued as in release 0.2.0."""
+    """Reject uploads as for a key that may not send to every queue, so that the fallback engine runs the workflows."""
 
     async def reject(*arguments):
-        raise Conflict(409, {"type": "urn:trimaran:upgrade-not-finished"})
+        raise AccessDenied(403, {"type": "urn:trimaran:forbidden"})
 
     monkeypatch.setattr(upload, "_upload_part", reject)
 

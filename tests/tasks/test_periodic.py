@@ -127,6 +127,11 @@ async def test_missing_schedule_is_restored_with_its_queue_and_a_newer_one_is_ke
         assert (await client.schedule("reports-reports").info())["every_ms"] == 60_000
 
 
-@pytest.mark.parametrize("cron", ["0," * 130 + "0 * * * *", "0 0 30-2/5 2 *"], ids=["long", "step skips every day"])
-def test_decorator_leaves_these_refusals_to_the_cluster(cron):
+@pytest.mark.parametrize("cron", ["0 0 30-2/5 1 *", "0 22-2 * * FRI-MON"])
+def test_decorator_accepts_a_range_that_wraps_around(cron):
     assert app_with("clean", cron=cron).schedules[0].times["cron"] == cron
+
+
+def test_decorator_refuses_a_wrapping_range_that_never_fires():
+    with pytest.raises(ValueError, match="never fires"):
+        app_with("clean", cron="0 0 30-2/5 2 *")

@@ -10,7 +10,7 @@ from tests.releases.checkout import checkout
 from tests.tasks.test_waiting_steps import logged
 from tests.tasks.test_workflows import assert_cleans_up, shop
 from tests.waiting import eventually
-from trimaran import APIError, Conflict, Full
+from trimaran import AccessDenied, APIError, Full, NotFound
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, TaskFailed, Worker
 from trimaran.tasks.workflows import plan, upload
@@ -123,6 +123,21 @@ async def test_status_and_cancel_make_one_request_each(monkeypatch):
         assert len(paths) == 3
 
 
+async def test_workflow_is_not_taken_for_missing_after_the_404_of_a_proxy(monkeypatch):
+    async def reject(*arguments, **options):
+        raise NotFound(404, {"detail": "no such page"})
+
+    app, t = shop()
+    async with InMemoryCluster(app, worker=False):
+        job = await app.chain(t.same.bind(1)).aenqueue()
+        for missing in (app.aworkflow(f"{'0' * 32}:{queue}") for queue in ("tasks", "other")):
+            assert (await missing.status(), await missing.cancel()) == ("unknown", None)
+        monkeypatch.setattr(Nodes, "request", reject)
+        for call in (job.status, job.cancel, app.chain(t.same.bind(1)).aenqueue):
+            with pytest.raises(NotFound, match="no such page"):
+                await call()
+
+
 async def test_group_uses_nothing_of_the_queue_of_its_callback():
     app, t = shop()
     async with InMemoryCluster(app) as client:
@@ -176,12 +191,12 @@ async def test_workflow_above_its_quota_leaves_no_part_behind():
 
 
 @pytest.mark.extended
-async def test_workflow_that_needs_a_record_names_the_missing_upgrade(without_record, caplog):
+async def test_workflow_that_needs_a_record_names_the_remedy(without_record, caplog):
     app, t = shop()
     upload._warn_once.cache_clear()
     async with InMemoryCluster(app, worker=False) as client:
         for workflow in (app.group([], allow_failures=True), app.group([t.same.bind("x" * 600_000)] * 2)):
-            with pytest.raises(Conflict, match="finish the upgrade to level 9"):
+            with pytest.raises(AccessDenied, match="allow this access key"):
                 await workflow.aenqueue()
         assert await client.queue("tasks").peek() == []
         for _ in range(2):

@@ -13,10 +13,10 @@ from types import SimpleNamespace
 import pytest
 
 from tests.waiting import eventually
-from trimaran import Conflict, TooLarge, Unavailable
+from trimaran import AccessDenied, Conflict, TooLarge, Unavailable
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, App, DeadLetter, TaskFailed, current_task
-from trimaran.tasks.signature import UnknownCall, read_body
+from trimaran.tasks.signature import read_body
 from trimaran.tasks.workflows.fallback import planner, steps
 from trimaran.tasks.workflows.fallback.messages import CONTINUATION, PARK_MIN_S
 from trimaran.testing import InMemoryCluster
@@ -439,12 +439,6 @@ async def test_previous_result_can_be_an_item_of_variadic_arguments(has_record):
         await client.run_until_idle()
         assert await job.result(0) == [[[7], {}], [[7, 1, 7, 2], {}], [[], {"a": 1, "b": 7}]]
         assert {"numbers": [7, 1, 7, 2]} in [each.arguments for each in await client.enqueued(collect)]
-        await app.chain(t.same.bind(7), collect.using(queue="unserved")).aenqueue()
-        await client.run_until_idle()
-        body = read_body((await client.queue("unserved").peek())[0]["body"])
-        del body.arguments["$step" if has_record else "$workflow"]
-        with pytest.raises(UnknownCall):
-            collect.signature.read(body)  # as a worker of release 0.3.0 does
         with pytest.raises(TypeError, match="PREVIOUS can only be a whole argument"):
             await app.chain(t.same.bind(7), t.same.bind([PREVIOUS])).aenqueue()
 
@@ -454,7 +448,6 @@ async def test_workflow_fallback_can_be_refused(without_record):
     step = app.task(name="step")(lambda: None)
     async with InMemoryCluster(app) as client:
         await client.queue("tasks").create()
-        with pytest.raises(Conflict) as raised:
+        with pytest.raises(AccessDenied, match="allow this access key"):
             await app.chain(step.bind(), step.bind()).aenqueue()
-        assert "finish the upgrade" in raised.value.remedy
         assert await client.queue("tasks").peek() == []

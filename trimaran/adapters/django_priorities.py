@@ -9,13 +9,13 @@ from trimaran.adapters.amqp_arguments import warn_once
 from trimaran.adapters.django_api import InvalidTask
 
 DEFAULT_SCALE = (-100, -50, -10, -1, 0, 1, 10, 20, 50, 100)
-"""0 is at level 4, as in earlier releases, so that their tasks and new ones keep their order."""
+"""0 is at level 4. Waiting tasks have their level stored, so another scale would change their order."""
 
 
 class Priorities:
     """The priorities that have a level of their own.
 
-    If the project names them, others are refused. Otherwise others are rounded, as in earlier releases.
+    If the project names them, others are refused. Otherwise others are rounded.
     """
 
     def __init__(self, configured: Iterable[int] | None) -> None:

@@ -1,8 +1,8 @@
 """Django's `TaskResult`, built from a task's message and from the record that a worker stores as its note.
 
 A record is a JSON object with the call (`task`, `args`, `kwargs`), its options (`priority`, `queue_name`, `run_after`),
-the `TIMES`, `worker_ids`, `errors`, and after a success `return`. Earlier releases use the same format. A task that
-came through the outbox has an `outbox_id`, which replaces the message's id in the id of its result.
+the `TIMES`, `worker_ids`, `errors`, and after a success `return`. A task that came through the outbox has an
+`outbox_id`, which replaces the message's id in the id of its result.
 """
 
 import builtins

@@ -39,12 +39,6 @@ A direct exchange must match those two characters literally, but the pattern of 
 wildcards. A binding for such a routing key therefore uses a filter on this attribute instead of a pattern.
 """
 EXPIRY = "delete_unused_after"
-NEWER_SETTINGS = {
-    "count_only_ready": "In queues that are created before the cluster's upgrade is finished, `max_length` also counts "
-    "unacked messages.",
-    EXPIRY: "Queues with `expires` are not deleted when unused until the cluster's upgrade is finished.",
-}
-"""The settings that a cluster may not know yet, newest first, with the warning for their omission."""
 RENEWAL_INTERVAL_MAX_S = 60.0
 MISSING_QUEUE_INTERVAL_S = 2.0
 """How often a consumer checks whether someone else has recreated the consumer's deleted queue.
@@ -149,17 +143,7 @@ class Topology(virtual.Channel):
         return queue_declare_ok_t(queue, ready, 0)
 
     def _create(self, queue: str, settings: dict[str, Any]) -> None:
-        """Create a queue. A cluster at a lower level, or an older node, gets it without the newer settings."""
-        try:
-            LOOP.run(self._queue(queue).core.create(**settings))
-        except APIError as rejection:
-            newer = [name for name in NEWER_SETTINGS if name in settings]
-            is_named = any(name in str(rejection.problem) for name in newer)
-            if not (is_named or (newer and rejection.error_type == "upgrade-not-finished")):
-                raise
-            del settings[newer[0]]
-            self._create(queue, settings)
-            warn_once(NEWER_SETTINGS[newer[0]])
+        self._queue(queue).create(**settings)
         self._renewed_s[queue] = time.monotonic()
 
     def _renew(self, queue: str, expiry_s: float) -> None:

@@ -62,9 +62,6 @@ def patch_celery_worker() -> None:
     )
 
 
-
-
-
 def _watch_revocations() -> None:
     """Make the Celery worker delete the delayed messages of revoked tasks.
 

@@ -23,13 +23,8 @@ T = TypeVar("T")
 RECEIPT_BYTES = 40
 ACKS_BYTES_MAX = 100_000
 """Size limit for a batch of acks, slightly below the nodes' limit for requests that carry no messages."""
-NEW_FIELDS = ("bytes_max", "one_per_group")
-"""The fields of a receive that nodes up to release 0.2.0 refuse."""
-OLD_NODE_S = 60.0
-"""After an old node refuses a field that it does not know, the client omits that field for this long.
-
-This applies to the `NEW_FIELDS` of a receive, and to the `traceback` field of a nack.
-"""
+OMIT_TRACEBACKS_S = 60.0
+"""After a nack was refused because of its traceback, the client sends no tracebacks for this long."""
 _CREATED_BY = {"queue-not-found": "create()", "push-target-not-found": "set_push_target(url)"}
 
 
@@ -71,8 +66,7 @@ class BaseQueue(Generic[T]):
     async def post_nack(self, params: dict[str, Any], traceback: str) -> Response:
         """Internal: send a nack with a traceback. If the nack is refused, send it again without the traceback.
 
-        There are two likely causes of a refusal. Nodes up to release 0.4.0 do not know the `traceback` field. A proxy
-        may also refuse a request because of the size or the content of the traceback.
+        A proxy may refuse a request because of the size or the content of the traceback.
         """
         if not traceback or time.monotonic() < self._omits_tracebacks_until_s:
             return await self.post("nack", params, deduplicate=False)
@@ -80,7 +74,7 @@ class BaseQueue(Generic[T]):
             return await self.post("nack", params | {"traceback": shorten(traceback)}, deduplicate=False)
         except APIError as rejection:
             response = await self.post_nack(params, "")
-            self._omits_tracebacks_until_s = time.monotonic() + OLD_NODE_S
+            self._omits_tracebacks_until_s = time.monotonic() + OMIT_TRACEBACKS_S
             return response._replace(is_repeat=True) if rejection.outcome == "unknown" else response
 
     async def release(self, receipts: Sequence[str]) -> None:
@@ -120,17 +114,6 @@ class BaseQueue(Generic[T]):
         return NotFound(rejection.status, rejection.problem | overrides)
 
     async def _receive(self, params: dict[str, Any]) -> Response:
-        nodes = self.client.nodes
-        if time.monotonic() - nodes.old_node_seen_s > OLD_NODE_S:
-            try:
-                return await self._receive_exactly(params)
-            except APIError as rejection:
-                if not any(f"unknown field `{name}`" in str(rejection) for name in NEW_FIELDS):
-                    raise
-                nodes.old_node_seen_s = time.monotonic()
-        return await self._receive_exactly({name: value for name, value in params.items() if name not in NEW_FIELDS})
-
-    async def _receive_exactly(self, params: dict[str, Any]) -> Response:
         idempotency_key = str(uuid4())
         try:
             return await self.post("receive", params, idempotency_key=idempotency_key)

@@ -17,7 +17,6 @@ import re
 from typing import Any, Literal
 
 from trimaran.client.options import Duration
-from trimaran.client.subtypes import subtype_of
 
 
 class TrimaranError(Exception):
@@ -155,13 +154,11 @@ _BY_STATUS: dict[int, type[APIError]] = {
 
 def api_error(status: int, problem: dict[str, Any]) -> APIError:
     """Return the exception for an error response."""
-    if status == 401 and subtype_of(problem) == "key-required":
+    if status == 401 and problem.get("subtype") == "key-required":
         # The `remedy` text from the node explains HTTP authentication, which does not help a user of this library.
         # Replace the text with instructions for giving this client an access key.
-        problem = problem | {"subtype": "key-required", "remedy": "Set TRIMARAN_KEY to ID:SECRET, or pass key="}
+        problem = problem | {"remedy": "Set TRIMARAN_KEY to ID:SECRET, or pass key="}
     return _BY_STATUS.get(status, APIError)(status, problem)
-
-
 
 
 def describe_cause(title: str, detail: str) -> str:

@@ -12,7 +12,7 @@ from trimaran.client.nodes import Nodes
 IMMEDIATE_RETRIES = 5
 """If the client has no `failure_delay`, this many failures of a message cause no delay. Later failures do.
 
-The first retries are immediate because existing programs and their tests expect a failed message to come back at once.
+The first retries are immediate, so that a brief failure, or one in a test, costs no time.
 """
 FIRST_DELAY_S = 0.1
 DELAY_S_MAX = 15.0

@@ -140,8 +140,9 @@ class AsyncMessage(BaseMessage[T]):
     ) -> None:
         """Wrap a message from a receive response, and start extending its lease.
 
-        `remaining_ms` is the time left on the lease. Older nodes do not report it. If `is_repeat` is true, their
-        response may be the stored result of an earlier attempt, so the lease is extended immediately.
+        `remaining_ms` is the time left on the lease. A node omits it while it has no estimate of the cluster's clock.
+        If `is_repeat` is true, such a response may be the stored result of an earlier attempt, so the lease is extended
+        immediately.
         """
         super().__init__(raw, queue.codec.decode)
         self.queue = queue

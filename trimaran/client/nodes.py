@@ -112,8 +112,6 @@ class Nodes:
         self._uses_stream = uses_stream
         self._connections: Connections | None = None
         self._has_logged_outage = False
-        self.old_node_seen_s = -math.inf
-        """When a node last refused a field of a receive that its release does not know."""
 
     async def close(self) -> None:
         """Close the connections."""
@@ -131,14 +129,9 @@ class Nodes:
         connections = await self._connect()
         return await connections.for_subscription(self.urls[0], is_urgent=is_urgent) if self._uses_stream else None
 
-    def accepts_carried_acks(self) -> bool:
-        """Whether the preferred node is known to accept acks in a receive."""
-        return self._connections is not None and self._connections.accepts_carried_acks(self.urls[0])
-
-    def stop_carrying_acks(self) -> None:
-        """Record that a node has rejected acks in a receive."""
-        if self._connections is not None:
-            self._connections.stop_carrying_acks()
+    def is_without_stream(self) -> bool:
+        """Whether the stream to the preferred node has ended or was refused, and is not due to be tried again."""
+        return self._connections is not None and self._connections.is_without_stream(self.urls[0])
 
     async def request(
         self, method: str, path: str, document: Any = None, **options: Unpack[RequestOptions]

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trimaran.client.base_queue import BaseQueue
-from trimaran.client.errors import APIError, Unavailable, Unencodable
+from trimaran.client.errors import Unavailable, Unencodable
 from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.messages import AsyncMessage, messages_of
 from trimaran.client.nodes import ENCODING_ERRORS, Response
@@ -109,7 +109,7 @@ class Subscription(Generic[T]):
                 self._pushing[0].add_credit(self._pushing[1], change)
         elif credit:
             self._has_credit.set()
-            if self._is_between_polls and self._queue.client.nodes.accepts_carried_acks():
+            if self._is_between_polls and self._queue.client.nodes.is_without_stream():
                 self._queue.ack_carriers[self] = None
             self.start()
 
@@ -140,7 +140,7 @@ class Subscription(Generic[T]):
         return self._carried[1]
 
     async def _run(self) -> None:
-        # The first poll does not wait, because older leaders report a missing queue only at the end of a long poll.
+        # The first poll does not wait. If the stream's node is down, the poll finds another node to subscribe on.
         wait_s = 0.0
         pause_s = max(0.0, self._restart_s - time.monotonic())
         started_s = time.monotonic() + pause_s
@@ -213,9 +213,8 @@ class Subscription(Generic[T]):
                 ended.set()
 
         def on_accepted() -> None:
-            # While any node lacks the feature, the cluster's level is too low to end leases.
             if self._stays_subscribed:
-                self._accepted = None if "return_after_ms" in stream.missing_features else pushing
+                self._accepted = pushing
                 self._is_absent = False
                 self._urgent_until_s = -math.inf
                 self._on_presence(True)
@@ -252,14 +251,6 @@ class Subscription(Generic[T]):
             receipts, acked = self._carried
             try:  # The results of the acks arrive with the response, so it must not wait for messages.
                 response = await self._queue._receive(params | {"ack": receipts, "wait_ms": 0})
-            except APIError as rejection:
-                if rejection.status != 400:
-                    raise
-                self._queue.client.nodes.stop_carrying_acks()  # A load balancer or a retry reached an older node.
-                self._carried = None
-                if not acked.done():
-                    acked.set_result(None)
-                return
             except Unavailable as error:
                 if not acked.done():
                     acked.set_exception(error)

@@ -92,23 +92,22 @@ def normalize(expression: str) -> str:
     raise ScheduleError("cron", fields[-3].start(), "this never fires: no month has such a day")
 
 
-def without_wraps(expression: str, *, only_ends: bool = False) -> str:
+def without_wraps(expression: str) -> str:
     """Rewrite each range that wraps around, such as `FRI-MON`, as a list. The library `cronsim` rejects such ranges.
 
-    `FRI-MON` becomes `FRI,SAT,SUN,MON`. With `only_ends`, the range becomes `FRI,MON`, which is enough for a caller
-    that only checks the syntax.
+    `FRI-MON` becomes `FRI,SAT,SUN,MON`.
     """
     fields = expression.split()
     if len(fields) not in (5, 6):
         return expression
     texts = [
-        ",".join(_unwrap(term, cycle, only_ends) for term in field.split(","))
+        ",".join(_unwrap(term, cycle) for term in field.split(","))
         for field, cycle in zip(fields, _CYCLES[-len(fields) :], strict=True)
     ]
     return expression if texts == fields else " ".join(texts)
 
 
-def _unwrap(term: str, cycle: _Cycle, only_ends: bool) -> str:
+def _unwrap(term: str, cycle: _Cycle) -> str:
     """If `term` is a range that wraps around, return the range as a list. Otherwise return `term` unchanged.
 
     A step continues past the wrap: in the hour field, `22-4/3` becomes `22,1,4`.
@@ -121,8 +120,6 @@ def _unwrap(term: str, cycle: _Cycle, only_ends: bool) -> str:
     step = int(found[3] or 1)
     if first is not None and last is not None and first <= last:
         return term
-    if only_ends and all(end.isdecimal() or len(end) == len("MON") for end in found.group(1, 2)):
-        return f"{found[1]},{found[2]}"
     if first is None or last is None:
         return term
     values = range(first, last + cycle.length + 1, step)

@@ -24,7 +24,6 @@ import msgspec
 
 from trimaran.client.errors import APIError, Conflict, NotFound, Unavailable
 from trimaran.client.nodes import Nodes
-from trimaran.client.subtypes import subtype_of
 from trimaran.outbox.database import DatabaseError
 from trimaran.outbox.rows import DESTINATION, WORKFLOWS, InvalidRow, readable, to_message
 from trimaran.outbox.store import CLAIM_S, Batch, ClaimLost, RelayClaim, Store
@@ -225,8 +224,6 @@ class Sender:
         except APIError as error:
             if error.error_type == "idempotency-mismatch":  # Another release has sent these rows in its own encoding.
                 return
-            if self._has_workflows and (error.status, error.error_type) == (404, "http"):
-                error.remedy = "The node does not know workflows: upgrade all nodes, and finish the upgrade."
             raise
         if self._has_workflows and "uploaded" in (document or {}):
             return
@@ -246,6 +243,6 @@ def _rejects_batch(error: APIError, rows: _Content) -> bool:
     """Whether the batch's own rows are the cause, so that a smaller batch should replace it."""
     if error.error_type in NO_CAPACITY:
         size = len(rows.body) if isinstance(rows.body, msgspec.Raw) and not rows.workflow_id else 0
-        exceeds_queue = subtype_of(error.problem) == "bytes-max" and size > error.problem.get("limit", size)
+        exceeds_queue = error.problem.get("subtype") == "bytes-max" and size > error.problem.get("limit", size)
         return len(rows.ids) > 1 or exceeds_queue
     return error.status == 413 or error.error_type in INVALID | INVALID_WORKFLOW

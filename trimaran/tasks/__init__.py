@@ -46,5 +46,3 @@ __all__ = [
     "WorkflowJob",
     "current_task",
 ]
-
-

@@ -231,14 +231,12 @@ async def _set_lease_warning(app: Application, queue: AsyncQueue[Any], lease_war
 
     A warning is logged if the queue is left with a value that is shorter than the timeout of one of its tasks.
     """
-    # `stored_ms` is 0 if the queue uses the cluster's default. It is None if the cluster does not support this setting
-    # yet, because the cluster has not been upgraded to level 11.
-    stored_ms = (await queue.info())["settings"].get("lease_warning_ms")
+    stored_ms = (await queue.info())["settings"].get("lease_warning_ms", 0)  # 0 stands for the cluster's default.
     if stored_ms == 0:
         with suppress(APIError):  # The access key may not allow the change.
             await queue.create(lease_warning=lease_warning_s)
             return
-    if stored_ms is not None and stored_ms < 1000 * (lease_warning_s - LEASE_WARNING_MARGIN_S):
+    if stored_ms < 1000 * (lease_warning_s - LEASE_WARNING_MARGIN_S):
         command = set_command(queue.name, encode_settings({"lease_warning": round(lease_warning_s)}))
         warn_once(app, f"long tasks may be reported as hung before their timeout. To prevent that, run: {command}")
 

@@ -25,10 +25,7 @@ def _cron_times(cron: str, time_zone: str) -> dict[str, Any]:
 
     zone = cron_syntax.canonical_zone(time_zone)
     try:
-        # This check is deliberately more lenient than the cluster's check. It ignores the length of the expression. In
-        # a range that wraps around, such as `FRI-MON`, it checks only the two ends. A stricter check would make some
-        # existing programs fail at the point where they define their tasks.
-        cron_syntax.normalize(cron_syntax.without_wraps(cron, only_ends=True))
+        cron_syntax.normalize(cron_syntax.without_wraps(cron))
         cron_syntax.check_zone(zone)
     except cron_syntax.ScheduleError as error:
         subject = f"cron expression {cron!r}" if error.field == "cron" else f"time zone {time_zone!r}"

@@ -27,5 +27,3 @@ from trimaran.testing.cluster import AsyncTestClient, InMemoryCluster, TestClien
 from trimaran.testing.enqueued import EnqueuedJob
 
 __all__ = ["AsyncTestClient", "EnqueuedJob", "InMemoryCluster", "TestClient"]
-
-

@@ -184,7 +184,7 @@ export class PollingConsumer<T, R> implements Consumer {
 
   async #start(leases: Leases, { document, text, isRepeat, respondedAt }: Result<ReceivedOut>): Promise<void> {
     const { leaseMs } = leases;
-    // An older node does not say how much of a retried poll's lease is left, so that lease is extended at once.
+    // A node without an estimate of the cluster's clock omits the field. A retried poll's lease is then extended at once.
     const endsAt = respondedAt + (document.lease_remaining_ms ?? (isRepeat ? (2 * leaseMs) / 3 : leaseMs));
     const leased = document.messages.map((raw) => ({ raw, lease: leases.add(raw.receipt, endsAt) }));
     // A second parse of the response, in which numbers stay text and so keep all their digits. This parse happens only

@@ -69,7 +69,7 @@ export class Settler {
     const traceback = error instanceof RetryLater ? "" : tracebackOf(error);
     await this.post({ route: "/nack", body: traceback ? { ...body, traceback } : body }).catch((refusal: unknown) => {
       if (!traceback || !(refusal instanceof APIError)) throw refusal;
-      return this.post({ route: "/nack", body }); // Nodes up to release 0.4.0 refuse a nack with a traceback.
+      return this.post({ route: "/nack", body }); // A proxy may refuse the size or the content of a traceback.
     });
   }
 
@@ -115,8 +115,8 @@ function tracebackOf(error: unknown): string {
 }
 
 /**
- * Return the reason for a nack. Older nodes refuse a reason that is too long or is not valid Unicode. The text is
- * therefore truncated. It is also converted to UTF-8 and back, which replaces any unpaired surrogate.
+ * Return the reason for a nack. It is truncated, so that a long text cannot make the request too large. It is also
+ * converted to UTF-8 and back, which replaces any unpaired surrogate.
  */
 function reasonOf(error: unknown): string {
   const text = error instanceof DeadLetter ? error.message : error instanceof Error ? String(error) : inspect(error);

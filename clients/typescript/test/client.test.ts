@@ -28,7 +28,7 @@ async function until(condition: () => boolean | Promise<boolean>): Promise<void>
   while (!(await condition())) await sleep(20);
 }
 
-/** Serve canned responses, as a proxy or an older node would. Returns the URL and the requests. */
+/** Serve canned responses, as a node or a proxy would. Returns the URL and the requests. */
 async function imitate(context: TestContext, respond: (path: string) => [number, unknown] | undefined) {
   const requests: { path: string; at: number; key: unknown; body: string }[] = [];
   const server = createServer(async (request, response) => {
@@ -262,11 +262,11 @@ test("sends that wait for a connection in an outage fail together", async (conte
   assert.ok(failures.filter(({ outcome }) => outcome === "not_done").length >= 1000 - 64);
 });
 
-for (const [node, remaining] of [
-  ["a current", { lease_remaining_ms: 30_000 }],
-  ["an older", {}],
+for (const [kind, remaining] of [
+  ["with", { lease_remaining_ms: 30_000 }],
+  ["without", {}],
 ] as const) {
-  test(`the lease of a retried poll on ${node} node is extended at once`, async (context) => {
+  test(`the lease of a retried poll ${kind} its remaining time is extended at once`, async (context) => {
     const messages = [{ message_id: 1, receipt: "r", attempt: 1, body: "", attributes: {} }];
     const polls: [number, unknown][] = [
       [502, ""],
@@ -505,7 +505,7 @@ test("a traceback has the causes of an error, but not its properties", async (co
   assert.doesNotMatch(traceback, /hunter2/);
 });
 
-test("a nack is repeated without its traceback if an older node refuses that", async (context) => {
+test("a nack is repeated without its traceback if a proxy refuses that", async (context) => {
   const messages = [{ message_id: 1, receipt: "r", attempt: 1, body: "x", attributes: {} }];
   const nacks = () => requests.filter(({ path }) => path === "nack").map(({ body }) => body.includes('"traceback":'));
   const { urls, requests } = await imitate(context, (path): [number, unknown] | undefined => {

@@ -3,7 +3,7 @@
 import asyncio
 
 import trimaran
-from trimaran import Client, Full, Later, NotFound
+from trimaran import Client, Full, NotFound, RetryLater
 from trimaran.tasks import App, Worker
 
 app = App()
@@ -17,28 +17,28 @@ def double(number: int = 0) -> int:
 def messages(client: Client) -> None:
     orders, mails = client.queue("orders", list[int]).create(), client.queue("mails", bytes).create()
     assert orders.create(attempts_max=5).info()["settings"]["attempts_max"] == 5
-    first = orders.send([1], delay=3600, ttl=3600, key="k", group="g", attributes={"a": 1}, once="first")
+    first = orders.send([1], delay=3600, ttl=3600, key="k", group="g", attributes={"a": 1}, idempotency_key="first")
     assert orders.send([2], key="k", unique=True) == first == orders.find("k")[0]["message_id"]
     assert orders.why(first)[0]["code"] == "delayed"
     orders.reschedule(first, delay=0, priority=9)
-    with orders.take(where={"a": [1]}, consumer="me")[0]:
-        raise Later
-    (message,) = orders.take()
+    with orders.receive_batch(where={"a": [1]}, consumer="me")[0]:
+        raise RetryLater
+    (message,) = orders.receive_batch()
     assert (message.body, message.attempt, message.priority, message.key, message.group) == ([1], 1, 9, "k", "g")
     message.note("half way")
     message.nack("no wind", delay=0)
-    orders.take()[0].give_up("no oars")
+    orders.receive_batch()[0].dead_letter("no oars")
     assert orders.history(first)[-1]["event"] == "dead"
-    assert orders.dead_letters() == {"no oars": 1}
+    assert orders.dead_letter_counts() == {"no oars": 1}
     assert orders.redrive(reason="no", per_second=100) == 1
-    (message,) = orders.take()
+    (message,) = orders.receive_batch()
     with message.transaction() as transaction:
         transaction.send(mails, b"\xff")
         message.result = "paid"
     assert orders.wait_for(key="k", timeout=60)["note"] == "paid"
-    assert mails.take()[0].body == b"\xff"
-    orders.cancel(orders.send_all([[3], [4]])[0])
-    assert len(orders.look()) == orders.purge() == 1
+    assert mails.receive_batch()[0].body == b"\xff"
+    orders.cancel(orders.send_batch([[3], [4]])[0])
+    assert len(orders.peek()) == orders.purge() == 1
     orders.delete()
 
 
@@ -46,7 +46,7 @@ def topics_and_schedules(client: Client) -> None:
     topic, queue = client.topic("news").create(), client.queue("readers").create()
     topic.subscribe(queue, pattern="a.*", where_body={"oars": [2]})
     assert topic.publish({"oars": 2}, routing_key="a.b") == ["readers"]
-    assert queue.take()[0].body == {"oars": 2}
+    assert queue.receive_batch()[0].body == {"oars": 2}
     topic.unsubscribe("readers")
     schedule = client.schedule("s").create(topic, "tick", every=3600)
     schedule.pause()
@@ -59,9 +59,9 @@ def refusals(client: Client) -> None:
     kinds = []
     for queue in (client.queue("nowhere"), client.queue("small").create(messages_max=1)):
         try:
-            queue.send_all("ab")
+            queue.send_batch("ab")
         except (NotFound, Full) as refused:
-            kinds.append(refused.remedy and refused.kind)
+            kinds.append(refused.remedy and refused.error_type)
     assert kinds == ["queue-not-found", "queue-full"]
 
 

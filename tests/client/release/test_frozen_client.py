@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 
 from tests.client.release.__main__ import HERE, freeze
-from trimaran.testing import node
+from trimaran.testing import InMemoryCluster
 
 pytestmark = pytest.mark.slow
 
 
 def tell_story(archive: Path) -> None:
-    with node() as client:
+    with InMemoryCluster() as client:
         environment = {**os.environ, "TRIMARAN_URL": client.url}
         said = subprocess.check_output([sys.executable, archive], env=environment, text=True, timeout=120)
     assert Path(said.strip()).is_relative_to(archive), "it was the frozen client, and not the installed one"

@@ -81,7 +81,6 @@ class Cluster:
         self.hello: dict[str, Any] = {
             "authenticated": True,
             "limits": {"message_bytes_max": 1 << 20, "frames_max": 1000},
-            "features": ["one_per_group", "return_after_ms", "silence_ms", "complete", "input"],
         }
         self.delivery_fields: dict[str, Any] = {}
         self.key_lifetime_ms = 100_000

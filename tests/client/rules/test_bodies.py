@@ -6,7 +6,7 @@ from typing import Any, TypedDict
 import pydantic
 import pytest
 
-from tests.client.rules.cluster import Cluster
+from tests.client.rules.cluster import Cluster, Sender
 from tests.client.rules.consumers import Consumer
 
 JSON = {"content-type": "application/json"}
@@ -96,3 +96,9 @@ def test_json_with_half_a_surrogate_pair_is_decoded(cluster: Cluster, body_type:
     assert whole.body == {"text": "cut \ud83d"}
     with pytest.raises(ValueError, match="cannot decode the body"):
         _ = truncated.body
+
+
+def test_unknown_option_is_refused_before_anything_is_sent(cluster: Cluster, sender: Sender) -> None:
+    with pytest.raises(TypeError, match="option 'dealy'"):
+        sender()("x", dealy=1)
+    assert not cluster.calls()

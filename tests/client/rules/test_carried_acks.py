@@ -22,14 +22,14 @@ def acks(cluster: Cluster) -> list[str]:
     return [call.kind for call in cluster.calls("ack", "receive") if call.kind == "ack" or "ack" in call.body][16:]
 
 
-@pytest.mark.parametrize(("status", "kind"), [(426, "receive"), (404, "ack")])
-def test_carried_acks_need_a_node_that_knows_streams(
-    cluster: Cluster, caplog: pytest.LogCaptureFixture, status: int, kind: str
+@pytest.mark.parametrize("status", [403, 404, 426])
+def test_carried_acks_travel_in_polls_that_do_not_wait(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, status: int
 ) -> None:
     warmed_up(cluster, status)
     cluster.put(2)
     cluster.advance()
-    assert (acks(cluster), cluster.credit, caplog.messages) == ([kind] * 2, {"q": 1}, [])
+    assert (acks(cluster), cluster.credit, caplog.messages) == (["receive"] * 2, {"q": 1}, [])
     assert not any(body["wait_ms"] for body in cluster.bodies("receive") if "ack" in body)
 
 
@@ -46,13 +46,12 @@ STALE_ACK = Reply(body={"messages": [], "ack_results": [{"status": "stale"}]})
 @pytest.mark.parametrize(
     ("replies", "kinds", "warnings"),
     [
-        ([problem(400)], ["receive", "ack", "ack"], 0),
         ([problem(403)], ["receive", "ack"], 0),
         ([NOT_DONE] * 2, ["receive"] * 3, 2),
         ([STALE_ACK], ["receive"] * 2, 1),
         ([UNKNOWN, STALE_ACK], ["receive"] * 3, 0),
     ],
-    ids=["old-node", "denied", "outage", "stale", "stale-after-retry"],
+    ids=["denied", "outage", "stale", "stale-after-retry"],
 )
 def test_carried_ack_gets_a_result_whatever_happens_to_the_poll(
     cluster: Cluster, caplog: pytest.LogCaptureFixture, replies: list, kinds: list, warnings: int
@@ -80,9 +79,9 @@ def test_carried_acks_pause_when_the_stream_is_due_to_be_tried_again(cluster: Cl
 def test_carried_acks_are_not_used_before_a_stream_was_tried_or_while_one_is_open(cluster: Cluster) -> None:
     client = cluster.client(stream=True)
     cluster.run(client.queue("q").info())
-    assert not client.nodes.accepts_carried_acks()
+    assert not client.nodes.is_without_stream()
     cluster.run(client.nodes.stream())
-    assert not client.nodes.accepts_carried_acks()
+    assert not client.nodes.is_without_stream()
 
 
 def test_carried_ack_does_not_wait_for_a_poll_that_is_already_open(cluster: Cluster) -> None:

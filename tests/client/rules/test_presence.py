@@ -66,10 +66,8 @@ def test_busy_worker_subscribes_without_credit(cluster: Cluster) -> None:
     assert (cluster.route("subscribe"), cluster.credit, len(cluster.calls("receive"))) == ("b@5", {"q": 0}, 1)
 
 
-@pytest.mark.parametrize("cause", ["old-node", "never", "unsubscribed", "closed"])
+@pytest.mark.parametrize("cause", ["never", "unsubscribed", "closed"])
 def test_grace_period_does_not_apply(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
-    if cause == "old-node":
-        del cluster.hello["features"]
     monkeypatch.setenv("TRIMARAN_RETURN_AFTER", "never" if cause == "never" else "1")
     worker = Worker(cluster, 1, can_stop=lambda message: True)
     cluster.put()
@@ -85,7 +83,7 @@ def test_grace_period_does_not_apply(cluster: Cluster, monkeypatch: pytest.Monke
         cluster.run(worker.close())
     cluster.advance(0.8)
     assert not running.is_lost
-    assert ("return_after_ms" in cluster.bodies("subscribe")[0]) == (cause in ("unsubscribed", "closed"))
+    assert ("return_after_ms" in cluster.bodies("subscribe")[0]) == (cause != "never")
 
 
 def test_grace_period_leaves_a_settled_message_alone(cluster: Cluster) -> None:

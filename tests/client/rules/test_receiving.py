@@ -30,7 +30,7 @@ def test_consumer_outlasts_an_outage_and_reports_it(
     assert consumer.finished == [1]
 
 
-@pytest.mark.parametrize("status", [401, 403, 404])
+@pytest.mark.parametrize("status", [400, 401, 403, 404])
 def test_consumer_ends_with_a_permanent_error(cluster: Cluster, stream: bool, status: int) -> None:
     cluster.always = dict.fromkeys(["receive", "subscribe"], problem(status))
     with pytest.raises(APIError) as raised:
@@ -58,13 +58,6 @@ def test_consumer_goes_on_after_its_client_was_closed(cluster: Cluster, stream: 
     cluster.advance()
     assert (consumer.finished, cluster.credit) == ([1], {"q": 1})
     assert {call.node for call in cluster.calls()} == {"a"}
-
-
-def test_polls_omit_new_fields_for_a_minute_after_an_old_node_refused_them(cluster: Cluster) -> None:
-    cluster.script("receive", problem(400, detail="unknown field `bytes_max`"))
-    Consumer(cluster, prefetch=2)
-    cluster.advance(61)
-    assert cluster.values("receive", "bytes_max") == [512 * 1024, None, None, None, None, 512 * 1024]
 
 
 @pytest.mark.parametrize(("status", "node"), [(503, "b"), (429, "a")])

@@ -1,7 +1,5 @@
 """When the client opens a stream, and how it falls back to HTTP."""
 
-from typing import Any
-
 import pytest
 
 from tests.client.rules.cluster import DOWN, FROZEN, NOT_DONE, UNREACHABLE, URLS, Cluster, Reply, problem
@@ -31,7 +29,7 @@ def test_stream_variable_is_validated(cluster: Cluster, monkeypatch: pytest.Monk
     ("reply", "pause_s"),
     [
         *[(problem(status), 1) for status in (429, 502, 503, 504)],
-        *[(problem(status), 60) for status in (401, 404, 426)],
+        *[(problem(status), 60) for status in (400, 401, 403, 404, 426, 501)],
         (Reply(307, b"", {"Location": URLS["b"] + "/v1/stream"}), 60),
         (Reply(headers={"Sec-WebSocket-Protocol": "other"}), 60),
     ],
@@ -43,19 +41,6 @@ def test_stream_that_does_not_open_is_tried_again_after_a_pause(cluster: Cluster
         cluster.run(queue.send("x"))
         cluster.advance(idle_s)
     assert (cluster.route("stream"), len(cluster.streams)) == (f"a@0 a@{pause_s}", 1)
-
-
-@pytest.mark.parametrize("status", [400, 403, 405, 501])
-def test_stream_that_a_proxy_rejects_is_probed_with_a_plain_request(cluster: Cluster, status: int) -> None:
-    cluster.script("stream", problem(status), problem(426))
-    client = cluster.client(stream=True)
-
-    async def probe() -> list[Any]:
-        nodes = client.nodes
-        return [nodes.accepts_carried_acks(), await nodes.stream(), nodes.accepts_carried_acks()]
-
-    assert cluster.run(probe()) == [False, None, True]
-    assert ["Upgrade" in call.headers for call in cluster.calls()] == [True, False]
 
 
 def test_stream_that_needs_a_key_is_not_used(cluster: Cluster) -> None:

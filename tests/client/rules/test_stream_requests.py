@@ -141,7 +141,6 @@ def test_stream_to_a_frozen_node_closes_within_a_second(cluster: Cluster, queue:
 
 
 def test_stream_carries_only_the_routes_that_have_a_frame(cluster: Cluster) -> None:
-    cluster.hello["features"].remove("complete")
     client = connected(cluster).client
     for method, path, body, expected in [
         ("POST", "topics/a%2Fb/messages", {}, ("publish", "a/b", {})),
@@ -158,7 +157,7 @@ def test_stream_carries_only_the_routes_that_have_a_frame(cluster: Cluster) -> N
         ("PUT", "queues/q/messages", {}, None),
         ("POST", "queues/q/messages", None, None),
         ("POST", "queues/q/purge", {}, None),
-        ("POST", "queues/q/complete", {}, None),
+        ("POST", "queues/q/complete", {}, ("complete", "q", {})),
     ]:
         cluster.fail_all(Reply(body={}))
         cluster.run(client.request(method, f"/v1/{path}", body))

@@ -73,12 +73,12 @@ class Connections:
     def send(self, url: str, request: Request) -> Awaitable[Any]:
         """Send a request once, over the WebSocket stream if possible.
 
-        HTTP is used if the stream is not open yet, or if the stream does not support this request.
+        HTTP is used if the stream is not open yet, or if no frame stands for this request.
         """
         if frame := _frame_for(request):
             kind, name, body = frame
             # Do not open a stream for the client's first request, because many clients make only one request.
-            if self._has_requested and (stream := self._stream(url)).is_open and kind not in stream.missing_features:
+            if self._has_requested and (stream := self._stream(url)).is_open:
                 # Send a large request over HTTP. On the stream, it would delay the acks and lease extensions that are
                 # sent after it.
                 size = len(body) + len(request.path) + sum(map(len, request.headers.values()))
@@ -98,17 +98,9 @@ class Connections:
             await stream.opening_done.wait()
         return stream if stream.is_open else None
 
-    def accepts_carried_acks(self, url: str) -> bool:
-        """Whether the node is known to accept acks in a receive, and no stream is open or due to be tried again."""
-        stream = self._latest.get(url)
-        if stream is None or stream.is_open:
-            return False
-        return stream.node_has_streams and self.loop.time() < stream.reopen_s
-
-    def stop_carrying_acks(self) -> None:
-        """Record that a node has rejected acks in a receive. It holds until the next attempt to open a stream."""
-        for stream in self._latest.values():
-            stream.node_has_streams = False
+    def is_without_stream(self, url: str) -> bool:
+        """Whether the stream to `url` has ended or was refused, and is not due to be tried again."""
+        return url in self._latest and self.loop.time() < self._latest[url].reopen_s < math.inf
 
     async def close(self) -> None:
         """Close everything. Requests in flight fail."""

@@ -35,8 +35,6 @@ MESSAGE_BYTES_MAX = 256 * 1024
 The node responds only after it has received the whole message. On a slow link, a request in a larger message could time
 out while the message is still being uploaded.
 """
-FEATURES = frozenset({"one_per_group", "return_after_ms", "silence_ms", "complete", "input"})
-"""The fields of a subscription, and the frames, that are sent only to a node whose hello lists them."""
 _ARRAY_HEADER_BYTES = 5
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[str, int, Any]]).decode
@@ -77,11 +75,8 @@ class Stream:
         self.opening_done = asyncio.Event()
         self.reopen_s = math.inf
         """The loop time from which another stream to this URL may be opened."""
-        self.node_has_streams = False
-        """Whether the node is known to be of a release with streams, even if a proxy refuses them."""
         self.message_bytes_max = 0
         self._frames_max = 0
-        self.missing_features = FEATURES
         self._heard_s = -math.inf
         self._loop = asyncio.get_running_loop()
         self._ids = count(1)
@@ -135,8 +130,7 @@ class Stream:
     ) -> int:
         """Start a subscription and return its id. `ended` is set when it fails. Always call `unsubscribe` later."""
         number = next(self._ids)
-        known = {name: value for name, value in params.items() if name not in self.missing_features}
-        self._write(self._frames, ("subscribe", number, queue, known))
+        self._write(self._frames, ("subscribe", number, queue, params))
         self._subscriptions[number] = _Listener(deliver, ended, on_accepted)
         return number
 
@@ -261,10 +255,6 @@ class Stream:
             raise ConnectionError(f"HTTP {status}")
         if status == 401 and self._discard_key():
             raise AccessDenied(status, {})
-        if status in (400, 403, 405, 501):  # A proxy may reject the upgrade, but pass on a plain request.
-            async with session.get(url) as response:
-                status = response.status
-        self.node_has_streams = status == 426
         raise _RefusedError(f"HTTP {status}")
 
     async def _watch_input(self, _session: object, _context: object, upgrade: Any) -> None:
@@ -293,13 +283,11 @@ class Stream:
             raise _RefusedError("the subprotocol was not accepted")
         message = await socket.receive()
         match _decode(message.data) if message.type is aiohttp.WSMsgType.BINARY else None:
-            case [("hello", _, {"authenticated": True, "limits": limits} as hello), *frames]:
-                self.missing_features = FEATURES.difference(hello.get("features", ()))
+            case [("hello", _, {"authenticated": True, "limits": limits}), *frames]:
                 self.message_bytes_max = limits["message_bytes_max"] - _ARRAY_HEADER_BYTES
                 self._frames_max = limits["frames_max"]
                 self.is_open = True
                 self.has_opened = True
-                self.node_has_streams = True
                 self.opening_done.set()
                 self._handle(frames)
             case [("hello", _, _), *_]:

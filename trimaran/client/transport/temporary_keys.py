@@ -229,7 +229,7 @@ async def _request_key(http: Http, url: str, key_id: str, token: str) -> IssuedK
         raise
     except APIError as error:
         if error.status in (404, 405):
-            remedy = "Upgrade the cluster, or use a permanent key. A proxy must forward this route"
+            remedy = "Give the client a node's URL. A proxy must forward this route"
             raise no_temporary_key(f"{without_password(url)} does not serve {PATH}", remedy) from None
         response = f"{without_password(url)} responded with {error.status}"
         cause = ": ".join(filter(None, (response, describe_cause(error.title, error.detail))))

@@ -14,7 +14,7 @@ from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
 from trimaran.tasks.sending import Producer, encode_call
 from trimaran.tasks.task import BoundTask, Task, TaskWithOptions
-from trimaran.tasks.workflows.inputs import mark_items, take_inputs
+from trimaran.tasks.workflows.inputs import take_inputs
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
 from trimaran.tasks.workflows.plan import Chain, Group, Plan, Step, needs_input
 from trimaran.tasks.workflows.results import TaskRegistry
@@ -117,7 +117,6 @@ class _Encoder:
         arguments = bound.copy_arguments()
         inputs = take_inputs(bound.task.signature, arguments)
         queue, call, options = await encode_call(self._app, bound, arguments)
-        mark_items(call, inputs)
         attributes = options.get("attributes", {})
         # The plan is JSON, which has no type for bytes, so binary attributes need an explicit type.
         if binary := [name for name, value in attributes.items() if isinstance(value, bytes)]:

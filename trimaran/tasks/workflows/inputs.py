@@ -1,14 +1,11 @@
 """The places of `PREVIOUS` in a step's arguments.
 
-An *input* is the name of a parameter, or `args[0]` or `kwargs[name]` for an item of a variadic one. A message also has
-an empty argument with the name of each such item, so that workers of earlier releases reject the call.
+An *input* is the name of a parameter, or `args[0]` or `kwargs[name]` for an item of a variadic one.
 """
 
 from __future__ import annotations
 
 from typing import Any
-
-import msgspec
 
 from trimaran.tasks.signature import Arguments, CallBody, Signature
 from trimaran.tasks.task import PREVIOUS
@@ -29,14 +26,8 @@ def take_inputs(signature: Signature, arguments: dict[str, Any]) -> list[str]:
     return inputs
 
 
-def mark_items(call: CallBody, inputs: list[str]) -> None:
-    """Add the empty arguments to an encoded call."""
-    if items := [name for name in inputs if "[" in name]:
-        call.arguments = (call.arguments or {}) | dict.fromkeys(items, msgspec.Raw(b"null"))
-
-
 def read_arguments(signature: Signature, call: CallBody, inputs: list[str]) -> Arguments:
-    """Decode a step's arguments, without its inputs."""
+    """Decode a step's arguments, without its inputs. A stored step may have an empty argument for each of them."""
     for name in inputs:
         (call.arguments or {}).pop(name, None)
     return signature.read(call)

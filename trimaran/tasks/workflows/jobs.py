@@ -10,7 +10,7 @@ from typing import Any
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import AccessDenied, APIError, NotFound, TaskFailed
+from trimaran.client.errors import AccessDenied, NotFound, TaskFailed
 from trimaran.client.leases import now_s
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
@@ -23,6 +23,8 @@ from trimaran.tasks.workflows.results import TaskRegistry
 
 _ID = re.compile(r"([0-9a-f]{32}):([\w-]{1,80}(?:\.fifo)?)", re.ASCII)
 """The id of a handle: the workflow's id in the cluster, and its queue."""
+_NOT_STORED = ("queue-not-found", "workflow-not-found")
+"""The errors for a workflow that the cluster does not have. Another 404, such as a proxy's, says nothing about it."""
 FORGOTTEN = "it is not stored: its queue was deleted, or it finished longer ago than that queue's history setting"
 IN_OUTBOX = "it may still be in the outbox: check that its transaction has committed, and see `trimaran outbox status`"
 RELAY_POLL_S = 0.2
@@ -94,6 +96,8 @@ class WorkflowRef:
                 await client.nodes.request("POST", self._path + "/cancel", deduplicate=False)
                 return
             except NotFound as error:
+                if error.error_type not in _NOT_STORED:
+                    raise
                 if not self._may_be_in_outbox():
                     return
                 may_have_finished = not self._may_be_in_outbox(await self._history_s(client))
@@ -116,8 +120,8 @@ class WorkflowRef:
     async def _observe(self, client: AsyncClient, wait_s: float) -> JobState:
         try:
             found = (await client.nodes.request("GET", f"{self._path}?wait_ms={round(1000 * wait_s)}")).document
-        except APIError as error:
-            if error.status != 404 and error.error_type != "upgrade-not-finished":
+        except NotFound as error:
+            if error.error_type not in _NOT_STORED:
                 raise
             reason = f"{FORGOTTEN}; or {IN_OUTBOX}" if self._may_be_in_outbox() else FORGOTTEN
             return JobState("unknown", "", 0, reason=reason)

@@ -10,7 +10,7 @@ import msgspec
 from trimaran.tasks.signature import CallBody, write_body
 
 ARGUMENT = "$step"
-"""The argument that marks a call as a step. Workers of earlier releases reject it, instead of dropping the result."""
+"""The argument that marks a call as a step."""
 PART_NODES_MAX = 500
 """Maximum nodes in one request."""
 PART_BYTES_MAX = 512 * 1024

@@ -10,7 +10,6 @@ from typing import Any
 
 from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, NotFound, TooLarge, TrimaranError
-from trimaran.client.subtypes import subtype_of
 from trimaran.tasks.sending import Producer, transact, within_timeout
 from trimaran.tasks.workflows.fallback.planner import first_message
 from trimaran.tasks.workflows.plan import Plan
@@ -82,11 +81,8 @@ def _remedy(rejection: APIError) -> str | None:
     """Return the remedy for a rejection that a workflow without a record may avoid, and None for any other."""
     if rejection.status == 403 or rejection.error_type == "queue-not-found":
         return "Create all queues of the workflow, and allow this access key to send to them"
-    if rejection.error_type == "workflow-invalid" and subtype_of(rejection.problem) != "bytes-max":
+    if rejection.error_type == "workflow-invalid" and rejection.problem.get("subtype") != "bytes-max":
         return rejection.remedy
-    is_unknown_route = rejection.status == 404 and rejection.error_type != "workflow-not-found"
-    if is_unknown_route or rejection.error_type == "upgrade-not-finished":
-        return "Upgrade all nodes, and finish the upgrade to level 9"
     return None
 
 

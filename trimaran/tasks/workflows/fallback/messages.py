@@ -14,9 +14,7 @@ from trimaran.tasks.workflows.plan import Use
 CONTROL_TASK = "trimaran.workflow"
 """The task name of the messages that workers handle themselves."""
 ARGUMENT = "$workflow"
-"""The argument that holds a message's part of the workflow. Workers of earlier releases reject it as unknown, instead
-of running the step and dropping the rest.
-"""
+"""The argument that holds a message's part of the workflow."""
 PARK_MIN_S = 10
 PARK_MAX_S = 24 * 3600
 """Bounds of the time between two deliveries of a waiting arrival."""
