@@ -54,7 +54,7 @@ def mistakes(markdown):
 
 
 def test_manual_prose_mentions_only_current_commands_and_flags():
-    pages = [page for page in (*PAGES, ROOT / "CHANGELOG.md") if page != TEST_TOOLS_PAGE]
+    pages = [page for page in PAGES if page != TEST_TOOLS_PAGE]
     assert [(str(page.relative_to(ROOT)), span) for page in pages for span in mistakes(page.read_text())] == []
 
 

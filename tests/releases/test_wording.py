@@ -31,7 +31,6 @@ ALLOWED = {
     "api/access/seal_check.py": (1, "a shared constant"),
     "api/native/workflows/upload.py": (1, "the replicated values of WorkflowFault"),
     "api/push/sender.py": (1, "shared constants, which aiohttp has joined into one text"),
-    "cluster/diagnosis/outage.py": (1, "the report of a node of release 0.2.0"),
     "cluster/runtime/process.py": (1, "an error of uvloop"),
     "storage/database/snapshots.py": (1, "an error of LMDB"),
     "trimaran/adapters/kombu_topology.py": (1, "the name of a setting that an old node rejects"),

@@ -18,7 +18,7 @@ from tests.api.company_ca import Issued
 from tests.api.test_company_cas import serving
 from tests.identity.issuer import AUDIENCE, SUBJECT, FakeIssuer, running_issuer
 from tests.processes.deployed import Deployed, deployed
-from tests.releases.surface.compare import differences
+from tests.releases.surface.compare import CHANGELOG, breaks, complaint
 from tests.scenarios.driver import command_of, running
 from tests.typescript.package import INSTALLED, application
 from tests.typescript.release import frozen
@@ -111,8 +111,9 @@ async def test_story_can_be_frozen_for_the_next_release(cluster: Deployed) -> No
     await tell_story(cluster, application())
 
 
-async def test_public_api_of_the_frozen_client_is_kept(tmp_path: Path) -> None:
-    assert differences(*frozen.surfaces(frozen.unpack(tmp_path), application())) == {}
+async def test_exports_of_the_last_release_work_or_have_an_upgrade_step(tmp_path: Path) -> None:
+    if text := complaint(breaks(*frozen.surfaces(frozen.unpack(tmp_path), application())), CHANGELOG.read_text()):
+        pytest.fail(text, pytrace=False)
 
 
 async def test_samples_of_the_manual_run_and_end_on_sigterm(cluster: Deployed) -> None:

@@ -1,1 +1,4 @@
-"""The public surface of a source tree, as data that can be compared with that of another."""
+"""The public surface: the names that programs use, as data that can be compared between two releases.
+
+A surface maps each name, as the changelog must spell it, to its aspects. `compare.py` has the rule for each aspect.
+"""

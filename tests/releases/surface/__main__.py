@@ -1,18 +1,15 @@
-"""Record the surfaces of new releases, and those whose probe has changed: python -m tests.releases.surface"""
+"""Freeze today's documented names, in place of the last release's: python -m tests.releases.surface"""
 
-import asyncio
-import itertools
-import sys
-import tempfile
-from pathlib import Path
+import json
+import lzma
 
-from tests.releases.checkout import RELEASES
-from tests.releases.surface import recorded
-from tests.releases.surface.check import PARTS
+from tests.releases.surface.names import HERE, documented, provided
+from trimaran import __version__
 
 if __name__ == "__main__":
-    for release, part in itertools.product([*RELEASES][-1:], PARTS):
-        if not recorded.is_current(release, part):
-            with tempfile.TemporaryDirectory() as scratch:
-                asyncio.run(recorded.record(release, part, Path(scratch)))
-            sys.stdout.write(f"Wrote {part} to {recorded.path_of(release)}\n")
+    if (target := HERE / f"{__version__}.json.xz").exists():
+        raise SystemExit(f"The names of release {__version__} are already frozen. Set the new `__version__` first.")
+    surface = documented(provided())
+    for previous in HERE.glob("*.json.xz"):
+        previous.unlink()
+    target.write_bytes(lzma.compress(json.dumps(surface, indent=1, sort_keys=True).encode()))

@@ -1,11 +1,9 @@
-"""Compare two surfaces: what could a program do with the old one that it cannot do with the new one?
-
-A surface maps subjects, such as `POST /v1/keys request.note` or `trimaran.Queue.send`, to their aspects. The name of an
-aspect selects the rule in `_is_kept`. Additions are never differences.
-"""
+"""Finds what a program could do with the last release and can no longer do. Additions never count."""
 
 import re
+from pathlib import Path
 
+CHANGELOG = Path(__file__).parents[3] / "CHANGELOG.md"
 PATTERN_SAMPLES = [
     prefix + character * length + suffix
     for character in [*map(chr, range(32, 127)), "é"]
@@ -15,53 +13,61 @@ PATTERN_SAMPLES = [
 """Regular expressions cannot be compared directly, so they are compared on these strings."""
 
 
-def differences(old, new):
-    """Map the name of each difference, `SUBJECT` or `SUBJECT: ASPECT`, to a description."""
-    found = {}
-    for subject, before in old.items():
-        if subject not in new:
-            found[subject] = "is gone"
-            continue
-        after = new[subject]
-        for aspect in sorted({*before, *after}):
-            if not _is_kept(aspect, before, after):
-                found[f"{subject}: {aspect}"] = _describe(before.get(aspect), after.get(aspect))
-    gone = tuple(subject + separator for subject in found for separator in " .[")
-    return {name: text for name, text in found.items() if not name.startswith(gone)}
+def breaks(old, new):
+    """Map each name that is gone or has changed to a description. The parts of a name that is gone are left out."""
+    gone = [name for name in old if name not in new]
+    parts = tuple(name + separator for name in gone for separator in " .[(")
+    found = {name: "is gone" for name in gone if not name.startswith(parts)}
+    for name in old.keys() & new.keys():
+        before, after = old[name], new[name]
+        changed = [aspect for aspect in sorted(before | after) if not _is_kept(aspect, before, after)]
+        if changed:
+            found[name] = "; ".join(_describe(aspect, before.get(aspect), after.get(aspect)) for aspect in changed)
+    return dict(sorted(found.items()))
+
+
+def complaint(found, changelog):
+    """Say what to do about the breaks that have no upgrade step. The result is empty if all of them have one."""
+    unreleased = re.search(r"^## \[Unreleased\]\n(.*?)(?=^## |\Z)", changelog, re.MULTILINE | re.DOTALL)
+    steps = unreleased and re.search(r"^### Upgrade steps\n(.*?)(?=^#|\Z)", unreleased[1], re.MULTILINE | re.DOTALL)
+    # Only the names that begin a step count, because the rest of the step names their replacements.
+    openings = re.findall(r"^- ((?:`[^`]+`(?:,?\s+and\s+|,\s+)?)+)", steps[1] if steps else "", re.MULTILINE)
+    excused = {" ".join(name.split()) for name in re.findall(r"`([^`]+)`", "".join(openings))}
+    lines = [f"- `{name}`: WHAT TO DO ({text})" for name, text in found.items() if name not in excused]
+    advice = (
+        "Programs that follow the last release's manual would break. Restore these names. If users gain, "
+        'add these items to CHANGELOG.md instead, in "### Upgrade steps" under "## [Unreleased]". '
+        "An item may begin with several names, separated by commas."
+    )
+    return "\n".join([advice, *lines]) if lines else ""
 
 
 def _is_kept(aspect, before, after):
     old, new = before.get(aspect), after.get(aspect)
-    if after.get("undocumented") or aspect == "undocumented":
-        return True  # It was seen to work, and has no schema to compare.
     match aspect:
-        case "types" | "values":  # accepted as input; absent means all
+        case "types" | "values":  # accepted as input; None means all
             return new is None or (old is not None and {*old} <= {*new})
-        case "returns":  # the types of a response field; absent means all
+        case "returns":  # the types of an output; None means all
             return old is None or (new is not None and {*new} <= {*old})
         case "requires":
             return {*(new or ())} <= {*(old or ())}
-        case "provides" | "keywords":
+        case "provides":
             return {*(old or ())} <= {*(new or ())}
-        case "default":  # of a request field; not every document states it
-            return None in (old, new) or old == new
         case "positions":
             return (new or [])[: len(old or ())] == (old or [])
         case "pattern":
             longest = before.get("maxLength", 256)
             accepted = (text for text in PATTERN_SAMPLES if len(text) <= longest and re.search(old or "", text))
             return new in (None, old) or all(re.search(new, text) for text in accepted)
-        case "maxLength" if old is None and "pattern" in before:
-            return not re.search(before["pattern"], "a" * (new + 1))
         case "minimum" | "minLength" | "minItems" | "minProperties":
             return new is None or (old is not None and new <= old)
         case "maximum" | "maxLength" | "maxItems" | "maxProperties":
             return new is None or (old is not None and new >= old)
         case _:
-            return aspect not in before or old == new
+            return aspect not in before or (aspect in after and old == new)
 
 
-def _describe(old, new):
-    if isinstance(old, list) and isinstance(new, list) and {*old} != {*new}:
-        return f"lost {sorted({*old} - {*new})}, gained {sorted({*new} - {*old})}"
-    return f"was {old!r}, is {new!r}"
+def _describe(aspect, old, new):
+    if aspect == "provides":
+        return f"lost {sorted({*old} - {*(new or ())})}"
+    return f"{aspect} was {old!r}, is {new!r}"

@@ -1,10 +1,13 @@
-"""The surface that an OpenAPI document describes: routes, parameters, and the fields of requests and responses."""
+"""The routes, parameters and fields of the OpenAPI document, from which the reference of the HTTP API is generated."""
 
 import json
 import re
 
-JSON = "application/json"
-TYPES = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
+import msgspec
+
+from trimaran.api.openapi.document import document
+from trimaran.api.routes import ROUTES
+
 BOUNDS = {
     "number": ("minimum", "maximum"),
     "integer": ("minimum", "maximum"),
@@ -12,78 +15,68 @@ BOUNDS = {
     "array": ("minItems", "maxItems"),
     "object": ("minProperties", "maxProperties"),
 }
-DEPTH_MAX = 8
-"""Filters are recursive."""
 
 
-def route_name(method, template):
-    """Path parameters lose their names, which no client sends."""
-    return f"{method.upper()} {re.sub(r'{[^}]*}', '{}', template)}"
+def names():
+    described = json.loads(msgspec.json.encode(document(ROUTES)))
+    schemas = described["components"]["schemas"]
+    operations = {
+        f"{method.upper()} {path}": operation
+        for path, methods in described["paths"].items()
+        for method, operation in methods.items()
+    }
+    for route, operation in operations.items():
+        body, parameters = operation.get("requestBody", {}), operation.get("parameters", ())
+        required = [each["name"] for each in parameters if each.get("required")] + ["a body"] * body.get("required", 0)
+        exchanged = [*body.get("content", {}).items(), *operation["responses"].items()]
+        provided = [f"{kind} {name}" for kind, content in exchanged for name in ["", *_named(content)]]
+        yield route, {"requires": required, "provides": provided}
+        for each in parameters:
+            yield from _fields(f"{route} {each['name']}", [each["schema"]], _input)
+    for part, aspects_of in (("requestBody", _input), ("responses", _output)):
+        reached = _named([operation.get(part) for operation in operations.values()])
+        for name in reached:
+            reached += [other for other in _named(schemas[name]) if other not in reached]
+            yield from _fields(name, [schemas[name]], aspects_of)
 
 
-def documented_surface(document):
-    surface = {}
-
-    def add(subject, schemas, is_request):
-        surface.update(_fields(document, subject, schemas, is_request))
-
-    for template, methods in document["paths"].items():
-        for method, operation in methods.items():
-            route, body = route_name(method, template), operation.get("requestBody", {})
-            required = ["a body"] if body.get("required") else []
-            for number, parameter in enumerate(operation.get("parameters", ())):
-                name = f"{parameter['in']} {number if parameter['in'] == 'path' else parameter['name']}"
-                required += [name] if parameter.get("required") else []
-                add(f"{route} {name}", [parameter["schema"]], True)
-            surface[route] = {"requires": required}
-            for media_type, media in body.get("content", {}).items():
-                surface[f"{route} as {media_type}"] = {}
-                if media_type == JSON:
-                    add(f"{route} request", [media["schema"]], True)
-            for status, response in operation["responses"].items():
-                for media_type, media in response.get("content", {}).items():
-                    if media_type.endswith("json"):
-                        add("problem" if status == "default" else f"{route} {status}", [media["schema"]], False)
-    return surface
+def _named(value):
+    """Return the schemas to which a part of the document refers."""
+    return sorted({*re.findall(r'/schemas/(\w+)"', json.dumps(value))})
 
 
-def _alternatives(document, schema):
-    """Resolve references and unions into schemas of one type each. The type is None where anything is allowed."""
+def _forms(schema):
+    """Split unions into schemas of one type each. A reference has its schema's name as its type, and anything None."""
     schema = dict(schema) if isinstance(schema, dict) else {}
-    if reference := schema.pop("$ref", None):
-        return _alternatives(document, document["components"]["schemas"][reference.rpartition("/")[2]] | schema)
     if union := schema.pop("anyOf", None) or schema.pop("oneOf", None):
-        members = [found for member in union for found in _alternatives(document, member)]
-        return [found for member in members for found in _alternatives(document, _intersect(schema, member))]
+        return [form for member in union for form in _forms(_intersect(schema, member))]
     if "const" in schema:
         schema["enum"] = [schema["const"]]
-    if (values := schema.get("enum")) and all(type(value) is int for value in values):
-        schema |= {"minimum": min(values), "maximum": max(values)}
-    types = schema.get("type") or {TYPES[type(value)] for value in schema.get("enum", ())} or [None]
-    return [schema | {"type": name} for name in ([types] if isinstance(types, str) else types)]
+    types = schema.get("$ref", "").rpartition("/")[2] or schema.get("type") or ("enum" if "enum" in schema else None)
+    return [schema | {"type": name} for name in (types if isinstance(types, list) else [types])]
 
 
 def _intersect(shared, member):
-    combined = shared | member | {"type": member["type"] or shared.get("type")}
-    combined["required"] = [*shared.get("required", ()), *member.get("required", ())]
-    combined["properties"] = member.get("properties", {}) | shared.get("properties", {})
-    return combined
+    required = [*shared.get("required", ()), *member.get("required", ())]
+    return (
+        shared
+        | member
+        | {"required": required, "properties": member.get("properties", {}) | shared.get("properties", {})}
+    )
 
 
-def _fields(document, subject, schemas, is_request, depth=0, is_required=False):
-    """Yield the subject with its aspects, and then everything inside it. Alternatives count as their union."""
-    forms = [form for schema in schemas for form in _alternatives(document, schema)]
-    yield subject, _request_aspects(forms) if is_request else _response_aspects(forms, is_required)
+def _fields(name, schemas, aspects_of, is_required=False):
+    """Yield a name with its aspects, and then everything inside it. Alternatives count as their union."""
+    forms = [form for schema in schemas for form in _forms(schema)]
+    yield name, aspects_of(forms, is_required)
     inner = {}
-    for form in forms if depth < DEPTH_MAX else ():
-        for name, schema in form.get("properties", {}).items():
-            inner.setdefault(f".{name}", []).append(schema)
-        if form["type"] == "array":
-            inner.setdefault("[]", []).append(form.get("items"))
-        if form["type"] == "object" and not form.get("properties"):
-            inner.setdefault(".{}", []).append(form.get("additionalProperties"))
+    for form in forms:
+        for field, schema in form.get("properties", {}).items():
+            inner.setdefault(f".{field}", []).append(schema)
+        if members := form.get("items") or form.get("additionalProperties"):
+            inner.setdefault("[]", []).append(members)
     for suffix, found in inner.items():
-        yield from _fields(document, subject + suffix, found, is_request, depth + 1, suffix[1:] in _required(forms))
+        yield from _fields(name + suffix, found, aspects_of, suffix[1:] in _required(forms))
 
 
 def _types(forms):
@@ -96,24 +89,26 @@ def _required(forms):
     return sorted(set.intersection(*objects)) if objects else []
 
 
-def _response_aspects(forms, is_required):
-    values = sorted({value for form in forms for value in form.get("enum", ()) if isinstance(value, str)})
-    return {"returns": _types(forms), "provides": values} | ({"always present": True} if is_required else {})
+def _enumerated(forms):
+    return sorted({json.dumps(value) for form in forms for value in form.get("enum", ())})
 
 
-def _request_aspects(forms):
+def _output(forms, is_required):
+    return {"returns": _types(forms), "provides": _enumerated(forms) + ["a value in every response"] * is_required}
+
+
+def _input(forms, is_required):
     aspects = {"types": _types(forms), "requires": _required(forms)}
-    aspects["default"] = next((form["default"] for form in forms if "default" in form), None)
+    if not is_required:
+        aspects["default"] = forms[0].get("default", "unstated")
     forms = [form for form in forms if form["type"] != "null"]
     if all("enum" in form for form in forms):
-        return aspects | {"values": sorted({json.dumps(value) for form in forms for value in form["enum"]})}
+        return aspects | {"values": _enumerated(forms)}
     for lower, upper in {*BOUNDS.values()}:
         bounded = [form for form in forms if BOUNDS.get(form["type"]) == (lower, upper)]
         for bound, loosest in ((lower, min), (upper, max)):
             if bounded and all(bound in form for form in bounded):
                 aspects[bound] = loosest(form[bound] for form in bounded)
-        if lower != "minimum" and aspects.get(lower) == 0:
-            del aspects[lower]
     strings = [form for form in forms if form["type"] == "string"]
     if strings and all("pattern" in form for form in strings):
         aspects["pattern"] = "|".join(sorted({form["pattern"] for form in strings}))

@@ -22,4 +22,6 @@ def unpack(project: Path) -> Path:
 def surfaces(*projects: Path) -> list[dict]:
     """Return the public surface of the client that each project has installed."""
     npm.need()
-    return json.loads(run(HERE, "node", "surface.cjs", TOOLS, *((each / INSTALLED).resolve() for each in projects)))
+    found = json.loads(run(HERE, "node", "surface.cjs", TOOLS, *((each / INSTALLED).resolve() for each in projects)))
+    # Python classes and HTTP schemas have some of the same names.
+    return [{f"TypeScript {name}": aspects for name, aspects in surface.items()} for surface in found]
