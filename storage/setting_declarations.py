@@ -95,12 +95,21 @@ def read_settings(struct: type[msgspec.Struct]) -> dict[str, Field[Setting]]:
             raise TypeError(f"{name} has no maximum size. Give its Setting members_max.")
         if (field.compound or kinds & {dict, list}) and not field.declared.example:
             raise TypeError(f"{name} has no example. Give its Setting one.")
-        # A field is left out of an encoding only if it *is* its default, and Python shares only small numbers. A larger
-        # default that a client spells out would need no level, but would reach nodes that do not know the field.
-        is_shared = not field.default or field.default in range(257) or Literal in kinds
-        if field.declared.level > LEVEL_MIN and not is_shared:
-            raise TypeError(f"{name} has a default that could be encoded below its level. Let 0 stand for that value.")
+        if field.declared.level > LEVEL_MIN and not _is_always_omitted(field):
+            remedy = "Use a number up to 256, an empty value, or a choice that is a Python name."
+            raise TypeError(f"{name} has a default that could be encoded below its level. {remedy}")
     return fields
+
+
+def _is_always_omitted(field: Field[Setting]) -> bool:
+    """Whether the default is left out of an encoding even if a client has spelled it out.
+
+    msgspec omits a value only if it is empty or *is* the default, and Python shares only small numbers and names. Any
+    other default would need no level, but would reach nodes that cannot decode the field.
+    """
+    if get_origin(field.type) is Literal:
+        return str(field.default).isidentifier()
+    return not field.default or field.default in range(257)
 
 
 def _read(field: msgspec.structs.FieldInfo, expected: type[_D]) -> Field[_D]:

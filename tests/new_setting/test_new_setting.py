@@ -3,7 +3,7 @@
 import subprocess
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 import pytest
@@ -35,6 +35,7 @@ def test_new_setting_needs_only_its_field():
         (Annotated[dict[str, str], NEW, TEXT], {}, "no maximum size"),
         (Annotated[list[str] | None, NEW, TEXT], None, "no example"),
         (Annotated[int, NUMBER, TEXT], 5000, "a default that could be encoded below its level"),
+        (Annotated[Literal["a-b", "c"], NEW, TEXT], "a-b", "a default that could be encoded below its level"),
     ],
 )
 def test_new_setting_that_is_incomplete_or_unsafe_is_an_error(kind, default, error):
