@@ -28,7 +28,7 @@ def status(leaders=("n1", "n2", "n4"), down="") -> Status:
     """Return nine nodes, with shard 1 on the first three and shard 2 on the next three."""
     nodes = [NodeStatus(f"n{n}", "a:1", f"n{n}" != down, "voter" if n < 9 else "learner", 9) for n in range(1, 10)]
     shards = [ShardStatus(n, leaders[n], 1, 9, 9, replicas=nodes[3 * n - 3 : 3 * n]) for n in (1, 2)]
-    return Status("n1", nodes, [ShardStatus(0, leaders[0], 1, 9, 9), *shards], level=8)
+    return Status("n1", nodes, [ShardStatus(0, leaders[0], 1, 9, 9), *shards], level=12)
 
 
 def respond_with(monkeypatch: pytest.MonkeyPatch, body: dict) -> None:

@@ -27,7 +27,7 @@ class Row(NamedTuple):
 def outline(page: WorkflowStepsOut) -> list[Row]:
     """Return a row for each step and each container on the page, ordered by their `node` numbers."""
     steps = {each["node"]: each for each in page["steps"]}
-    containers = {each["node"]: each for each in page.get("containers", [])}
+    containers = {each["node"]: each for each in page["containers"]}
     rows = []
     enclosing: list[WorkflowContainerOut] = []
     for node in sorted(steps.keys() | containers.keys()):
