@@ -119,6 +119,7 @@ nav:
           - reference/stream.md
           - reference/python-api.md
           - reference/errors.md
+          - reference/problems.md
           - reference/metrics.md
       - Settings:
           - reference/configuration.md

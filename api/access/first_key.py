@@ -16,7 +16,9 @@ from trimaran.api.input.container import in_container
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.problems import notice
 from trimaran.cluster.network.wire import Notice
+from trimaran.cluster.problems.catalogue import advise
 from trimaran.storage import records
 from trimaran.storage.operations.access_keys import CreateAccessKey
 from trimaran.storage.operations.refusals import ACCESS_KEY_EXISTS, Refused
@@ -41,19 +43,14 @@ def keyless_callers(same_user: bool = False) -> str:
 
 def keyless_remedy() -> str:
     """Say how a cluster gets its first access key."""
-    if in_container():
-        return (
-            f"Start the container with the variable {VARIABLE}=ID:SECRET (for Trimaran's Compose file, export "
-            "TRIMARAN_KEY), or run trimaran keys create --role admin in it, with docker exec or kubectl exec."
-        )
-    return "Create the first key on a node's own machine: trimaran keys create --role admin."
+    return advise("authentication-off", in_container=in_container(), variable=VARIABLE).remedy
 
 
 def keyless_notices(key_set: KeySet) -> list[Notice]:
     """Return a notice if authentication is off because the cluster's last access key was revoked."""
     what = "Authentication is off, because the last access key was revoked: local programs have full access"
     is_off = key_set.all_revoked and not key_set.keys
-    return [Notice("authentication-off", "note", what, keyless_remedy(), "")] if is_off else []
+    return [notice("authentication-off", what, in_container=in_container(), variable=VARIABLE)] if is_off else []
 
 
 class FirstKeyCache(KeyCache):

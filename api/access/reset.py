@@ -21,6 +21,7 @@ from trimaran.api.access.sealing import Sealer, SealError, SealFile
 from trimaran.cluster.audit import ChangeRecord
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
+from trimaran.cluster.diagnosis.problems import notice
 from trimaran.cluster.network.wire import Notice
 from trimaran.storage.base.seal_file import id_of
 from trimaran.storage.limits import ACCESS_KEYS_MAX
@@ -68,12 +69,10 @@ class AccessReset:
         found = []
         if self._blocked:
             what = f"An access reset is pending on {node}: {self._blocked}"
-            remedy = f"The node keeps trying. To cancel the reset, delete {self._data / REQUEST_FILE}."
-            found.append(Notice("access-reset-pending", "warning", what, remedy, node))
+            found.append(notice("access-reset-pending", what, node=node, file=self._data / REQUEST_FILE))
         if (self._data / REPLACED_FILE).exists():
             what = f"An access reset has replaced the secrets of access keys; they are in a file on {node}"
-            remedy = f"Give the secrets in {self._data / REPLACED_FILE} to the applications, then delete that file."
-            found.append(Notice("access-keys-replaced", "warning", what, remedy, node))
+            found.append(notice("access-keys-replaced", what, node=node, file=self._data / REPLACED_FILE))
         return found
 
     async def _attempt(self) -> None:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
 
 from trimaran.api.access.sealing import Sealer, SealError, SealFile, sealed_with
-from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY, Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding, notice
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
 from trimaran.cluster.network.wire import NodeKeys, Notice, SelfChecks
@@ -59,18 +60,16 @@ def check_seal_key(
     is_outvoted = 2 * max([len(rejected), *differing.values()]) > len(status.nodes)
     reason = check_against_keys(seal, keys) or (OUTVOTED if is_outvoted and not keys else None)
     if reason is not None:
-        return SelfChecks(own, reason, [_wrong_key_notice(status.node, reason, str(seal.path or "its seal key file"))])
-    notices = [_wrong_key_notice(name, OUTVOTED, "its seal key file") for name in rejected]
+        return SelfChecks(own, reason, [_wrong_key_notice(status.node, reason, seal.path)])
+    notices = [_wrong_key_notice(name, OUTVOTED) for name in rejected]
     same = 1 + sum(each == own for each in others.values())
     if differing and not keys and 2 * same <= len(status.nodes):
-        remedy = "Give all nodes the same file before you create the first access key."
-        notices.append(Notice("seal-keys-differ", "warning", "The nodes have different seal keys", remedy, ""))
+        notices.append(notice("seal-keys-differ", "The nodes have different seal keys"))
     if own and (closed := [key for key in keys if not seal.sealer().has_sealed(key.sealed)]):
         notices.append(_unopened(status.node, closed))
     if own and (loss := seal.find_loss()):
         what = f"{status.node} has its seal key only in memory: {loss}"
-        remedy = "It would not work after a restart. Copy the file from another node, or from your own copy."
-        notices.append(Notice("seal-key-unreadable", "critical", what, remedy, status.node))
+        notices.append(notice("seal-key-unreadable", what, node=status.node))
     return SelfChecks(own, None, notices)
 
 
@@ -87,7 +86,7 @@ def check_against_targets(seal: SealFile, targets: Sequence[PushTarget]) -> list
     if seal.history().current or not (needed := dropped & {sealed_with(each.settings.endpoint) for each in targets}):
         return []
     what = f"This node's seal key file no longer has the key {min(needed)}, which push targets need"
-    return [Finding("seal-keys-differ", "warning", what, "Restore the previous file, or set those targets again.")]
+    return [finding("seal-keys-differ", what, has_targets=True)]
 
 
 def _comparable(checks: SelfChecks, own: bytes) -> bytes:
@@ -105,16 +104,8 @@ def describe_seal_keys(seal: SealFile) -> NodeKeys:
 
 def _unopened(node: str, keys: Sequence[AccessKey]) -> Notice:
     what = f"{node} cannot open {len(keys)} of the access keys, such as {keys[0].id}"
-    remedy = (
-        f"Append the seal key {sealed_with(keys[0].sealed)} to every node's file, even if it is retired. If it is "
-        "lost, revoke those access keys, or see trimaran keys reset --help."
-    )
-    return Notice(WRONG_SEAL_KEY, "critical", what, remedy, node)
+    return notice("wrong-seal-key", what, node=node, lacked_key=sealed_with(keys[0].sealed))
 
 
-def _wrong_key_notice(node: str, reason: str, file: str) -> Notice:
-    remedy = (
-        f"On {node}, replace {file} with the cluster's seal key; no restart is needed. "
-        "If every copy is lost, see trimaran keys reset --help."
-    )
-    return Notice(WRONG_SEAL_KEY, "critical", f"{node} is not ready: {reason}", remedy, node)
+def _wrong_key_notice(node: str, reason: str, file: Path | None = None) -> Notice:
+    return notice("wrong-seal-key", f"{node} is not ready: {reason}", node=node, file=file)

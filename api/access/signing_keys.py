@@ -18,7 +18,7 @@ from trimaran.api.access.sealing import Sealer, SealError, SealFile
 from trimaran.api.access.signing import Signer, certificate_path, generate_key, seal_private_key, unseal
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.storage.base.seal_file import KEY_BYTES
 from trimaran.storage.operations.aws import (
     AddSigningKey,
@@ -33,7 +33,6 @@ REFRESH_TIMEOUT_MS = 1000
 """How long that check may delay a delivery. Data shards can deliver while shard 0 has no leader."""
 RETRY_S = 10.0
 """How long a gateway goes on with its key after a failed check."""
-_ROTATE = "trimaran keys rotate-signing-key"
 
 
 class SigningKeys:
@@ -95,12 +94,11 @@ class SigningKeys:
             return []
         if stored.unsealed is not None:
             what = "The key that signs SNS notifications is not protected by the seal key"
-            return [Finding("signing-key-unsealed", "note", what, "Rotate it.", _ROTATE)]
+            return [finding("signing-key-unsealed", what)]
         with suppress(SealError):
             if any(key.sealed and not self._seal_file.sealer().has_sealed(key.sealed) for key in stored.keys):
                 what = "A key that signs SNS notifications was sealed with another seal key, and is still valid"
-                remedy = "Rotate it when all nodes have the same seal key. Add --drop-old if the other one was stolen."
-                return [Finding("signing-key-other-seal", "note", what, remedy, _ROTATE)]
+                return [finding("signing-key-other-seal", what)]
         return []
 
     async def _find_or_create(self, timeout_ms: int) -> SigningKey:

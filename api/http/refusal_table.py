@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from trimaran.cluster.leader.disk_space import STORE_FULL
+from trimaran.cluster.problems.catalogue import advise
 from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations import refusals
 
@@ -276,11 +277,6 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
     refusals.MOVED: (503, "The queue is moving to another shard", "Retry the request."),
     refusals.SHARD_MAP_CHANGED: (409, "The shards were changed at the same time", "Retry the request."),
     REPLICA_DAMAGED: (503, "This node's replica is damaged", "Use another node. This one repairs itself if it can."),
-    STORE_FULL: (
-        507,
-        "There is no space for more messages",
-        "Receive and ack messages, or have an operator lift the limit: `--store-bytes-max` for a full store, or more "
-        "space for a full disk.",
-    ),
+    STORE_FULL: (507, "There is no space for more messages", advise("store-full").remedy),
 }
 """The HTTP response to each refusal code."""

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from trimaran.api.identity.issuers import Issuers
 from trimaran.api.input.key_descriptions import REQUIRE_ALL, mixed_issuers
+from trimaran.cluster.diagnosis.problems import notice
 from trimaran.cluster.network.wire import Notice, SelfChecks
 from trimaran.storage.records import AccessKey
 
@@ -28,14 +29,11 @@ def issuer_notices(
     """Return this node's problems. Those of the whole cluster have the same text on every node, and are merged."""
     for name, issuer in issuers.items():
         if issuer.error is not None:
-            effect = "It uses the last keys for a day" if issuer.keys else "It cannot issue temporary keys"
             what = f"{node} cannot fetch the signing keys of the issuer {name}: {issuer.error}"
-            yield Notice("issuer-unreachable", "warning", what, f"{effect}. Check the issuer and [oidc.{name}].", node)
+            yield notice("issuer-unreachable", what, node=node, issuer=name, has_no_keys=not issuer.keys)
         if (file := issuer.settings.client_secret_file) is not None and not os.access(file, os.R_OK):
             what = f"{node} cannot read the client_secret_file of the issuer {name}"
-            yield Notice(
-                "issuer-unreachable", "warning", what, "Sign-in fails there until it can read that file.", node
-            )
+            yield notice("issuer-unreachable", what, node=node, issuer=name, lacks_secret=True)
     by_node = {name: each.issuers for name, each in sorted(reports.items()) if each is not None}
     configured = {name for digests in by_node.values() for name in digests} | issuers.keys()
     for name in sorted(configured):
@@ -44,13 +42,11 @@ def issuer_notices(
             groups.setdefault(digests.get(name), []).append(other)
         if len(groups) > 1:
             listed = "; ".join(", ".join(nodes) + ("" if digest else " (none)") for digest, nodes in groups.items())
-            remedy = f"Give every node the same [oidc.{name}], and restart the changed nodes one at a time."
-            yield Notice("issuers-differ", "warning", f"The issuer {name} differs between nodes: {listed}", remedy, "")
+            yield notice("issuers-differ", f"The issuer {name} differs between nodes: {listed}", issuer=name)
     for name in sorted({trust.issuer for key in keys for trust in key.trusts} - configured):
-        remedy = f"Add [oidc.{name}] to the settings of every node, or revoke those keys."
-        yield Notice("issuer-unknown", "warning", f"Access keys trust the issuer {name}, which no node has", remedy, "")
+        yield notice("issuer-unknown", f"Access keys trust the issuer {name}, which no node has", issuer=name)
     several = (key for key in keys if len(key.trusts) > 1)
     if mixed := [key.id for key in several if mixed_issuers((each.issuer, each.conditions) for each in key.trusts)]:
         listed = ", ".join(mixed[:5]) + (" and others" if mixed[5:] else "")
         what = f"The trusts of {listed} test different claims of one issuer, and any one trust is enough"
-        yield Notice("trusts-differ", "note", what, f"See who is admitted: trimaran keys show ID. {REQUIRE_ALL}", "")
+        yield notice("trusts-differ", what, syntax=REQUIRE_ALL)

@@ -19,28 +19,31 @@ groups:
       unless on (job, namespace) trimaran_leader)
       or on (job) absent(trimaran_leader{job="trimaran"})
     for: 30s
-    labels: {severity: critical}
+    labels: {severity: "critical"}
     annotations:
       summary: "The cluster has no leader: messages cannot be sent or received"
-      action: "Check that a majority of the nodes is running and connected: trimaran cluster"
+      description: "The cluster has no leader: messages cannot be sent or received."
+      action: "trimaran doctor has the details. Start the stopped nodes, or repair the network between them: a majority must be running and connected."
       runbook: "docs/operate/runbooks.md#trimarannoleader"
   - alert: TrimaranShardUnavailable
     expr: max by (job, namespace, shard) (trimaran_has_leader{shard!~"|0"}) == 0
     for: 30s
-    labels: {severity: critical}
+    labels: {severity: "critical"}
     annotations:
       summary: "Shard {{ $labels.shard }} has no leader: its queues cannot send or receive messages"
-      action: "trimaran doctor names the replicas that cannot be reached. Start their nodes"
+      description: "A data shard has no leader: its queues cannot send or receive messages."
+      action: "trimaran doctor has the details. Start the stopped nodes, or repair the network between them: a majority must be running and connected. Its queues may be missing from lists and metrics meanwhile, but they are not deleted. Command: trimaran shards."
       runbook: "docs/operate/runbooks.md#trimaranshardunavailable"
   - alert: TrimaranPublishingRefused
     # SQS and SNS count these refusals under their own error names, which have other causes too.
     expr: >
       sum by (job, namespace) (increase(trimaran_http_refusals_total{problem="store-full"}[5m])) > 0
       or max by (job, namespace) (trimaran_problems{code="store-full"}) > 0
-    labels: {severity: critical}
+    labels: {severity: "critical"}
     annotations:
-      summary: "Sends are refused because the nodes' disks are full"
-      action: "Drain or purge queues, or add disk space. Receives and acks still work"
+      summary: "Sends are refused, because disks are full or stores have reached their size limit"
+      description: "Sends are refused, because disks are full or stores have reached their size limit."
+      action: "trimaran doctor has the details. Receive and ack messages, purge a queue that is expendable, or lift the limit: more space for a full disk, or --store-bytes-max for a full store. Sends resume automatically. Command: trimaran queues. See docs/operate/recovery.md#full-disks."
       runbook: "docs/operate/runbooks.md#trimaranpublishingrefused"
   - alert: TrimaranErrors
     # Status 507 is left out: TrimaranQueueFull and TrimaranPublishingRefused cover it.
@@ -48,10 +51,11 @@ groups:
       sum by (job, namespace) (rate(trimaran_http_requests_total{status=~"500|503"}[5m]))
       / sum by (job, namespace) (rate(trimaran_http_requests_total[5m])) > 0.01
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ $value | humanizePercentage }} of requests fail with status 500 or 503"
-      action: "Check trimaran_http_refusals_total for the error types, and the nodes' logs"
+      description: "More than 1 % of the requests fail with status 500 or 503."
+      action: "Check trimaran_http_refusals_total for the error types, and the nodes' logs."
       runbook: "docs/operate/runbooks.md#trimaranerrors"
 
   # --- lost redundancy ---
@@ -66,10 +70,11 @@ groups:
       (count by (job, namespace, instance) (trimaran_peer_connected{shard=~"|0"}))
       >= count by (job, namespace) (up{job="trimaran"}))
     for: 1m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ $labels.instance }} is not responding{{ with $labels.shard }} for shard {{ . }}{{ end }}"
-      action: "Check its log for the cause, and start it again"
+      description: "A node is unreachable."
+      action: "trimaran doctor has the details. Start any stopped node, and check its log for the cause."
       runbook: "docs/operate/runbooks.md#trimarannodedown"
   - alert: TrimaranBareMajority
     # At most eight nodes vote in shard 0. Further nodes are learners, whether or not they are running.
@@ -82,10 +87,11 @@ groups:
       == floor(max by (job, namespace, shard) (trimaran_shard_voters) / 2) + 1
       and max by (job, namespace, shard) (trimaran_shard_voters) > 2
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "Only {{ $value }} nodes{{ with $labels.shard }} of shard {{ . }}{{ end }} are ready: there is no spare for the quorum"
-      action: "Do not stop any node. GET /readyz?verbose=1 shows why a node is not ready"
+      description: "If one more node fails, the cluster becomes unavailable."
+      action: "trimaran doctor has the details. Start any stopped node, and check its log for the cause. Do not stop another node meanwhile."
       runbook: "docs/operate/runbooks.md#trimaranbaremajority"
   - alert: TrimaranNodesApart
     expr: >
@@ -97,26 +103,29 @@ groups:
       >= count by (job, namespace) (up{job="trimaran"})
       and on (job, namespace) max by (job, namespace, peer) (trimaran_peer_connected{shard=~"|0"}) == 0)
     for: 2m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "Running nodes cannot connect to each other{{ with $labels.shard }} in shard {{ . }}{{ end }}"
-      action: "Check the network between them and their certificates. Their logs name the cause"
+      description: "Running nodes cannot connect to each other."
+      action: "Check the network between them and their certificates. Their logs name the cause."
       runbook: "docs/operate/runbooks.md#trimarannodesapart"
   - alert: TrimaranPeerBehind
     expr: trimaran_peer_behind_entries > 10000
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ $labels.peer }} is {{ $value | humanize }} log entries behind the leader{{ with $labels.shard }} of shard {{ . }}{{ end }}"
-      action: "Check that it is running, its disk latency, and the network to it"
+      description: "A node lacks more than 10,000 log entries."
+      action: "trimaran doctor has the details. Do not stop another node. If the lag grows, check this node's disk and network."
       runbook: "docs/operate/runbooks.md#trimaranpeerbehind"
   - alert: TrimaranDamaged
     expr: trimaran_scrub_ailing_nodes > 0 or trimaran_scrub_disagreement == 1
     for: 5m
-    labels: {severity: critical}
+    labels: {severity: "critical"}
     annotations:
       summary: "A node's store is damaged or the replicas differ, and repair has not finished"
-      action: "Run trimaran scrub to see the damage and the state of the repair"
+      description: "A node's store is damaged or the replicas differ, and repair has not finished."
+      action: "Run trimaran scrub to see the damage and the state of the repair."
       runbook: "docs/operate/runbooks.md#trimarandamaged"
   - alert: TrimaranBackupOverdue
     # The value is the age of the last backup, or 0 if none has succeeded.
@@ -124,10 +133,11 @@ groups:
       max by (job, namespace) (trimaran_backup_seconds) == 0
       or time() - max by (job, namespace) (trimaran_backup_seconds) > 3 * max by (job, namespace) (trimaran_backup_interval_seconds)
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ if $value }}The last backup is {{ $value | humanizeDuration }} old{{ else }}No scheduled backup has succeeded yet{{ end }}"
-      action: "Check the log of trimaran backup run, and start it again"
+      description: "No scheduled backup has succeeded for three intervals, or none has succeeded yet."
+      action: "trimaran doctor has the details. Check the log of trimaran backup run, and start it again. If backups were stopped on purpose, run trimaran cluster forget-backups."
       runbook: "docs/operate/runbooks.md#trimaranbackupoverdue"
   - alert: TrimaranNotScrubbed
     # A replica that is new, or has moved away, does not count.
@@ -135,78 +145,87 @@ groups:
       max_over_time(trimaran_scrub_ended_seconds[3d]) < time() - 3 * 86400
       and trimaran_scrub_ended_seconds and trimaran_scrub_ended_seconds offset 3d
     for: 1h
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ $labels.instance }} has not completed a scrub for three days"
-      action: "Check its log and its scrub settings, and run trimaran scrub"
+      description: "A node has not checked all its stored data for three days."
+      action: "Check its log and its scrub settings, and run trimaran scrub."
       runbook: "docs/operate/runbooks.md#trimarannotscrubbed"
   - alert: TrimaranIssuer
     expr: max by (job, namespace) (trimaran_problems{code=~"issuer-unreachable|issuers-differ|issuer-unknown"}) > 0
     for: 15m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "A node cannot reach an OIDC issuer, or lacks its settings"
-      action: "trimaran doctor names the node and the cause. Until it is fixed, do not restart the other nodes"
+      description: "issuer-unreachable: A node cannot fetch an OIDC issuer's signing keys, or read its client secret. issuers-differ: The nodes have different settings for an OIDC issuer. issuer-unknown: Access keys trust an OIDC issuer that is in no node's settings."
+      action: "trimaran doctor has the details. issuer-unreachable: Check the issuer and [oidc.ISSUER]. A node uses the keys that it fetched last for a day, unless it restarts. issuers-differ: Give every node the same [oidc.ISSUER], and restart the changed nodes one at a time. issuer-unknown: Add [oidc.ISSUER] to the settings of every node, or revoke those keys."
       runbook: "docs/operate/runbooks.md#trimaranissuer"
   - alert: TrimaranCertificateEnds
     expr: max by (job, namespace) (trimaran_problems{code="certificate"}) > 0
     for: 10m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "A node's certificate expires soon, has expired, or is unusable"
-      action: "trimaran doctor names the node and the file. Renew it: trimaran certs issue NODE --replace"
+      description: "A node's certificate expires soon, has expired, or is unusable."
+      action: "trimaran doctor has the details. Renew it: trimaran certs issue NODE --replace."
       runbook: "docs/operate/runbooks.md#trimarancertificateends"
   - alert: TrimaranSealKey
     expr: max by (job, namespace) (trimaran_problems{code=~"wrong-seal-key|seal-keys-differ"}) > 0
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "A node's seal key is wrong"
-      action: "trimaran doctor names the node. Copy the cluster's seal key to it; no restart is needed"
+      description: "wrong-seal-key: A node lacks the seal key that encrypted the access keys, or that the other nodes have. seal-keys-differ: The nodes of a cluster without access keys have different seal keys, or push targets need an earlier one."
+      action: "trimaran doctor has the details. wrong-seal-key: On NODE, replace its seal key file with the cluster's seal key; no restart is needed. If every copy is lost, see trimaran keys reset --help. seal-keys-differ: Give all nodes the same file before you create the first access key."
       runbook: "docs/operate/runbooks.md#trimaransealkey"
   - alert: TrimaranKeyOnlyInMemory
     expr: max by (job, namespace) (trimaran_problems{code=~"storage-key-missing|seal-key-unreadable|tls-files-unusable"}) > 0
     for: 1m
-    labels: {severity: critical}
+    labels: {severity: "critical"}
     annotations:
       summary: "A node has a key or a certificate only in memory, and would not start again"
-      action: "trimaran doctor names the node and the file. Do not stop that node. Copy the file back to it"
+      description: "tls-files-unusable: A node has its certificate only in memory, and would not start again. storage-key-missing: A node has its storage key only in memory, and would not start again. seal-key-unreadable: A node has its seal key only in memory."
+      action: "trimaran doctor has the details. tls-files-unusable: Do not stop it. Put the files back, or issue new ones; no restart is needed. storage-key-missing: Do not stop it until the key is back in its file. If no copy of it exists, take a backup now. Command: trimaran encryption status. seal-key-unreadable: It would not work after a restart. Copy the file from another node, or from your own copy."
       runbook: "docs/operate/runbooks.md#trimarankeyonlyinmemory"
   - alert: TrimaranEncryptionBehind
     expr: max by (job, namespace) (trimaran_problems{code="encryption-behind"}) > 0
     for: 1h
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "A node stores messages without encryption, or under an old key"
-      action: "trimaran encryption status names the node and its next step"
+      description: "A node stores messages without encryption, or under an old key."
+      action: "trimaran doctor has the details. Give it the current storage key, and restart it. Command: trimaran encryption status."
       runbook: "docs/operate/runbooks.md#trimaranencryptionbehind"
 
   # --- capacity and performance ---
   - alert: TrimaranLittleRoom
     expr: min without (shard) (trimaran_room_bytes) < 1073741824
     for: 1m
-    labels: {severity: critical}
+    labels: {severity: "critical"}
     annotations:
       summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free space"
-      action: "Drain or purge queues, or add disk space"
+      description: "A node has less than 1 GiB of space left."
+      action: "Receive and ack messages, purge a queue that is expendable, or lift the limit: more space for a full disk, or --store-bytes-max for a full store."
       runbook: "docs/operate/runbooks.md#trimaranlittleroom"
   - alert: TrimaranRoomEndsWithinADay
     expr: >
       min without (shard)
       (predict_linear(trimaran_room_bytes[6h], 86400) and trimaran_room_bytes and trimaran_room_bytes offset 6h) < 0
     for: 1h
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ $labels.instance }} will run out of space within a day"
-      action: "Find the queue that is growing: trimaran queues"
+      description: "At the rate of the last 6 hours, a node runs out of space within a day."
+      action: "Find the queue that is growing, with trimaran queues. Receive and ack messages, purge a queue that is expendable, or lift the limit: more space for a full disk, or --store-bytes-max for a full store."
       runbook: "docs/operate/runbooks.md#trimaranroomendswithinaday"
   - alert: TrimaranSlowDisk
     expr: histogram_quantile(0.99, sum by (job, namespace, instance, le) (rate(trimaran_commit_seconds_bucket[5m]))) > 0.1
     for: 10m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "The 99th percentile of disk commits on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-      action: "Check for other writers on that disk, and whether it is throttled or network-attached"
+      description: "A node's disk is persistently slow."
+      action: "trimaran doctor has the details. Check the volume of its data directory for exhausted IOPS or burst credits, for other writers, and for errors. Requests are slow if a majority needs this disk."
       runbook: "docs/operate/runbooks.md#trimaranslowdisk"
   - alert: TrimaranLeaderWanders
     # The handovers that spread the leaders of data shards over the nodes do not count.
@@ -214,36 +233,40 @@ groups:
       (sum by (job, namespace, shard) (increase(trimaran_elections_total{step="won"}[15m]))
       - sum by (job, namespace, shard) (increase(trimaran_handovers_total{cause="balance"}[15m]))
       or sum by (job, namespace, shard) (increase(trimaran_elections_total{step="won"}[15m]))) > 3
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "More than three leader elections in 15 minutes{{ with $labels.shard }} in shard {{ . }}{{ end }}"
-      action: "Look for stalls in trimaran_event_loop_lag_seconds and trimaran_commit_seconds"
+      description: "The nodes keep electing a new leader."
+      action: "Look for stalls in trimaran_event_loop_lag_seconds and trimaran_commit_seconds."
       runbook: "docs/operate/runbooks.md#trimaranleaderwanders"
   - alert: TrimaranCoreFull
     expr: rate(trimaran_process_cpu_seconds_total[5m]) > 0.9
     for: 15m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ $labels.process }} on {{ $labels.instance }} is saturating its CPU core"
-      action: "Send, receive and ack in batches. If it is a gateway, raise --gateways"
+      description: "A process uses more than 90 % of a core."
+      action: "Send, receive and ack in batches. If it is a gateway, raise --gateways."
       runbook: "docs/operate/runbooks.md#trimarancorefull"
   - alert: TrimaranReleasesDiffer
     expr: count by (job, namespace) (count by (job, namespace, version) (trimaran_info)) > 1
     for: 1h
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
-      summary: "Nodes run different releases"
-      action: "Complete the rolling upgrade or roll it back: trimaran cluster upgrade shows the next step"
+      summary: "The nodes run different releases"
+      description: "The nodes run different releases."
+      action: "trimaran doctor has the details. This is normal during a rolling upgrade. Upgrade the remaining nodes, one at a time. Command: trimaran cluster upgrade."
       runbook: "docs/operate/runbooks.md#trimaranreleasesdiffer"
 
   # --- queues ---
   - alert: TrimaranQueueFull
     expr: max by (job, namespace) (trimaran_problems{code="queue-full"}) > 0
     for: 5m
-    labels: {severity: critical}
+    labels: {severity: "critical"}
     annotations:
       summary: "Full queues that refuse messages: {{ $value }}"
-      action: "Let their consumers catch up, or raise their limits. trimaran doctor names them:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `queue-full` | query }} {{ .Labels.queue }}{{ end }}"
+      description: "A queue has reached its messages_max or bytes_max, and refuses messages."
+      action: "trimaran doctor has the details. Let its consumers catch up, purge it, or raise the limit. Command: trimaran queues set {{ or $labels.queue \"QUEUE\" }} messages_max=…. The queues are:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `queue-full` | query }} {{ .Labels.queue }}{{ end }}"
       runbook: "docs/operate/runbooks.md#trimaranqueuefull"
   - alert: TrimaranGivenUp
     # Adds the label `target` if the queue has a dead-letter queue. `topk` guards the join while that setting changes.
@@ -252,53 +275,59 @@ groups:
       * on (job, namespace, queue) group_left (target)
       topk by (job, namespace, queue) (1, max by (job, namespace, queue, target) (trimaran_queue_dead_letter_target))
       or on (job, namespace, queue) increase(max by (job, namespace, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "Messages of {{ $labels.queue }} were dead-lettered in the last hour"
-      action: "See the reasons: trimaran redrive reasons {{ or $labels.target $labels.queue }} --group-by task"
+      description: "A queue holds dead letters."
+      action: "trimaran doctor has the details. Check the reasons, fix the cause, and then redrive the messages. Command: trimaran redrive reasons {{ or $labels.target $labels.queue }}. Add --group-by task to count them by task."
       runbook: "docs/operate/runbooks.md#trimarangivenup"
   - alert: TrimaranGivenUpElsewhere
     # Only the first 500 queues of each shard have per-queue metrics. Those of a new queue may begin above 0.
     expr: >
       sum by (job, namespace) (increase(max by (job, namespace, shard) (trimaran_given_up_total)[1h:1m])) > 0
       unless on (job, namespace) increase(max by (job, namespace, queue) (trimaran_queue_events_total{event="given_up"})[1h:1m]) > 0
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "Messages were dead-lettered in the last hour, in a queue that is new or has no per-queue metrics"
-      action: "trimaran doctor lists the queues that hold dead letters:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `dead-letters` | query }} {{ .Labels.queue }}{{ end }}"
+      description: "A queue holds dead letters."
+      action: "trimaran doctor has the details. Check the reasons, fix the cause, and then redrive the messages. Command: trimaran redrive reasons {{ or $labels.queue \"QUEUE\" }}. See docs/operate/runbooks.md#trimarangivenup. The queues are:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `dead-letters` | query }} {{ .Labels.queue }}{{ end }}"
       runbook: "docs/operate/runbooks.md#trimarangivenupelsewhere"
   - alert: TrimaranQueueOld
     # The queue's setting `age_warning` decides how long its messages may wait.
     expr: max by (job, namespace, queue) (trimaran_problem_seconds{code="queue-waits"})
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "The oldest ready message of {{ $labels.queue }} has waited {{ $value | humanizeDuration }}"
-      action: "trimaran doctor reports whether consumers are missing, hung, too slow, or held back by a limit of the queue"
+      description: "A message has been ready for too long, and no consumer has received it."
+      action: "trimaran doctor has the details. Start its consumers. If they are running, check their filters, and run trimaran message why on a message. If the wait is intended, raise the queue's age_warning. Command: trimaran message list {{ or $labels.queue \"QUEUE\" }}."
       runbook: "docs/operate/runbooks.md#trimaranqueueold"
   - alert: TrimaranGroupBlocked
     expr: max by (job, namespace, queue) (trimaran_queue_blocked_seconds) > 0
     for: 2m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "A FIFO group of {{ $labels.queue }} has been blocked for {{ $value | humanizeDuration }}"
-      action: "trimaran doctor names the group and the message that blocks it. Retry or delete that message"
+      description: "A message has held up the later messages of its FIFO group for too long."
+      action: "trimaran doctor has the details. Fix the cause that its history shows, or delete the message. Command: trimaran message history {{ or $labels.queue \"QUEUE\" }} MESSAGE_ID."
       runbook: "docs/operate/runbooks.md#trimarangroupblocked"
   - alert: TrimaranMessageFailing
     expr: max by (job, namespace, queue) (trimaran_queue_message_failures) > 0
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "A message of {{ $labels.queue }} has failed {{ $value }} times"
-      action: "trimaran doctor names the message. Fix the cause, delete the message, or set attempts_max on the queue"
+      description: "A message has failed 10 deliveries, or 100 in a queue that limits the attempts with attempts_max."
+      action: "trimaran doctor has the details. Its history shows the reasons; if its leases expire, the consumer crashes or needs a longer lease. Fix the cause, or delete the message. Command: trimaran message history {{ or $labels.queue \"QUEUE\" }} MESSAGE_ID."
       runbook: "docs/operate/runbooks.md#trimaranmessagefailing"
   - alert: TrimaranScheduleFailing
     expr: max by (job, namespace, schedule) (trimaran_schedule_failing) > 0
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "Schedule {{ $labels.schedule }} fails to send its message"
-      action: "See the cause: trimaran schedules show {{ $labels.schedule }}"
+      description: "A schedule's last run sent nothing, and it has not been paused or changed since. Or it waits, because the clocks were set back."
+      action: "trimaran doctor has the details. Change the schedule so that its destination accepts the message. Command: trimaran schedules show {{ or $labels.schedule \"SCHEDULE\" }}."
       runbook: "docs/operate/runbooks.md#trimaranschedulefailing"
   - alert: TrimaranPushFailing
     # A node on which push is off sends no request, so no target can fail there.
@@ -306,10 +335,11 @@ groups:
       max by (job, namespace, queue) (trimaran_push_failing) > 0
       or max by (job, namespace) (trimaran_problems{code="push-off"}) > 0
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "{{ with $labels.queue }}The push target of {{ . }} is failing or disabled{{ else }}Push targets exist, but a node has no --push-allow{{ end }}"
-      action: "See the cause: trimaran {{ with $labels.queue }}push show {{ . }}{{ else }}doctor{{ end }}"
+      description: "push-failing: Five requests in a row to a push target have failed, its address is not allowed, or a 410 response has disabled it. push-off: Push targets exist, but a node lacks --push-allow. While that node leads a shard, the shard's queues push nothing."
+      action: "trimaran doctor has the details. push-failing: Fix the cause. The next successful delivery clears this, and trimaran queues retry-now {{ or $labels.queue \"QUEUE\" }} ends the backoffs. Command: trimaran push show {{ or $labels.queue \"QUEUE\" }}. push-off: Give every node the same --push-allow, and restart the changed nodes one at a time."
       runbook: "docs/operate/runbooks.md#trimaranpushfailing"
 
   # --- all other problems that `trimaran doctor` reports ---
@@ -328,10 +358,11 @@ groups:
       or trimaran_problem_seconds{code="dead-letters"} and on (job, namespace) ALERTS{alertname="TrimaranGivenUpElsewhere"})
       unless on (job, namespace, code, queue, schedule) ALERTS{alertname="TrimaranWorkUnfinished",alertstate="firing"})
     for: 5m
-    labels: {severity: warning}
+    labels: {severity: "warning"}
     annotations:
       summary: "Work in {{ $labels.queue }}{{ with $labels.schedule }} from schedule {{ . }}{{ end }} does not finish: {{ $labels.code }}"
-      action: "trimaran doctor and the console's page of {{ $labels.queue }} show the cause and the remedy"
+      description: "{{ if match `^lease-old$` $labels.code }}One consumer has held a message for too long. It may be working on it, or may have fetched it ahead and not begun yet.{{ end }}{{ if match `^message-overdue$` $labels.code }}A message has gone back and forth between waiting, running and retry delays for too long, or workers keep handing it back.{{ end }}{{ if match `^messages-lost$` $labels.code }}A queue loses messages: they expire, or are dropped, before a consumer acks them.{{ end }}{{ if match `^schedule-skipping$` $labels.code }}A message has been unfinished for too long, and makes its schedule skip runs. Its queue is not paused.{{ end }}{{ if match `^dead-letters$` $labels.code }}A queue holds dead letters.{{ end }}"
+      action: "trimaran doctor has the details. {{ if match `^lease-old$` $labels.code }}If that process hangs, restart it, and its messages are delivered again. It may hang in another task, and have only prefetched this one, as Celery does by default. If such long work is intended, raise the queue's age_warning. Command: trimaran consumers live {{ or $labels.queue \"QUEUE\" }}.{{ end }}{{ if match `^message-overdue$` $labels.code }}Its history shows the errors; if its leases expire, the consumer crashes or needs a longer lease. If such a long time is intended, raise the queue's age_warning. Command: trimaran message history {{ or $labels.queue \"QUEUE\" }} MESSAGE_ID.{{ end }}{{ if match `^messages-lost$` $labels.code }}Start more consumers, or give the messages a longer lifetime and the queue a higher limit. If the loss is intended, set the queue's loss_warning=false. Command: trimaran queues show {{ or $labels.queue \"QUEUE\" }}.{{ end }}{{ if match `^schedule-skipping$` $labels.code }}Its consumer may hang, fail or be missing. For long runs, raise the queue's age_warning. Command: trimaran schedules show {{ or $labels.schedule \"SCHEDULE\" }}.{{ end }}{{ if match `^dead-letters$` $labels.code }}Check the reasons, fix the cause, and then redrive the messages. Command: trimaran redrive reasons {{ or $labels.queue \"QUEUE\" }}. See docs/operate/runbooks.md#trimarangivenup.{{ end }}"
       runbook: "docs/operate/runbooks.md#trimaranworkunfinished"
   - alert: TrimaranProblem
     # The selector leaves out the codes that other rules select. Other rules also measure the health of nodes directly.
@@ -352,5 +383,6 @@ groups:
     labels: {severity: "{{ $labels.severity }}"}
     annotations:
       summary: "The cluster has the problem {{ $labels.code }}"
-      action: "trimaran doctor shows the cause and the remedy"
+      description: "{{ if match `^no-majority$` $labels.code }}Too few nodes are reachable, or have their data, to elect a leader.{{ end }}{{ if match `^node-removed$` $labels.code }}The responding node was removed from the cluster, and refuses all requests.{{ end }}{{ if match `^states-differ$` $labels.code }}The replicas of a shard have different states, and no majority agrees on one.{{ end }}{{ if match `^cluster-paused$` $labels.code }}The cluster was restored and is paused: messages cannot be sent or received.{{ end }}{{ if match `^shard-bare-majority$` $labels.code }}One more failure can make a data shard unavailable.{{ end }}{{ if match `^node-unfit$` $labels.code }}A running node is not ready, or is out of space.{{ end }}{{ if match `^shard-[0-9]+-replica$` $labels.code }}A running node's replica of a data shard is unreachable, not ready, behind, or out of space.{{ end }}{{ if match `^clock-mismatch$` $labels.code }}A node's clock differs from the cluster's calendar.{{ end }}{{ if match `^definitions-not-applied$` $labels.code }}A node could not apply its definitions file.{{ end }}{{ if match `^known-damage$` $labels.code }}Messages are damaged on every replica, a storage check keeps failing, or a forced recovery has lost writes.{{ end }}{{ if match `^key-file-exposed$` $labels.code }}Every user of a node's machine can read or write one of its secret files.{{ end }}{{ if match `^access-reset-pending$` $labels.code }}A node cannot carry out a reset of the access keys yet.{{ end }}{{ if match `^access-keys-replaced$` $labels.code }}A reset has replaced the secrets of access keys, and the new ones are still in a file on a node.{{ end }}{{ if match `^push-allow-differs$` $labels.code }}The nodes have different values of --push-allow, so deliveries depend on which node leads.{{ end }}{{ if match `^push-options-differ$` $labels.code }}The nodes have different values of --push-proxy or --push-response-bytes.{{ end }}"
+      action: "trimaran doctor has the details. {{ if match `^no-majority$` $labels.code }}Start the stopped nodes, or repair the network between them: a majority must be running and connected. See docs/operate/runbooks.md#trimarannoleader.{{ end }}{{ if match `^node-removed$` $labels.code }}Stop it, and point clients and load balancers at the other nodes. See docs/operate/membership.md#remove-a-node.{{ end }}{{ if match `^states-differ$` $labels.code }}Keep one node's state, by default the leader's, and have the other nodes replace theirs with it. Messages that only they hold are lost. Command: trimaran cluster resync. See docs/operate/recovery.md#replicas-differ.{{ end }}{{ if match `^cluster-paused$` $labels.code }}Check the queues, raise retention_ms where restored messages would expire, and resume the cluster. Command: trimaran cluster resume. See docs/operate/backup.md#restore-a-cluster.{{ end }}{{ if match `^shard-bare-majority$` $labels.code }}Start the stopped nodes. Do not stop another node of these shards meanwhile. Command: trimaran shards. See docs/operate/scaling.md#when-nodes-fail.{{ end }}{{ if match `^node-unfit$` $labels.code }}Do not stop another node. If it does not recover within a few minutes, check the node's log. See docs/operate/runbooks.md#trimaranbaremajority.{{ end }}{{ if match `^shard-[0-9]+-replica$` $labels.code }}If it does not recover within a few minutes, check the log of NODE. Command: trimaran shards. See docs/operate/scaling.md#when-nodes-fail.{{ end }}{{ if match `^clock-mismatch$` $labels.code }}Check the date on every node, and synchronize the clocks with NTP. Timestamps, at and schedules follow the clocks of a majority within three minutes. See docs/internals/time.md#the-calendar.{{ end }}{{ if match `^definitions-not-applied$` $labels.code }}Correct the cause that NODE has logged, and restart it. If a key is missing, set TRIMARAN_KEY in the node's own environment. A node confirms no change that drops work: run trimaran apply for that. See docs/operate/definitions.md#apply-a-file-at-start.{{ end }}{{ if match `^known-damage$` $labels.code }}The cluster serves all other messages. See docs/operate/recovery.md#damage-on-every-replica.{{ end }}{{ if match `^key-file-exposed$` $labels.code }}Give each file to the node's user, with the mode 600. Rotate a key that others may have read. See docs/operate/encryption.md#check-the-keys.{{ end }}{{ if match `^access-reset-pending$` $labels.code }}The node keeps trying. To cancel the reset, delete access-reset.json in its data directory. See docs/operate/recovery.md#lost-admin-key.{{ end }}{{ if match `^access-keys-replaced$` $labels.code }}Give the secrets in replaced-keys.json to the applications, then delete that file. See docs/operate/recovery.md#lost-seal-key.{{ end }}{{ if match `^push-allow-differs$` $labels.code }}Give every node the same --push-allow, and restart the changed nodes one at a time. See docs/use/push.md#allow-addresses.{{ end }}{{ if match `^push-options-differ$` $labels.code }}Give every node the same values, and restart the changed nodes one at a time. See docs/use/push.md#use-a-proxy.{{ end }}"
       runbook: "docs/operate/runbooks.md#trimaranproblem"

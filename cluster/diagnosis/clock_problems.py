@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import node_of
 
-CHECK = "Check the date on every node, and synchronize the clocks with NTP"
 _UNITS = (("days", 86_400), ("hours", 3600), ("minutes", 60))
 
 
@@ -17,13 +16,11 @@ def find_clock_problems(leaders: Iterable[Report | None]) -> Iterator[Finding]:
     reports = [each for each in leaders if each is not None]
     skews = {node_of(name): skew_s for each in reports for name, skew_s in each.clock_skews_s.items()}
     for node, skew_s in sorted(skews.items()):
-        remedy = f"{CHECK}. Timestamps, `at` and schedules follow the clocks of a majority within three minutes."
         what = f"The clock of {node} is {_distance(skew_s)} the cluster's calendar"
-        yield Finding("clock-mismatch", "warning", what, remedy, node=node)
+        yield finding("clock-mismatch", what, node=node)
     for node in sorted({node_of(each.node) for each in reports if each.may_clock_be_behind}):
         what = f"The clock of {node} may be behind: it was set back, or has not been synchronized since its boot"
-        remedy = f"{CHECK}. Until then, a reboot of all machines may make leases, delays and lifetimes end late."
-        yield Finding("clock-may-be-behind", "note", what, remedy, node=node)
+        yield finding("clock-may-be-behind", what, node=node)
 
 
 def _distance(ahead_s: int) -> str:

@@ -12,12 +12,12 @@ from trimaran.cluster.diagnosis.full_stores import find_full_stores
 from trimaran.cluster.diagnosis.known_damage import find_known_damage
 from trimaran.cluster.diagnosis.outage import Outage
 from trimaran.cluster.diagnosis.problems import (
-    WRONG_SEAL_KEY,
     Finding,
     FindingTracker,
-    Severity,
     find_problems,
     find_upgrade_notes,
+    finding,
+    notice,
 )
 from trimaran.cluster.diagnosis.shard_problems import (
     ShardReports,
@@ -62,15 +62,14 @@ class Diagnosis:
 
     def certificate_notices(self) -> list[Notice]:
         """Return the problems of this node's certificates."""
-        notices = []
-        for watched in self._certificates:
-            severity: Severity = "critical" if watched.is_expired else "warning"
-            remedy = f"Renew it: {watched.remedy}."
-            notices += [
-                Notice("certificate", severity, what[:1].upper() + what[1:], remedy, self._view.node)
-                for what in watched.warnings()
-            ]
-        return notices
+        node = self._view.node
+        return [
+            notice(
+                "certificate", what[:1].upper() + what[1:], node=node, renewal=each.remedy, is_expired=each.is_expired
+            )
+            for each in self._certificates
+            for what in each.warnings()
+        ]
 
     def _shard_reports(self) -> ShardReports:
         return {shard: client.reports_by_node() for shard, client in self._view.clients.items()}
@@ -91,23 +90,20 @@ class Diagnosis:
             return found
         found += find_shard_problems(status, view.shard_map, self._shard_reports(), self._removed_holders(status))
         if view.is_reading_first_map:
-            what = f"{view.node}: {READING_MAP}"
-            remedy = "Do not stop another node meanwhile."
-            found.append(Finding("node-unfit", "warning", what, remedy, node=view.node))
+            found.append(finding("node-unfit", f"{view.node}: {READING_MAP}", node=view.node))
         return found
 
     def _find_node_problems(self, status: Status) -> list[Finding]:
         """Return the problems of shard 0, and of the nodes' disks, clocks, certificates and seal keys."""
         view = self._view
         notices = self._notices()
-        explained = {notice.node for notice in notices if notice.code == WRONG_SEAL_KEY}
+        explained = {each.node for each in notices if each.code == "wrong-seal-key"}
         reports = view.shard_0.reports_by_node()
         shard = status.shards[0]
         found = find_problems(status.nodes, shard, reports, has_shards=len(status.shards) > 1)
         if view.shard_0.is_removed:
             what = f"{view.node} was removed from the cluster, and refuses all requests"
-            remedy = "Stop it, and point clients and load balancers at the other nodes."
-            found = iter([Finding("node-removed", "critical", what, remedy, node=view.node)])
+            found = iter([finding("node-removed", what, node=view.node)])
         return [
             *(each for each in found if each.code != "node-unfit" or each.node not in explained),
             *find_full_stores(shard, status.nodes, reports),
@@ -120,11 +116,11 @@ class Diagnosis:
         """Return the distinct notices of all nodes."""
         notices = self.certificate_notices()
         for name, checks in self._view.shard_0.self_checks().items():
-            for notice in checks.notices if checks is not None else ():
-                if notice.code != "certificate":
-                    notices.append(notice)
+            for each in checks.notices if checks is not None else ():
+                if each.code != "certificate":
+                    notices.append(each)
                 elif name != self._view.node:  # this node's own certificates are already listed
-                    notices.append(replace(notice, what=f"{name}: {notice.what}"))
+                    notices.append(replace(each, what=f"{name}: {each.what}"))
         return list(dict.fromkeys(notices))
 
     def _find_notes(self, status: Status) -> list[Finding]:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
-from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY, Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.network.wire import NodeKeys, SelfChecks
 from trimaran.storage.records.key_record import KEYS_MAX, NO_RECORD, KeyKind, KeyRecord
@@ -15,7 +15,6 @@ ClusterState = Literal["off", "incomplete", "complete"]
 NodeState = Literal["off", "current", "behind", "key-missing", "unknown"]
 
 STATUS = "trimaran encryption status"
-_KEEP_RUNNING = "Do not stop it until the key is back in its file. If no copy of it exists, take a backup now."
 
 
 class Verdict(NamedTuple):
@@ -23,13 +22,16 @@ class Verdict(NamedTuple):
 
     state: NodeState
     cause: str = ""
-    remedy: str = ""
+    facts: Mapping[str, Any] = {}
+    """The facts for the remedy of the state's problem."""
 
 
 class KeyUse:
     """The keys of one kind on all nodes, as one gateway sees them."""
 
     kind: KeyKind
+    codes: Mapping[NodeState, str]
+    """The problem of a node in each state that needs an action."""
 
     def __init__(self, status: Status, checks: Mapping[str, SelfChecks | None], record: KeyRecord = NO_RECORD) -> None:
         self.record = record
@@ -58,7 +60,11 @@ class KeyUse:
     def _unknown(self, name: str) -> Verdict:
         cause = "is stopped, is refused, or is converting its data"
         error = self._connection_errors.get(name)
-        return Verdict("unknown", cause, f"The last connection failed: {error}." if error else "")
+        return Verdict("unknown", f"{cause}. The last connection failed: {error}" if error else cause)
+
+    def _finding(self, name: str) -> Finding:
+        state, cause, facts = self.verdicts[name]
+        return finding(self.codes[state], f"{name} {cause}", node=name, **facts)
 
     @property
     def state(self) -> ClusterState:
@@ -74,7 +80,8 @@ class KeyUse:
 
     def next_step(self, name: str) -> str | None:
         """Return the reason for a node's state, and the remedy."""
-        _, cause, remedy = self.verdicts[name]
+        state, cause, _ = self.verdicts[name]
+        remedy = self._finding(name).remedy if state in self.codes else ""
         return f"{name} {cause}. {remedy}".strip() if cause else None
 
 
@@ -82,6 +89,7 @@ class Sealing(KeyUse):
     """The seal keys. A wrong or unreadable one is reported by its node (`api.access.seal_check`)."""
 
     kind = "seal"
+    codes = {"behind": "seal-key-behind", "key-missing": "seal-key-unreadable"}
 
     def _keys_in(self, checks: SelfChecks) -> NodeKeys | None:
         return checks.seal_keys
@@ -90,24 +98,21 @@ class Sealing(KeyUse):
         checks = self._checks[name]
         if keys is None or checks is None:
             return self._unknown(name)
-        copy = "Copy the cluster's seal key file to it; no restart is needed."
         if keys.file_error:
-            return Verdict("key-missing", f"has its seal key only in memory: {keys.file_error}", copy)
+            return Verdict("key-missing", f"has its seal key only in memory: {keys.file_error}")
         if not self.key_id:
             return Verdict("off")
         if checks.trouble is not None:
-            return Verdict("behind", f"is not ready: {checks.trouble}", copy)
+            return Verdict("behind", f"is not ready: {checks.trouble}")
         if not self._has_current(keys):
-            remedy = f"{copy} If it is lost, see trimaran keys reset --help."
-            return Verdict("behind", f"lacks the current seal key {self.history.current}", remedy)
+            return Verdict("behind", f"lacks the current seal key {self.history.current}", {"lacks_current": True})
         for notice in checks.notices:
-            if (notice.code, notice.node) == (WRONG_SEAL_KEY, name):
-                return Verdict("behind", notice.what.removeprefix(f"{name} "), notice.remedy)
+            if (notice.code, notice.node) == ("wrong-seal-key", name):
+                return Verdict("behind", notice.what.removeprefix(f"{name} "), {"own_remedy": notice.remedy})
         if keys.configured[:1] != [self.key_id]:
-            return Verdict("behind", f"lacks the seal key {self.key_id} as the first in its file", copy)
+            return Verdict("behind", f"lacks the seal key {self.key_id} as the first in its file")
         if checks.seal_fingerprint.hex() != self.key_id:
-            remedy = "It switches when every node has the new one."
-            return Verdict("behind", f"still seals with the key {checks.seal_fingerprint.hex()}", remedy)
+            return Verdict("behind", f"still seals with the key {checks.seal_fingerprint.hex()}", {"is_waiting": True})
         return Verdict("current")
 
     def _has_current(self, keys: NodeKeys) -> bool:
@@ -129,58 +134,51 @@ class Sealing(KeyUse):
     def findings(self) -> Iterator[Finding]:
         """Yield a finding for each node that holds up a rotation."""
         if any(keys is not None and keys.configured[1:] for keys in self.nodes.values()):
-            for name, (state, cause, remedy) in self.verdicts.items():
-                if state == "behind":
-                    yield Finding("seal-key-behind", "note", f"{name} {cause}", remedy, STATUS, node=name)
+            yield from (self._finding(name) for name, each in self.verdicts.items() if each.state == "behind")
 
 
 class Encryption(KeyUse):
     """The storage keys."""
 
     kind = "storage"
+    codes = {"behind": "encryption-behind", "key-missing": "storage-key-missing"}
 
     def _keys_in(self, checks: SelfChecks) -> NodeKeys | None:
         return checks.storage_keys
 
     def _judge(self, name: str, keys: NodeKeys | None) -> Verdict:
-        restart = f"Restart the node{' when trimaran cluster may-stop allows it' if len(self.nodes) > 2 else ''}."
+        restart = {"needs_rolling_restart" if len(self.nodes) > 2 else "needs_restart": True}
         if keys is None:
             return self._unknown(name)
         if keys.file_error:
-            return Verdict("key-missing", f"would not start again: {keys.file_error}", _KEEP_RUNNING)
+            return Verdict("key-missing", f"would not start again: {keys.file_error}")
         if missing := sorted(set(keys.stores.values()) - {"", *keys.configured}):
-            return Verdict("key-missing", f"would not start again: its key file lacks {missing[0]}", _KEEP_RUNNING)
+            return Verdict("key-missing", f"would not start again: its key file lacks {missing[0]}")
         if not self.key_id and self.record.requires_encryption:
-            remedy = "Give it a storage_key and restart it, or run trimaran encryption require --off."
-            return Verdict("behind", "has no storage key, although the cluster requires encryption", remedy)
+            return Verdict(
+                "behind", "has no storage key, although the cluster requires encryption", {"is_required": True}
+            )
         if not self.key_id:
             return Verdict("off")
         if keys.configured[:1] != [self.key_id]:
             has = f"has the storage key {keys.configured[0]}" if keys.configured else "has no storage key"
             holder = next((n for n, each in self.nodes.items() if each and each.configured[:1] == [self.key_id]), "")
             source = f"the key file of {holder}" if holder else "a file with that key first"
-            copy = f"Give it {source} as its storage_key, and keep the key that it uses in that file."
-            return Verdict("behind", f"{has}, but the current one is {self.key_id}", f"{copy} {restart}")
+            return Verdict("behind", f"{has}, but the current one is {self.key_id}", {"source": source, **restart})
         if outdated := set(keys.stores.values()) - {self.key_id}:
             cause = f"stores messages {_protection(outdated)}"
-            attempt = f"At its last start, {keys.conversion_error}. " if keys.conversion_error else ""
-            return Verdict("behind", cause, attempt + restart)
+            return Verdict("behind", cause, {"conversion_error": keys.conversion_error, **restart})
         if damaged := {path: key for path, key in keys.damaged.items() if key != self.key_id}:
-            remedy = f"When all nodes are ready, delete {', '.join(damaged)} in its data directory."
-            return Verdict("behind", f"keeps a damaged store {_protection(set(damaged.values()))}", remedy)
+            cause = f"keeps a damaged store {_protection(set(damaged.values()))}"
+            return Verdict("behind", cause, {"damaged": ", ".join(damaged)})
         return Verdict("current")
 
     def findings(self) -> Iterator[Finding]:
         """Yield a finding for each node that lags behind, or that lacks a key which it needs."""
-        for name, (state, cause, remedy) in self.verdicts.items():
-            if state == "behind":
-                yield Finding("encryption-behind", "warning", f"{name} {cause}", remedy, STATUS, node=name)
-            elif state == "key-missing":
-                yield Finding("storage-key-missing", "critical", f"{name} {cause}", remedy, STATUS, node=name)
+        yield from (self._finding(name) for name, each in self.verdicts.items() if each.state in self.codes)
         if self.state == "complete" and self.record.requires_encryption is None:
             what = "Encryption is not required, so an empty node without a storage key would store messages readably"
-            remedy = "Require it. To keep it optional without this note, add --off."
-            yield Finding("encryption-optional", "note", what, remedy, "trimaran encryption require")
+            yield finding("encryption-optional", what)
 
 
 def find_exposed_files(checks: Mapping[str, SelfChecks | None]) -> Iterator[Finding]:
@@ -188,8 +186,7 @@ def find_exposed_files(checks: Mapping[str, SelfChecks | None]) -> Iterator[Find
     for name, each in checks.items():
         if each is not None and each.exposed_files:
             what = f"On {name}, every user can read or write {', '.join(each.exposed_files)}"
-            remedy = "Give each file to the node's user, with the mode 600. Rotate a key that others may have read."
-            yield Finding("key-file-exposed", "warning", what, remedy, node=name)
+            yield finding("key-file-exposed", what, node=name)
 
 
 def _protection(key_ids: set[str]) -> str:

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus
-from trimaran.cluster.leader.disk_space import DISK_REMEDY, SIZE_LIMIT_REMEDY
 from trimaran.cluster.network.wire import Report
-
-_UNKNOWN_LIMIT_REMEDY = "If the disk has free space, the store has reached --store-bytes-max: raise that."
 
 
 def find_full_stores(
@@ -25,13 +22,13 @@ def find_full_stores(
             nodes_by_cause.setdefault(str(each.shortage), []).append(each.name)
         causes = "; ".join(f"on {', '.join(names)}, {cause}" for cause, names in nodes_by_cause.items())
         subject = f"Shard {shard.shard}" if shard.shard else "The cluster"
-        remedy = f"{_remedy(reports.get(each.name) for each in full)} Sends resume automatically."
-        yield Finding("store-full", "critical", f"{subject} refuses new messages: {causes}", remedy, "trimaran queues")
+        limit = _limit(reports.get(each.name) for each in full)
+        yield finding("store-full", f"{subject} refuses new messages: {causes}", **limit)
         return
     for each in full:
-        code, about = (f"shard-{shard.shard}-replica", f", shard {shard.shard}") if shard.shard else ("node-unfit", "")
-        remedy = f"{_remedy([reports.get(each.name)])} Sends are refused once a majority is out of space."
-        yield Finding(code, "warning", f"{each.name}{about}: {each.shortage}", remedy, node=each.name)
+        code, about = ("shard-N-replica", f", shard {shard.shard}") if shard.shard else ("node-unfit", "")
+        what = f"{each.name}{about}: {each.shortage}"
+        yield finding(code, what, node=each.name, shard=shard.shard, is_full=True, **_limit([reports.get(each.name)]))
 
 
 def describe_full_stores(reports: Iterable[Report]) -> str:
@@ -43,8 +40,7 @@ def describe_full_stores(reports: Iterable[Report]) -> str:
     return "; ".join(sorted(reasons))
 
 
-def _remedy(reports: Iterable[Report | None]) -> str:
+def _limit(reports: Iterable[Report | None]) -> dict[str, bool]:
+    """Return the limit that all of the replicas have reached, if it is the same."""
     limits = {None if each is None else each.is_at_size_limit for each in reports}
-    if limits == {True}:
-        return SIZE_LIMIT_REMEDY
-    return DISK_REMEDY if limits == {False} else f"{DISK_REMEDY} {_UNKNOWN_LIMIT_REMEDY}"
+    return {"by_disk": limits == {False}, "by_size_limit": limits == {True}}

@@ -1,14 +1,14 @@
 """Explains why a shard has no leader, from the latest reports of its replicas.
 
-The advice never involves deleting data. It names the nodes that may hold the last copy, and mentions a forced recovery
-only as the step after starting whatever can be started.
+The advice for these facts never involves deleting data. It names the nodes that may hold the last copy, and mentions a
+forced recovery only as the step after starting whatever can be started.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from trimaran.cluster.diagnosis.status import NodeStatus
 from trimaran.cluster.network.wire import Report, StoreState
@@ -95,65 +95,38 @@ class Outage(NamedTuple):
             parts.append(f"{_list(self.down)} {'is' if len(self.down) == 1 else 'are'} unreachable")
         return ", and ".join(parts)
 
-    def remedy(self, running: Collection[str] = (), *, has_shards: bool = False) -> str:
-        """Return the advice, in sentences. The nodes in `running` are up, even if their replicas are not."""
-        steps = [self._start(running)] if self.down else []
+    def facts(self, running: Collection[str] = (), *, has_shards: bool = False) -> dict[str, Any]:
+        """Return the facts for the entry `no-leader`. The nodes in `running` are up, but maybe not their replicas."""
+        up = [each for each in self.voters if each.name in self.down and each.name in running]
+        stopped = [each for each in self.voters if each.name in self.down and each.name not in running]
+        facts = {"shard": self.shard, "stopped": bool(stopped), "errors": describe_troubles(stopped)}
+        facts |= {"running": _list(each.name for each in up), "running_errors": describe_troubles(up)}
         if self._is_founding and self.down:
-            steps.append(
-                "The other nodes are empty: a new cluster forms once all its nodes are connected, and an existing one "
-                f"has its data only on {_list(self.down)}."
-            )
-        elif self.missing_votes:
-            steps += self._recovery(has_shards)
-        else:
-            steps += self._election()
-        return " ".join(steps)
+            return facts | {"founders": _list(self.down)}
+        return facts | (self._recovery(has_shards) if self.missing_votes else self._election())
 
-    def _start(self, running: Collection[str]) -> str:
-        advice = "Start any stopped node, and check its log for the cause."
-        if up := [name for name in self.down if name in running]:
-            advice = f"Check the log of {_list(up)} for the process shard-{self.shard}, and its shard port."
-            if len(up) < len(self.down):
-                advice += " Start the stopped nodes."
-        errors = (f" {each.name}: {each.trouble}." for each in self.voters if each.name in self.down and each.trouble)
-        return advice + "".join(errors)
-
-    def _recovery(self, has_shards: bool) -> list[str]:
+    def _recovery(self, has_shards: bool) -> dict[str, Any]:
         holders = self.holders
         if not holders:
-            if self.down:
-                return [f"Keep the data of {_list(self.down)}, which may be the last copy."]
-            return ["No replica has any data. Bring back a node's data directory, or restore a backup."]
+            return {"last_copies": _list(self.down), "has_no_data": not self.down}
         lost = ",".join(each.name for each in self.voters if each.name not in holders)
         flags = f" --shard {self.shard}" if self.shard else f" --lost {lost}" if has_shards and lost else ""
-        where = holders[0] if len(holders) == 1 else "the one with the newest log"
-        return [
-            f"Keep the data of {_list(holders)}, which may be the last copy.",
-            f"Only if the other data is gone for good, stop {_list(holders)}, and on {where} run "
-            f"trimaran recover --data DIRECTORY --force{flags}, which loses the writes that it has missed.",
-        ]
+        survivor = holders[0] if len(holders) == 1 else "the one with the newest log"
+        return {"last_copies": _list(holders), "survivor": survivor, "flags": flags}
 
-    def _election(self) -> list[str]:
-        port = "shard ports" if self.shard else "Raft ports"
-        if leader := self.unreachable_leader:
-            return [
-                f"The other replicas follow {leader}. If it is running, send requests to another node, and check the "
-                f"addresses, certificates and {port} of this node and of {leader}, and both logs for peer errors."
-            ]
-        steps = [
-            f"{each.name}: {each.trouble}."
-            for each in self.voters
-            if each.reachable and each.not_ready_reason not in (None, NO_LEADER)
-        ]
-        if self.cut_off:
-            steps.append(
-                f"The replicas on {_list(self.cut_off)} cannot reach a majority: check the nodes' addresses, "
-                f"certificates and {port}, and their logs for peer errors."
-            )
-        return steps or [
-            "A majority is connected and is electing a leader. If this persists, the elections time out: check the "
-            "nodes for starved CPUs, slow disks and packet loss, or raise --election-min-ms and --election-max-ms."
-        ]
+    def _election(self) -> dict[str, Any]:
+        ports = "shard ports" if self.shard else "Raft ports"
+        if self.unreachable_leader:
+            return {"followed": self.unreachable_leader, "ports": ports}
+        unready = [each for each in self.voters if each.reachable and each.not_ready_reason not in (None, NO_LEADER)]
+        if not unready and not self.cut_off:
+            return {"is_electing": True}
+        return {"troubles": describe_troubles(unready), "cut_off": _list(self.cut_off), "ports": ports}
+
+
+def describe_troubles(nodes: Iterable[NodeStatus]) -> str:
+    """Return a sentence for each node that has a known reason for being unreachable or not ready."""
+    return " ".join(f"{each.name}: {each.trouble}." for each in nodes if each.trouble)
 
 
 def _list(names: Iterable[str]) -> str:

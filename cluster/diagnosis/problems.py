@@ -5,30 +5,21 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import MappingProxyType
-from typing import Literal
+from typing import Any, get_args
 
 import msgspec
 
-from trimaran.cluster.diagnosis.outage import Outage
+from trimaran.cluster.diagnosis.outage import Outage, describe_troubles
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
-from trimaran.cluster.network.wire import Report
+from trimaran.cluster.network.wire import Notice, Report
+from trimaran.cluster.problems.catalogue import Severity, advise
 
 BEHIND_ENTRIES = 10_000
 """A node that lacks more entries than this is reported as behind. A busy cluster writes that many in seconds."""
-TLS_FILES_UNUSABLE = "tls-files-unusable"
-WRONG_SEAL_KEY = "wrong-seal-key"
-RECOVER_COMMAND = "trimaran recover --data DIRECTORY"
-"""It only describes the data of a stopped node."""
-
-Severity = Literal["critical", "warning", "note"]
-"""critical: some clients are not being served, or a node would not survive a restart. warning: one more failure, or a
-few more hours, would make it critical. note: for information only.
-"""
-SEVERITIES: tuple[Severity, ...] = ("critical", "warning", "note")
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """A current or imminent problem."""
+    """A current or imminent problem. `finding` builds it from the catalogue."""
 
     code: str
     severity: Severity
@@ -44,6 +35,22 @@ class Finding(msgspec.Struct, frozen=True):
     """The affected queue, if any."""
     since_ms: int = 0
     """When the problem started, by this node's clock; 0 if unknown."""
+    message_id: int = 0
+    schedule: str = ""
+    strict_only: bool = False
+
+
+def finding(code: str, what: str, /, *, since_ms: int = 0, **facts: Any) -> Finding:
+    """Report the problem that has the entry `code` in `cluster/problems/catalogue.toml`."""
+    subjects = {name: facts[name] for name in ("node", "queue", "schedule", "message_id") if name in facts}
+    advice = advise(code, **facts)._asdict()
+    return Finding(code.replace("-N-", f"-{facts.get('shard')}-"), what=what, since_ms=since_ms, **advice, **subjects)
+
+
+def notice(code: str, what: str, /, **facts: Any) -> Notice:
+    """Like `finding`, for a problem that only this node can detect, and that it publishes to the others."""
+    found = finding(code, what, **facts)
+    return Notice(found.code, found.severity, what, found.remedy, found.node)
 
 
 def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
@@ -51,7 +58,7 @@ def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
     now_ms = time.time() * 1000
 
     def rank(found: Finding) -> tuple[int, bool, float]:
-        return SEVERITIES.index(found.severity), bool(found.queue), found.since_ms or now_ms
+        return get_args(Severity).index(found.severity), bool(found.queue), found.since_ms or now_ms
 
     return sorted(findings, key=rank)
 
@@ -97,23 +104,15 @@ def find_problems(
     for node in nodes:
         behind = 0 if node.held_index is None else shard.commit_index - node.held_index
         if node.reachable and node.not_ready_reason is not None and (is_served or shard.leader is not None):
-            what = f"{node.name}: {node.trouble}"
-            remedy = "Do not stop another node. If it does not recover within a few minutes, check the node's log."
-            yield Finding("node-unfit", "warning", what, remedy, node=node.name)
+            yield finding("node-unfit", f"{node.name}: {node.trouble}", node=node.name)
         elif node.copy_percent is not None:
             what = f"{node.name} is receiving a snapshot: {node.copy_percent} % done"
-            yield Finding(
-                "node-copying", "note", what, "No action is needed. Do not stop another node meanwhile.", node=node.name
-            )
+            yield finding("node-copying", what, node=node.name)
         elif behind > BEHIND_ENTRIES:
-            what = f"{node.name} is behind by {behind} log entries"
-            remedy = "Do not stop another node. If the lag grows, check this node's disk and network."
-            yield Finding("node-behind", "warning", what, remedy, node=node.name)
+            yield finding("node-behind", f"{node.name} is behind by {behind} log entries", node=node.name)
     for disagreement in {node.scrub.disagreement: None for node in nodes if node.scrub is not None}:
         if disagreement is not None:
-            what = f"The nodes' states differ: {disagreement}"
-            remedy = "Keep one node's state, by default the leader's, and have the other nodes replace theirs with it."
-            yield Finding("states-differ", "critical", what, remedy, "trimaran cluster resync")
+            yield finding("states-differ", f"The nodes' states differ: {disagreement}")
 
 
 def find_upgrade_notes(status: Status) -> Iterator[Finding]:
@@ -124,29 +123,26 @@ def find_upgrade_notes(status: Status) -> Iterator[Finding]:
             releases.setdefault(node.release, []).append(node.name)
     if len(releases) > 1:
         listed = "; ".join(f"{release} on {', '.join(names)}" for release, names in sorted(releases.items()))
-        remedy = "This is normal during a rolling upgrade. Upgrade the remaining nodes, one at a time."
-        what = f"The nodes run different releases: {listed}"
-        yield Finding("releases-differ", "note", what, remedy, "trimaran cluster upgrade")
+        yield finding("releases-differ", f"The nodes run different releases: {listed}")
     possible = min((node.level_max or 0 for node in status.nodes), default=0)
     if possible > status.level:
         what = f"The upgrade is not finished: the cluster is at level {status.level}, and all nodes support {possible}"
-        remedy = "Finish it to turn on the new rules and features. Until then, a rollback may be possible."
-        yield Finding("upgrade-not-finished", "note", what, remedy, "trimaran cluster upgrade finish")
+        yield finding("upgrade-not-finished", what)
 
 
 def _no_leader(outage: Outage, has_shards: bool) -> Finding:
-    remedy = outage.remedy(has_shards=has_shards)
+    facts = outage.facts(has_shards=has_shards)
     cause = outage.cause
     if outage.is_majority_lost:
         what = f"{cause}: no leader can be elected, and messages cannot be sent or received"
-        return Finding("no-majority", "critical", what, remedy, RECOVER_COMMAND if outage.holders else "")
+        return finding("no-majority", what, needs_recovery=bool(outage.holders), **facts)
     if outage.missing_votes:
         what = f"{cause}: messages cannot be sent or received until {outage.missing_votes} more can be reached"
-        return Finding("no-majority", "critical", what, remedy)
+        return finding("no-majority", what, **facts)
     what = f"There is no leader, {f'and {cause}' if cause else 'although all nodes are reachable'}"
     if outage.unreachable_leader:
         what = f"The leader {outage.unreachable_leader} cannot be reached from this node"
-    return Finding("no-leader", "critical", f"{what}: messages cannot be sent or received", remedy)
+    return finding("no-leader", f"{what}: messages cannot be sent or received", **facts)
 
 
 def _find_unusable_leader(
@@ -159,8 +155,7 @@ def _find_unusable_leader(
     if leader is not None and not is_explained and (leader.name in reports or leader.trouble is not None):
         state = "does not accept requests" if leader.reachable else "cannot be reached from this node"
         what = f"The leader {leader.name} {state}: messages cannot be sent or received"
-        cause = f"{leader.name}: {leader.trouble}. " if leader.trouble else ""
-        yield Finding("no-leader", "critical", what, f"{cause}If this persists, check the log of {leader.name}.")
+        yield finding("no-leader", what, leader=leader.name, troubles=describe_troubles([leader]))
     yield from unreachable
 
 
@@ -175,14 +170,13 @@ def _find_unreachable(nodes: list[NodeStatus], shard: ShardStatus) -> Iterator[F
         # replica has a quorum, so a majority of the nodes must be running.
         return
     names = f"{', '.join(node.name for node in unreachable)} {'is' if len(unreachable) == 1 else 'are'} unreachable"
-    causes = "".join(f" {node.name}: {node.trouble}." for node in unreachable if node.trouble)
-    remedy = f"Start any stopped node, and check its log for the cause.{causes}"
+    errors = describe_troubles(unreachable)
     about = unreachable[0].name if len(unreachable) == 1 else ""
     if reachable < needed:
         what = f"{names}: messages cannot be sent or received until {needed - reachable} more can be reached"
-        yield Finding("no-majority", "critical", what, remedy)
+        yield finding("no-majority", what, stopped=True, errors=errors)
     elif reachable == needed and len(voters) > 1:
         what = f"{names}: if one more node fails, the cluster becomes unavailable"
-        yield Finding("bare-majority", "warning", what, f"{remedy} Do not stop another node meanwhile.", node=about)
+        yield finding("bare-majority", what, node=about, errors=errors)
     else:
-        yield Finding("node-silent", "warning", names, remedy, node=about)
+        yield finding("node-silent", names, node=about, errors=errors)

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from functools import partial
 from types import MappingProxyType
 
 from trimaran.cluster.diagnosis.full_stores import find_full_stores
 from trimaran.cluster.diagnosis.outage import Outage
-from trimaran.cluster.diagnosis.problems import BEHIND_ENTRIES, RECOVER_COMMAND, Finding
+from trimaran.cluster.diagnosis.problems import BEHIND_ENTRIES, Finding, finding
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import node_of
 from trimaran.storage.records.shards import MISSED_SPLIT, ShardMap
-
-COMMAND = "trimaran shards"
 
 ShardReports = Mapping[int, Mapping[str, Report]]
 """The latest reports of the replicas, by shard and node."""
@@ -57,12 +56,10 @@ def find_shard_problems(
             at_risk.append(shard.shard)
         for disagreement in {each.scrub.disagreement for each in replicas if each.scrub is not None} - {None}:
             what = f"The replicas of shard {shard.shard} have different states: {disagreement}"
-            remedy = "Keep one replica's state, by default the leader's, and have the others replace theirs with it."
-            yield Finding("states-differ", "critical", what, remedy, f"trimaran cluster resync --shard {shard.shard}")
+            yield finding("states-differ", what, shard=shard.shard)
     if at_risk:
         what = f"One more failure can make these shards unavailable: {', '.join(map(str, at_risk))}"
-        remedy = "Start the stopped nodes. Do not stop another node of these shards meanwhile."
-        yield Finding("shard-bare-majority", "warning", what, remedy, COMMAND)
+        yield finding("shard-bare-majority", what)
 
 
 def find_removed_replicas(shards: Collection[int]) -> Iterator[Finding]:
@@ -70,21 +67,16 @@ def find_removed_replicas(shards: Collection[int]) -> Iterator[Finding]:
     if shards:
         numbers = ", ".join(map(str, sorted(shards)))
         what = f"A removed node had replicas of these shards, so one more failure can make them unavailable: {numbers}"
-        remedy = "Add a node if there are fewer than three, and balance. Do not stop another node meanwhile."
-        yield Finding("shard-bare-majority", "warning", what, remedy, "trimaran shards balance")
+        yield finding("shard-bare-majority", what, was_removed=True)
 
 
 def find_change_notes(shard_map: ShardMap) -> Iterator[Finding]:
     """Yield a note while the shards are being changed, and one if the latest plan did not reach its end."""
     if shard_map.is_busy:
-        remedy = "No action is needed. Do not stop a node meanwhile."
-        yield Finding("shards-changing", "note", "The shards are being changed", remedy, COMMAND)
+        yield finding("shards-changing", "The shards are being changed")
     elif shard_map.failure:
         what = f"The latest change of the shards stopped before its end: {shard_map.failure.removesuffix('.')}"
-        remedy = "Its completed steps remain in effect. Fix the cause, and repeat the command."
-        if shard_map.failure == MISSED_SPLIT:
-            remedy = "Run `trimaran queues`. Create each missing queue again, and copy its messages from a backup."
-        yield Finding("shard-plan-failed", "note", what, remedy, COMMAND)
+        yield finding("shard-plan-failed", what, missed_split=shard_map.failure == MISSED_SPLIT)
 
 
 def settled_replicas(shard_map: ShardMap, shard: int) -> list[str]:
@@ -97,30 +89,23 @@ def settled_replicas(shard_map: ShardMap, shard: int) -> list[str]:
 
 
 def _unavailable(outage: Outage, running: set[str], is_directory_up: bool) -> Finding:
-    what = f"Shard {outage.shard} has no leader: its queues cannot send or receive messages"
-    remedy = f"Of its replicas, {outage.cause}. " if outage.cause else ""
-    remedy += outage.remedy(running)
-    if outage.missing_votes and not is_directory_up:
-        remedy += " Bring back shard 0 first."
-    remedy += " Its queues may be missing from lists and metrics meanwhile, but they are not deleted."
-    command = RECOVER_COMMAND if outage.is_majority_lost and outage.holders else COMMAND
-    return Finding(f"shard-{outage.shard}-unavailable", "critical", what, remedy, command)
+    return finding(
+        "shard-N-unavailable",
+        f"Shard {outage.shard} has no leader: its queues cannot send or receive messages",
+        missing_replicas=outage.cause,
+        needs_shard_0=outage.missing_votes and not is_directory_up,
+        needs_recovery=outage.is_majority_lost and outage.holders,
+        **outage.facts(running),
+    )
 
 
 def _find_unready(shard: ShardStatus, replica: NodeStatus) -> Iterator[Finding]:
-    node = replica.name
     behind = 0 if replica.held_index is None else shard.commit_index - replica.held_index
+    what = f"The replica of shard {shard.shard} on {replica.name} is"
+    report = partial(finding, "shard-N-replica", node=replica.name, shard=shard.shard, is_unready=True)
     if not replica.reachable:
-        state = "unreachable"
-        remedy = f"Check the log of {node}, and that the other nodes can reach its shard ports."
+        yield report(f"{what} unreachable", is_unreachable=True)
     elif replica.not_ready_reason is not None:
-        state = f"not ready: {replica.trouble}"
-        remedy = f"If it does not recover within a few minutes, check the log of {node}."
+        yield report(f"{what} not ready: {replica.trouble}")
     elif behind > BEHIND_ENTRIES:
-        state = f"behind by {behind} log entries"
-        remedy = f"If the lag grows, check the disk and network of {node}."
-    else:
-        return
-    what = f"The replica of shard {shard.shard} on {node} is {state}"
-    remedy += " Do not stop another node of this shard meanwhile."
-    yield Finding(f"shard-{shard.shard}-replica", "warning", what, remedy, COMMAND, node)
+        yield report(f"{what} behind by {behind} log entries", is_behind=True)

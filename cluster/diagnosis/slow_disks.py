@@ -4,14 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import node_of
-
-REMEDY = (
-    "Check the volume of its data directory for exhausted IOPS or burst credits, for other writers, and for errors. "
-    "Requests are slow if a majority needs this disk."
-)
 
 
 def find_slow_disks(reports: Iterable[Report]) -> Iterator[Finding]:
@@ -19,4 +14,4 @@ def find_slow_disks(reports: Iterable[Report]) -> Iterator[Finding]:
     slow_ms = {node_of(report.node): report.slow_sync_ms for report in reports if report.slow_sync_ms}
     for node, sync_ms in sorted(slow_ms.items()):
         what = f"The disk of {node} is slow: each of its latest syncs took at least {sync_ms} ms"
-        yield Finding("slow-disk", "warning", what, REMEDY, node=node)
+        yield finding("slow-disk", what, node=node)

@@ -14,6 +14,7 @@ from math import inf
 import msgspec
 import structlog
 
+from trimaran.cluster.problems.catalogue import advise
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.settle import Ack, Extend, Nack
 from trimaran.storage.operations.transactions import Transaction
@@ -35,12 +36,6 @@ from flapping when several disks hover around the limit.
 
 ELECTION_DELAY_S = 0.1
 """Extra election delay of a replica without space. It lets a replica with space and a complete log win first."""
-
-DISK_REMEDY = "Receive and ack messages, purge a queue that is expendable, or free up or add disk space."
-SIZE_LIMIT_REMEDY = (
-    "Receive and ack messages, purge a queue that is expendable, or raise --store-bytes-max and restart the nodes one "
-    "at a time."
-)
 
 _log = structlog.get_logger()
 
@@ -117,7 +112,8 @@ class ClusterDiskSpace:
         if had_space is not self.has_local_space:
             self._since_s = now_s
             if had_space:
-                part, remedy = ("disk", DISK_REMEDY) if size_limit is None else ("store", SIZE_LIMIT_REMEDY)
+                part = "disk" if size_limit is None else "store"
+                remedy = advise("store-full", by_disk=size_limit is None, by_size_limit=size_limit is not None).remedy
                 _log.warning(
                     f"this node's {part} is full", free_bytes=free_bytes, cause=self.full_reason, remedy=remedy
                 )

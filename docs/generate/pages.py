@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from docs.generate import cli, configuration, errors, http_api, limits, metrics, python_api, queue_settings
+from docs.generate import cli, configuration, errors, http_api, limits, metrics, problems, python_api, queue_settings
 
 DIRECTORY = Path(__file__).parents[1] / "reference"
 PAGES: dict[str, Callable[[], list[str]]] = {
@@ -13,6 +13,7 @@ PAGES: dict[str, Callable[[], list[str]]] = {
     "python-api.md": python_api.blocks,
     "queue-settings.md": queue_settings.blocks,
     "errors.md": errors.blocks,
+    "problems.md": problems.blocks,
     "limits.md": limits.blocks,
     "metrics.md": metrics.blocks,
 }

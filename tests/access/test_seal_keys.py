@@ -6,7 +6,6 @@ from tests.access.fakes import ADMIN, SECRET, SHOP, A, B, C
 from trimaran.api.access import sealing
 from trimaran.api.access.seal_check import MISMATCH, OUTVOTED, UNREADABLE, check_seal_key, describe_seal_keys
 from trimaran.api.access.sealing import Sealer, SealError, SealFile, sealed_with
-from trimaran.cluster.diagnosis.problems import WRONG_SEAL_KEY
 from trimaran.cluster.diagnosis.status import NodeStatus, Status
 from trimaran.cluster.network.tls import UNKNOWN_AUTHORITY
 from trimaran.cluster.network.wire import NodeKeys, SelfChecks
@@ -15,7 +14,7 @@ from trimaran.storage.operations.key_record import RecordKeys
 from trimaran.storage.records import AccessKey
 
 SAME, OTHER, THIRD = (SelfChecks(fingerprint(key)) for key in (A, B, C))
-WRONG, DIFFER = (WRONG_SEAL_KEY, "n1"), ("seal-keys-differ", "")
+WRONG, DIFFER = ("wrong-seal-key", "n1"), ("seal-keys-differ", "")
 
 
 def sealed(key):
@@ -117,7 +116,7 @@ def test_seal_key_that_is_only_in_memory_is_reported(node):
         pytest.param([], [SelfChecks(b"new", seal_keys=NodeKeys([id_of(A)]))], None, [], id="rotation"),
         pytest.param([], [SelfChecks(b"new", seal_keys=NodeKeys([id_of(B)]))], None, [DIFFER], id="no rotation"),
         pytest.param([], [UNKNOWN_AUTHORITY] * 2, OUTVOTED, [WRONG], id="rejected by most"),
-        pytest.param([], [SAME, UNKNOWN_AUTHORITY], None, [(WRONG_SEAL_KEY, "n3")], id="rejected by one"),
+        pytest.param([], [SAME, UNKNOWN_AUTHORITY], None, [("wrong-seal-key", "n3")], id="rejected by one"),
         pytest.param([A], [OTHER, OTHER], None, [], id="opens all"),
         pytest.param([A, B], [], None, [WRONG], id="opens some"),
         pytest.param([B], [SAME, SAME], MISMATCH, [WRONG], id="opens none"),

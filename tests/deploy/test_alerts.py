@@ -11,6 +11,7 @@ import pytest
 import yaml
 from cyclopts import MissingArgumentError
 
+from docs.generate import alerts
 from tests import programs
 from tests.deploy.alert_scenarios import SCENARIOS, Scenario
 from trimaran.cli.main import _app
@@ -24,10 +25,16 @@ GROUPS: list[dict[str, Any]] = yaml.safe_load(RULES.read_text())["groups"]
 ALERTS: dict[str, dict[str, Any]] = {rule["alert"]: rule for group in GROUPS for rule in group["rules"]}
 
 
+def test_alert_rules_are_current() -> None:
+    assert RULES.read_text().splitlines() == alerts.render().splitlines(), "run `make reference`"
+
+
 def test_every_alert_has_a_firing_and_a_silent_scenario() -> None:
     tried = {(name, bool(labels)) for scenario in SCENARIOS for (_, name), labels in scenario.fires.items()}
     assert tried == {(name, fires) for name in ALERTS for fires in (True, False)}
-    assert all(alert["annotations"].keys() == {"summary", "action", "runbook"} for alert in ALERTS.values())
+    assert all(
+        alert["annotations"].keys() == {"summary", "description", "action", "runbook"} for alert in ALERTS.values()
+    )
 
 
 def test_alerts_use_only_documented_metrics() -> None:
@@ -69,9 +76,8 @@ def _annotations(name: str, when: str, labels: dict[str, str]) -> dict[str, str]
         }
     if name != "TrimaranGivenUp":
         return {}
-    return {
-        "action": f"See the reasons: trimaran redrive reasons {labels.get('target', labels['queue'])} --group-by task"
-    }
+    queue = labels.get("target", labels["queue"])
+    return {"action": re.sub(r"(?<=trimaran redrive reasons ){{.*}}", queue, ALERTS[name]["annotations"]["action"])}
 
 
 def _test(scenario: Scenario) -> dict[str, Any]:

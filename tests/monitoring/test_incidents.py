@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import ast
-import importlib
+import re
 import subprocess
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,10 +14,11 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests import programs
-from tests.deploy.test_alerts import ALERTS, ROOT, RULES
+from tests.deploy.test_alerts import ALERTS, RULES
 from tests.deploy.test_dashboards import filled, query_of
 from tests.monitoring import healthy, incidents
 from trimaran.api.monitoring.dashboards import OVERVIEW
+from trimaran.cluster.problems.catalogue import CATALOGUE, advise, template
 
 FIRING = 'ALERTS{alertstate="firing"}'
 
@@ -185,8 +185,6 @@ def test_healthy_patterns_are_silent_for_a_day(tmp_path):
 
 # --- every code -------------------------------------------------------------------------------------------------------
 
-PASSED_ON = {"each.code", "found.code", "code"}
-"""Expressions for a code that is also spelt out in another finding."""
 OWN_SERIES = {
     "group-blocked": "trimaran_queue_blocked_seconds",
     "message-failing": "trimaran_queue_message_failures",
@@ -195,31 +193,20 @@ OWN_SERIES = {
 }
 
 
-def warnings_in_the_source() -> Iterator[tuple[str, str]]:
-    """Yield the code of each finding that may be more than a note, with its subject: queue, schedule or none."""
-    for path in (path for package in ("api", "cluster", "trimaran") for path in (ROOT / package).rglob("*.py")):
-        text = path.read_text()
-        if "Finding(" not in text and "Notice(" not in text:
-            continue
-        module = "trimaran." + ".".join(path.relative_to(ROOT).with_suffix("").parts).removeprefix("trimaran.")
-        for call in ast.walk(ast.parse(text)):
-            if not isinstance(call, ast.Call) or not getattr(call.func, "id", "").endswith(("Finding", "Notice")):
-                continue
-            code, severity = call.args[:2]
-            if ast.unparse(severity) == "'note'" or ast.unparse(code) in PASSED_ON:
-                continue
-            fields = {each.arg for each in call.keywords} | ({"queue"} if len(call.args) > 6 else set())
-            subject = next((name for name in ("schedule", "queue") if name in fields), "")
-            if isinstance(code, ast.Name):
-                yield getattr(importlib.import_module(module), code.id), subject
-            else:
-                parts = code.values if isinstance(code, ast.JoinedStr) else [code]
-                yield "".join("1" if isinstance(part, ast.FormattedValue) else part.value for part in parts), subject
+def fires(alert: str, annotations: dict[str, str], **labels: str) -> dict[str, Any]:
+    expected = {"exp_labels": {"job": "trimaran", **labels}, "exp_annotations": annotations}
+    return {"eval_time": "70m", "alertname": alert, "exp_alerts": [expected]}
+
+
+def subject_of(code: str) -> str:
+    advice = str(template(code, {}))
+    return next((name for name in ("schedule", "queue") if f"{{{name}}}" in advice), "")
 
 
 @pytest.mark.needs("promtool")
 def test_every_warning_of_doctor_raises_exactly_one_alert_with_its_subject(tmp_path):
-    codes = dict(warnings_in_the_source())
+    warnings = [code for code, entry in CATALOGUE.items() if entry.severity != "note" and code not in entry.alerts]
+    codes = {code.replace("-N-", "-1-"): subject_of(code) for code in warnings}
     assert {"lease-old": "queue", "wrong-seal-key": "", "shard-1-replica": ""}.items() <= codes.items()
     measured = {series("trimaran_leader", job="trimaran"): "1x14"}
     firing = {}
@@ -232,16 +219,27 @@ def test_every_warning_of_doctor_raises_exactly_one_alert_with_its_subject(tmp_p
         if code in OWN_SERIES:
             measured[series(OWN_SERIES[code], **cluster, **named)] = "1000x14"
         firing[series("", namespace=code, **({} if code == "queue-full" else named))] = 1
-    # This alert was released without the label `queue`, so its text has the names.
-    texts = ALERTS["TrimaranQueueFull"]["annotations"]
-    texts = texts | {
-        "summary": "Full queues that refuse messages: 1",
-        "action": texts["action"].split("{{")[0] + " orders",
-    }
-    full = {
-        "exp_labels": {"job": "trimaran", "namespace": "queue-full", "severity": "critical"},
-        "exp_annotations": texts,
-    }
     checks = [expect(f"count by (namespace, queue, schedule) ({FIRING})", 70, firing)]
-    alerts = [{"eval_time": "70m", "alertname": "TrimaranQueueFull", "exp_alerts": [full]}]
+    # This alert has no label `queue`, so its text has the names.
+    full = ALERTS["TrimaranQueueFull"]["annotations"]
+    full = full | {
+        "summary": "Full queues that refuse messages: 1",
+        "action": re.sub(r"{{ or .*?}}", "QUEUE", full["action"]).split("{{")[0] + " orders",
+    }
+    alerts = [fires("TrimaranQueueFull", full, namespace="queue-full", severity="critical")]
     check(tmp_path, "5m", measured, checks, alert_rule_test=alerts)
+
+
+@pytest.mark.needs("promtool")
+def test_alert_for_all_other_problems_has_the_texts_of_its_code(tmp_path):
+    labels = {"code": "shard-12-replica", "severity": "warning"}
+    remedy = advise("shard-N-replica", node="NODE").remedy
+    entry = CATALOGUE["shard-N-replica"]
+    texts = ALERTS["TrimaranProblem"]["annotations"] | {
+        "summary": "The cluster has the problem shard-12-replica",
+        "description": entry.meaning,
+        "action": f"trimaran doctor has the details. {remedy} Command: trimaran shards. See {entry.runbook}.",
+    }
+    measured = {series("trimaran_problems", job="trimaran", **labels): "1x14"}
+    measured[series("trimaran_leader", job="trimaran")] = "1x14"
+    check(tmp_path, "5m", measured, [], alert_rule_test=[fires("TrimaranProblem", texts, **labels)])

@@ -17,7 +17,7 @@ from trimaran.api.app import HttpServer
 from trimaran.api.input.admin_key import FILE_VARIABLE
 from trimaran.api.monitoring.health import DEFINITIONS_PENDING
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.network.wire import Notice
+from trimaran.cluster.diagnosis.problems import notice
 from trimaran.cluster.runtime.process import die_with_parent, python
 from trimaran.node.config import Config
 
@@ -37,8 +37,7 @@ class StartupDefinitions:
         self._server = server
         self._config = config
         what = f"{config.node} is not ready until it has applied its definitions file"
-        pending = Notice(DEFINITIONS_PENDING, "note", what, "It needs a leader, and then some seconds.", config.node)
-        self.notices = [] if config.apply is None else [pending]
+        self.notices = [] if config.apply is None else [notice(DEFINITIONS_PENDING, what, node=config.node)]
 
     async def run(self) -> None:
         """Apply the file, and then wait to be cancelled."""
@@ -62,13 +61,10 @@ class StartupDefinitions:
             self.notices = []
             return
         node = self._config.node
-        remedy = (
-            f"Correct the cause that {node} has logged, and restart it. If a key is missing, set TRIMARAN_KEY in the "
-            "node's own environment. A node confirms no change that drops work: run trimaran apply for that."
-        )
-        _log.error("definitions not applied", file=file, cause=errors.removeprefix("trimaran: "), remedy=remedy)
         # The cause can name queues, and every access key can see this problem.
-        self.notices = [Notice("definitions-not-applied", "warning", f"{node} could not apply {file}", remedy, node)]
+        failed = notice("definitions-not-applied", f"{node} could not apply {file}", node=node)
+        _log.error("definitions not applied", file=file, cause=errors.removeprefix("trimaran: "), remedy=failed.remedy)
+        self.notices = [failed]
 
     async def _run_command(self, port: int) -> tuple[int | None, str]:
         """Return the command's exit code and error output."""

@@ -7,7 +7,7 @@ import ssl
 import time
 from contextlib import suppress
 
-from trimaran.cluster.diagnosis.problems import TLS_FILES_UNUSABLE
+from trimaran.cluster.diagnosis.problems import notice
 from trimaran.cluster.network.tls import TlsError, check_files, load_certificate
 from trimaran.cluster.network.wire import Notice
 from trimaran.cluster.runtime.process import lacks_descriptors
@@ -42,9 +42,9 @@ class TlsFileCheck:
         except TlsError as error:
             if lacks_descriptors(error):
                 return self._found
-            what = f"{config.node} would not start again: {error}"
-            remedy = "Do not stop it. Put the files back, or issue new ones; no restart is needed."
-            self._found = [Notice(TLS_FILES_UNUSABLE, "critical", what, remedy, config.node)]
+            self._found = [
+                notice("tls-files-unusable", f"{config.node} would not start again: {error}", node=config.node)
+            ]
         else:
             self._passed = state
             self._found = []

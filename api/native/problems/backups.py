@@ -8,20 +8,12 @@ from aiohttp import web
 
 from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.http.times import timestamp
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.storage.operations.backup import BackupStatus, GetBackupStatus
 from trimaran.storage.operations.refusals import Refused
 
 MISSED_INTERVALS = 3
 """A backup is overdue after this many intervals without one. The alert TrimaranBackupOverdue uses the same number."""
-
-_FORGET_REMEDY = "If backups were stopped on purpose, run trimaran cluster forget-backups."
-RESUME_REMEDY = "Check the queues, raise retention_ms where restored messages would expire, and resume the cluster."
-INCOMPLETE_RESTORE_REMEDY = (
-    "It can be resumed once every shard has a leader. If a node was started without a restore, or was restored without "
-    "the first node's --restore-id, no forced recovery is needed: stop all nodes, keep their data elsewhere, and "
-    "restore all of them again."
-)
 
 
 async def read_backup_status(request: web.Request) -> BackupStatus:
@@ -43,16 +35,10 @@ def backup_problems(status: BackupStatus, now_ms: int, others: Iterable[Finding]
             f"The cluster was restored to {timestamp(restore.restored_to_ms)} and is paused: "
             "messages cannot be sent or received"
         )
-        if any(map(_is_outage, others)):
-            yield Finding("cluster-paused", "critical", what, INCOMPLETE_RESTORE_REMEDY)
-        else:
-            yield Finding("cluster-paused", "critical", what, RESUME_REMEDY, "trimaran cluster resume")
+        yield finding("cluster-paused", what, lacks_leader=any(map(_is_outage, others)))
     if backup is not None and backup.every_ms:
         if backup.taken_ms is None:
-            what = "Backups are scheduled, but none has succeeded yet"
-            remedy = f"Unless the first one is still running, check the log of trimaran backup run. {_FORGET_REMEDY}"
-            yield Finding("backup-overdue", "warning", what, remedy)
+            yield finding("backup-overdue", "Backups are scheduled, but none has succeeded yet", is_first=True)
         elif now_ms > (overdue_ms := backup.taken_ms + MISSED_INTERVALS * backup.every_ms):
             what = f"The backup is overdue: the last one was taken at {timestamp(backup.taken_ms)}"
-            remedy = f"Check the log of trimaran backup run, and start it again. {_FORGET_REMEDY}"
-            yield Finding("backup-overdue", "warning", what, remedy, since_ms=overdue_ms)
+            yield finding("backup-overdue", what, since_ms=overdue_ms)

@@ -12,7 +12,7 @@ from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.native.overview.queue_table import Cached
 from trimaran.api.push.stored_targets import SLOWED, UNREADABLE, all_pages
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.storage.operations.push.queries import ListPushTargets, PushTargetInfo, PushTargetList
 from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
@@ -41,25 +41,16 @@ def target_problems(targets: Sequence[PushTarget]) -> Iterator[Finding]:
         if health.state in FAILING_STATES:
             verb = "is disabled" if health.state == "disabled" else "is failing"
             what = f"The push target of {name} {verb}: {health.reason}"
-            yield Finding("push-failing", "warning", what, *_advice(target), queue=name, since_ms=health.since_ms)
+            yield finding("push-failing", what, queue=name, since_ms=health.since_ms, **_case(target))
         elif health.reason == SLOWED:
-            remedy = "Raise the endpoint's capacity or its rate limit. The rate then recovers by itself."
-            yield Finding("push-slowed", "note", f"The push target of {name} is {SLOWED}", remedy, queue=name)
+            yield finding("push-slowed", f"The push target of {name} is {SLOWED}", queue=name)
 
 
-def _advice(target: PushTarget) -> tuple[str, str]:
-    name = target.queue
+def _case(target: PushTarget) -> dict[str, bool]:
     is_sns = is_subscription_queue(target.queue)
     if target.health.reason == UNREADABLE:
-        remedy = f"Restore that seal key, or {'subscribe the endpoint' if is_sns else 'set the target'} again."
-        return remedy, "" if is_sns else f"trimaran push set {name} URL"
-    if target.health.state == "disabled":
-        return (
-            "Its messages are kept. Resume it when the endpoint is back.",
-            f"trimaran push resume {name}",
-        )
-    remedy = "Fix the cause. The next successful delivery clears this, and trimaran queues retry-now ends the backoffs."
-    return remedy, f"trimaran push {'show' if is_sns else 'test'} {name}"
+        return {"has_sealed_subscription": is_sns, "has_sealed_target": not is_sns}
+    return {"is_disabled": True} if target.health.state == "disabled" else {"can_be_tested": not is_sns}
 
 
 def allow_list_problems(router: ShardRouter, *, has_targets: bool) -> Iterator[Finding]:
@@ -73,13 +64,11 @@ def allow_list_problems(router: ShardRouter, *, has_targets: bool) -> Iterator[F
     if len(by_options) > 1:
         groups = "; ".join(", ".join(names) for names in by_options.values())
         what = f"--push-proxy or --push-response-bytes differs between these groups of nodes: {groups}"
-        remedy = "Give every node the same values, and restart the changed nodes one at a time."
-        yield Finding("push-options-differ", "warning" if has_targets else "note", what, remedy)
-    remedy = "Give every node the same --push-allow, and restart the changed nodes one at a time."
+        yield finding("push-options-differ", what, has_no_targets=not has_targets)
     if has_targets and "" in nodes:
         what = f"Push is off on {', '.join(nodes[''])}, and the shards that such a node leads deliver to no push target"
-        yield Finding("push-off", "warning", what, remedy)
+        yield finding("push-off", what)
     elif len(nodes) > 1:
         groups = "; ".join(", ".join(names) for names in nodes.values())
         what = f"--push-allow differs between these groups of nodes: {groups}"
-        yield Finding("push-allow-differs", "warning" if has_targets else "note", what, remedy)
+        yield finding("push-allow-differs", what, has_no_targets=not has_targets)

@@ -25,25 +25,22 @@ from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import Queues, visible_queues
-from trimaran.api.native.problems.advice import SlowedBacklog, StuckFinding, backlog
 from trimaran.api.native.problems.backups import backup_problems, read_backup_status
+from trimaran.api.native.problems.descriptions import backlog
 from trimaran.api.native.problems.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.native.problems.stuck import StuckWork, has_old_backlog, visible_stuck_work
 from trimaran.api.openapi.route import Route
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.encryption import Encryption
-from trimaran.cluster.diagnosis.problems import Finding, Severity, sort_by_severity
+from trimaran.cluster.diagnosis.problems import Finding, finding, sort_by_severity
+from trimaran.cluster.problems.catalogue import Severity
 from trimaran.storage.base.wording import counted
 from trimaran.storage.operations.backup import BackupStatus
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.records.push import PushTarget
 from trimaran.storage.rights import Right
 
-STRICT_ONLY = ("lease-old", "message-overdue", "messages-lost", "schedule-skipping")
-"""The codes of the warnings that make `trimaran doctor` fail only if it is run with `--strict`. The situations that
-these warnings report may be intended.
-"""
 CHECK_INTERVAL_S = 1.0
 """The interval between background checks, and so the precision of a problem's start time."""
 PER_CODE_MAX = 10
@@ -173,20 +170,17 @@ def _other_problems(queues: Queues, batch: list[QueueInfo]) -> Iterator[Finding]
             what = (
                 f"{name} is full and refuses messages: it has reached its {full} of {getattr(queue.settings, full):,}"
             )
-            remedy = "Let its consumers catch up, purge it, or raise the limit."
-            command = f"trimaran queues set {name} {full}=…"
-            yield Finding("queue-full", "critical", what, remedy, command, queue=name)
+            yield finding("queue-full", what, queue=name, limit=full)
         if name in queues.sources and held:
             what = f"{name} holds {_dead_letters(held)} from {_names(queues.sources[name])}"
-            yield _dead_letter_finding(name, what, queue.oldest_ms)
+            yield finding("dead-letters", what, queue=name, since_ms=queue.oldest_ms)
         if queue.dead:
             what = f"{name} holds {_dead_letters(queue.dead)} that did not move to a dead-letter queue"
-            yield _dead_letter_finding(name, what)
+            yield finding("dead-letters", what, queue=name)
         target = queue.settings.dead_letter_queue
         if target is not None and target not in queues.by_name:
             what = f"The dead-letter queue of {name} does not exist, or your key cannot see it: {target}"
-            remedy = "Create it. Until then, dead letters stay in their source queue."
-            yield Finding("no-dead-letter-queue", "note", what, remedy, f"trimaran queues create {target}", queue=name)
+            yield finding("no-dead-letter-queue", what, queue=name, target=target)
 
 
 def _full(queue: QueueInfo, held: int) -> str:
@@ -197,11 +191,6 @@ def _full(queue: QueueInfo, held: int) -> str:
     if 0 < settings.messages_max <= (queue.ready if settings.count_only_ready else held):
         return "messages_max"
     return "bytes_max" if 0 < settings.bytes_max <= queue.bytes else ""
-
-
-def _dead_letter_finding(queue: str, what: str, since_ms: int = 0) -> Finding:
-    remedy = "Check the reasons, fix the cause, and then redrive the messages."
-    return Finding("dead-letters", "warning", what, remedy, f"trimaran redrive reasons {queue}", "", queue, since_ms)
 
 
 def _dead_letters(count: int) -> str:
@@ -216,16 +205,14 @@ def _missing_encryption(client: ShardRouter, queues: list[str]) -> Iterator[Find
     """Report the `queues` whose SQS attributes ask for encryption, if the cluster has none."""
     if queues and Encryption(client.status(), client.shard_0.self_checks()).state == "off":
         what = f"Server-side encryption was requested for {_names(queues)}, but the storage is not encrypted"
-        remedy = "The SQS attributes do not turn it on. Give every node a --storage-key."
-        yield Finding("encryption-off", "note", what, remedy, "trimaran encryption status")
+        yield finding("encryption-off", what)
 
 
 def _unenforced_policies(queues: list[str]) -> Iterator[Finding]:
     """Report the `queues` whose SQS policy has a Deny."""
     if queues:
         what = f"The SQS Policy of {_names(queues)} has a Deny, but policies are not enforced"
-        remedy = "Limit each client with the grants of its access key, and then remove the Deny."
-        yield Finding("policy-not-enforced", "note", what, remedy, "trimaran keys list")
+        yield finding("policy-not-enforced", what)
 
 
 class Problems:
@@ -304,8 +291,7 @@ async def find_problems(request: web.Request, limit: int) -> Problems:
 
 def without_queues(client: ShardRouter, error: ClusterError) -> Problems:
     """Return the problems to report when the node's replica does not respond."""
-    remedy = "Query another node, or wait. GET /readyz?verbose=1 shows why this node is not ready."
-    unknown = Finding("queues-unknown", "note", f"This node cannot read its queues: {error.detail}", remedy)
+    unknown = finding("queues-unknown", f"This node cannot read its queues: {error.detail}")
     return Problems([*client.problems(), unknown])
 
 
@@ -316,15 +302,9 @@ async def track_start_times(client: ShardRouter) -> None:
         await asyncio.sleep(CHECK_INTERVAL_S)
 
 
-def _is_strict_only(found: Finding) -> bool:
-    """Whether a finding makes `trimaran doctor` fail only if it is run with `--strict`."""
-    return found.code in STRICT_ONLY or isinstance(found, SlowedBacklog)
-
-
 def problem_out(found: Finding) -> ProblemFoundOut:
     """Convert a finding to its HTTP representation."""
     since = timestamp(found.since_ms) if found.since_ms else UNSET
-    message_id, schedule = (found.message_id, found.schedule) if isinstance(found, StuckFinding) else (0, "")
     return ProblemFoundOut(
         code=found.code,
         severity=found.severity,
@@ -334,9 +314,9 @@ def problem_out(found: Finding) -> ProblemFoundOut:
         since=since,
         node=found.node or UNSET,
         queue=found.queue or UNSET,
-        message_id=message_id or UNSET,
-        schedule=schedule or UNSET,
-        strict_only=_is_strict_only(found) or UNSET,
+        message_id=found.message_id or UNSET,
+        schedule=found.schedule or UNSET,
+        strict_only=found.strict_only or UNSET,
     )
 
 

@@ -1,15 +1,8 @@
-"""Decides which stuck messages and schedules are reported as problems. `api.native.problems.advice` has the texts.
+"""Decides which stuck messages and schedules are reported as problems. `descriptions` describes them.
 
 A message is reported when it is older than its queue allows (`QueueSettings.allowed_age_ms`). The code of the report
-says how the message has spent that time:
-
-    queue-waits      the message has been waiting for a consumer
-    lease-old        one consumer has been holding the message
-    group-blocked    the message has been holding up its FIFO group
-    message-overdue  any mixture of waiting, being processed, retry delays and being released by consumers
-
-Three other problems do not depend on a message's age: a message that has failed many times, lost messages, and a
-failing schedule.
+says how the message has spent that time. A message that has failed many times, lost messages and a failing schedule are
+reported at any age.
 
 A queue is inspected only if its counters show that it could have a stuck message. Even then, only a bounded sample of
 its messages is read (`storage.queries.stuck`). All reads go to this node's own replica.
@@ -30,8 +23,8 @@ from trimaran.api.access.authentication import GRANT
 from trimaran.api.gateway.submit import continue_local_read
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import TABLES, Cached
-from trimaran.api.native.problems import advice
-from trimaran.cluster.diagnosis.problems import Finding
+from trimaran.api.native.problems import descriptions
+from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.storage.operations.queues import QueueInfo
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.stuck import (
@@ -115,24 +108,24 @@ class StuckWork(msgspec.Struct):
         blocking_id = found.blocking.message_id if found.blocking else 0
         if found.blocking:
             self.blocking[name] = found.blocking
-            findings.append(advice.blocked_group(name, found.blocking, settings.attempts_max))
+            findings.append(descriptions.blocked_group(name, found.blocking, settings.attempts_max))
         if found.failing and found.failing.failures >= _failures_min(queue):
             self.failing[name] = found.failing
             if found.failing.message_id != blocking_id:
-                findings.append(advice.failing_message(name, found.failing, settings.attempts_max))
+                findings.append(descriptions.failing_message(name, found.failing, settings.attempts_max))
         if lease := progress.oldest_lease:
             self.lease_ages_ms[name] = max(0, now_ms - lease.since_ms)
             is_old = self.lease_ages_ms[name] > settings.old_lease_ms and not _holds_replies(queue)
             if is_old and lease.message_id != blocking_id:
-                findings.append(advice.old_lease(queue, lease))
+                findings.append(descriptions.old_lease(queue, lease))
                 if now_ms - progress.newest_lease_ms > settings.old_lease_ms:
                     self.hung[name] = findings[-1]
         # Report an overdue message only if no other finding, and no backlog, already explains why messages are late.
         is_explained = bool(findings) or has_old_backlog(queue, now_ms)
         if not is_explained and (message := _most_overdue(queue, oldest, now_ms)):
-            findings.append(advice.overdue_message(name, message))
+            findings.append(descriptions.overdue_message(name, message))
         if progress.losses and _keeps_losing(queue, progress.losses, now_ms):
-            findings.append(advice.lost_messages(queue, progress.losses))
+            findings.append(descriptions.lost_messages(queue, progress.losses))
         if findings:
             self.of_queues[name] = findings
 
@@ -149,10 +142,10 @@ class StuckWork(msgspec.Struct):
             elif name in failing_targets:
                 expected = {"message-overdue"}
             yield from (each for each in found if each.code not in expected)
-        yield from map(advice.failing_schedule, self.schedules)
+        yield from map(descriptions.failing_schedule, self.schedules)
         if self.is_outdated:
             what = "The check for stuck messages and failing schedules is still running"
-            yield Finding("queues-unknown", "note", what, "Check again in a minute.")
+            yield finding("queues-unknown", what, is_checking=True)
 
 
 STUCK = web.AppKey("stuck_work", Cached[StuckWork])

@@ -206,7 +206,7 @@ async def test_full_stores_with_different_limits_get_both_remedies(router: Offli
     router.report("n2.1.1", **full(None))
     router.report("n3.1.1", **full(64 << 20))
     assert "--store-bytes-max" in only(router).remedy
-    assert "disk space" in only(router).remedy
+    assert "full disk" in only(router).remedy
 
 
 async def test_may_stop_allows_the_restart_that_raises_the_limit(router: OfflineRouter) -> None:

@@ -80,4 +80,4 @@ def test_retired_storage_key_is_behind_even_as_a_majority():
 
 
 def test_single_node_is_not_told_to_wait_for_may_stop():
-    assert judged(NodeKeys(["new"], {"s": ""})).verdicts["n1"].remedy == "Restart the node."
+    assert judged(NodeKeys(["new"], {"s": ""})).next_step("n1").endswith(". Restart the node.")

@@ -1,6 +1,6 @@
 """Known damage is one problem for the whole cluster."""
 
-from trimaran.cluster.diagnosis.known_damage import CHECK_REMEDY, MESSAGES_REMEDY, find_known_damage
+from trimaran.cluster.diagnosis.known_damage import find_known_damage
 from trimaran.cluster.diagnosis.status import NodeStatus, ShardStatus, Status
 from trimaran.cluster.network.wire import ScrubReport
 
@@ -26,7 +26,7 @@ def test_known_damage_counts_each_message_once():
         "warning",
         "1 message is damaged on every replica",
     )
-    assert (MESSAGES_REMEDY in found.remedy, CHECK_REMEDY in found.remedy) == (True, False)
+    assert ("dead letter" in found.remedy, "report the bug" in found.remedy) == (True, False)
 
 
 def test_known_damage_of_several_kinds_and_shards_is_one_problem():
@@ -34,4 +34,4 @@ def test_known_damage_of_several_kinds_and_shards_is_one_problem():
     (found,) = problems([ScrubReport(damaged_messages=1), ScrubReport()], [both, None, both])
     assert found.what.startswith("3 messages are damaged on every replica. ")
     assert "on n1, n3 in shard 1 (a cause)" in found.what
-    assert (MESSAGES_REMEDY in found.remedy, CHECK_REMEDY in found.remedy) == (True, True)
+    assert ("dead letter" in found.remedy, "report the bug" in found.remedy) == (True, True)

@@ -1,0 +1,1 @@
+"""The catalogue of problems. `cluster.diagnosis` and `api.native.problems` detect most of them."""
