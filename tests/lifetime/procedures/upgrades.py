@@ -11,7 +11,7 @@ BEFORE = commands(PAGE, "Rolling upgrade", "scrub")
 MAY_STOP = commands(PAGE, "Rolling upgrade", "may-stop")
 FINISH = commands(PAGE, "Finish the upgrade")
 follows(PAGE, "Rolling upgrade", steps=4)
-follows("../reference/older-releases.md", "Upgrading from store format 2", steps=3)
+follows(PAGE, "Stop all nodes", steps=4)
 
 
 async def _switch(life: Life, machine: Machine, release: Checkout | None) -> None:
