@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from trimaran.cluster.network.tls import TlsFiles
+from trimaran.cluster.node_settings import ReplicaSettings
 
 
-class ReplicaConfig(msgspec.Struct, frozen=True):
+class ReplicaConfig(ReplicaSettings, frozen=True, kw_only=True):
     """The configuration of a replica's process.
 
     `socket` is the Unix socket for this node's gateways, and `listen` is the Raft address, or empty if there is none.
@@ -28,20 +27,8 @@ class ReplicaConfig(msgspec.Struct, frozen=True):
     listen: str
     peers: dict[str, str]
     founders: list[str]
-    store_bytes_max: int
-    disk_reserve_bytes: int
-    scrub_interval_ms: int
-    scrub_bytes_per_s: int
-    heartbeat_ms: int
-    election_min_ms: int
-    election_max_ms: int
-    log_format: str
-    log_level: str
     tls: TlsFiles | None = None
-    auto_finish_upgrade: bool = False
     replica: str = ""
     shard_ports: list[int] = []
     storage_key: str = ""
     """The path of the key file, or empty."""
-    gateways: int = 0
-    """The number of gateway processes on this node. The replica expects heartbeats from each of them."""

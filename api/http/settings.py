@@ -1,40 +1,32 @@
-"""The settings of a gateway."""
+"""The settings of a gateway's HTTP server."""
 
-import dataclasses
-from collections.abc import Mapping
+from __future__ import annotations
+
 from pathlib import Path
 
-from trimaran.api.http.memory_budget import BUDGET_BYTES_MIN
+from msgspec.structs import force_setattr
+
+from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.input.admin_key import AdminKey
-from trimaran.api.input.issuers import IssuerSettings
+from trimaran.api.input.gateway_settings import GatewaySettings
 from trimaran.api.input.proxy import Proxy
-from trimaran.storage.limits import OPERATION_BYTES_MAX
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class HttpSettings:
-    """Timeouts and limits of a gateway's HTTP server. `trimaran.node.config` explains their values."""
+class HttpSettings(GatewaySettings, frozen=True, kw_only=True):
+    """The node's settings for a gateway, with what the gateway has read or derived at its start."""
 
-    request_timeout_ms: int = 10_000
-    header_timeout_ms: int = 10_000
-    body_timeout_ms: int = 30_000
-    connections_max: int = 10_000
-    request_bytes_max: int = OPERATION_BYTES_MAX
-    idle_timeout_ms: int = 75_000  # above the usual 60 s of proxies, so that the proxy closes first
-    public_url: str = ""
-    trust_forwarded: bool = False
-    insecure_listen: bool = False
-    local_same_user: bool = False
-    seal_key: Path | None = None
-    connections_per_address_max: int = 5_000
-    in_flight_bytes_max: int = BUDGET_BYTES_MIN
     gateway: str = "gateway-0"
-    sqs_without_pauses: bool = False
+    seal_key: Path | None = None
+    """The file of the seal key, or None if the node runs without one."""
     flow_file: Path | None = None
-    push_allow: str = ""
-    sns_certificate_url_for_dotnet: bool = False
     push_proxy: Proxy | None = None
-    push_response_bytes: int = 0
     admin_key: AdminKey | None = None
     applies_definitions: bool = False
-    oidc: Mapping[str, IssuerSettings] = dataclasses.field(default_factory=dict)
+    idle_timeout_ms: int = 75_000  # above the usual 60 s of proxies, so that the proxy closes first
+
+    def __post_init__(self) -> None:
+        """Compute the limits whose setting is 0."""
+        if not self.connections_per_address_max:
+            force_setattr(self, "connections_per_address_max", max(1, self.connections_max // 2))
+        if not self.in_flight_bytes_max:
+            force_setattr(self, "in_flight_bytes_max", default_bytes(self.gateways))

@@ -153,7 +153,7 @@ async def test_write_timeout_covers_a_small_unread_remainder() -> None:
 
 
 async def test_connection_limit_refuses_and_then_recovers() -> None:
-    async with gateway(connections_max=2) as node:
+    async with gateway(connections_max=2, connections_per_address_max=99) as node:
         async with connected(node.port) as (first, one), connected(node.port) as (_, two):
             for writer in (one, two):
                 writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n")

@@ -106,7 +106,7 @@ def test_container_listens_on_all_interfaces_unless_an_address_is_set(tmp_path):
 def test_commands_keep_the_advice_of_a_cluster_without_keys(monkeypatch):
     problem = {"type": "urn:trimaran:problem:unauthorized", "remedy": "Create the first key."}
     assert "Create the first key" in str(Refused(401, problem))
-    problem["remedy"] = "Send the key's id and secret by HTTP Basic."
+    problem["subtype"] = "key-required"
     assert "--save" in str(Refused(401, problem))
     monkeypatch.setenv("TRIMARAN_IN_CONTAINER", "true")
     assert "-e TRIMARAN_KEY" in str(Refused(401, problem))

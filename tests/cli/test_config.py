@@ -3,12 +3,13 @@
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.values import format_size, parse_size
 from trimaran.cli.serve import _default
-from trimaran.node.config import FIELDS, Config, ConfigError
+from trimaran.node.config import FIELDS, Config, ConfigError, group_of
 from trimaran.node.config_loading import load
 
 
@@ -39,12 +40,6 @@ def test_config_file_accepts_a_table_for_certificates(tmp_path: Path) -> None:
     file.write_text('[tls]\ncertificate = "x"\n')
     with pytest.raises(ConfigError, match="tls_certificate in .* is not a setting"):
         load({}, {}, file)
-
-
-def test_config_ignores_unrelated_environment_variables() -> None:
-    assert load({}, {"TRIMARAN_PORT": "tcp://10.0.0.1:7700", "TRIMARAN_URL": "http://x", "HEARTBEAT_MS": "1"}) == load(
-        {}
-    )
 
 
 @pytest.mark.parametrize(
@@ -169,3 +164,9 @@ def test_every_default_in_the_help_of_serve_means_the_same_when_it_is_typed() ->
     assert {"request_bytes_max", "heartbeat_ms"} <= shown.keys()
     for name, text in shown.items():
         assert getattr(load({name: text}, {}), name) == FIELDS[name].default, name
+
+
+def test_setting_without_a_group_is_an_error() -> None:
+    (field,) = msgspec.structs.fields(msgspec.defstruct("Settings", [("colour", str, "")]))
+    with pytest.raises(TypeError, match="colour has no group"):
+        group_of(field)

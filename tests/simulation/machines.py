@@ -497,8 +497,7 @@ class World:
             heartbeat_ms=plan.heartbeat_ms,
             election_min_ms=plan.election_min_ms,
             election_max_ms=plan.election_max_ms,
-            log_format="",
-            log_level="",
+            gateways=0,
             auto_finish_upgrade=plan.auto_finish,
         )
         try:

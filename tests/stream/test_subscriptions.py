@@ -190,7 +190,11 @@ async def test_unavailable_cluster_ends_a_subscription_with_503(node: Gateway) -
 
 async def test_subscribe_is_refused_for_bad_input_and_beyond_the_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frames, "SUBSCRIPTIONS_MAX", 3)
-    async with gateway(connections_max=4) as node, connect(node) as peer, connect(node) as other:
+    async with (
+        gateway(connections_max=4, connections_per_address_max=99) as node,
+        connect(node) as peer,
+        connect(node) as other,
+    ):
         await ask(node, "PUT", "/v1/queues/jobs", {})
         for body in ({"credit": -1}, {"max": 2}, {"filter": {"a": 1}}, {"lease_ms": -1}, 7):
             assert (await peer.refusal("subscribe", "jobs", body))["status"] == 400

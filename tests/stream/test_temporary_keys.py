@@ -18,7 +18,7 @@ EXPIRED = "urn:trimaran:key-expired"
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[TrustingNode]:
     monkeypatch.setattr(streams, "CHECK_S", 3600)  # each test decides how an expiry is noticed
-    async with trusting_node(monkeypatch, connections_max=8) as opened:
+    async with trusting_node(monkeypatch, connections_max=8, connections_per_address_max=99) as opened:
         yield opened
 
 

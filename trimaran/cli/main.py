@@ -22,6 +22,7 @@ from trimaran.cli.terminal.output import CA_VARIABLE, TSV, CommandError, Exit, U
 from trimaran.cli.terminal.platforms import check_platform
 from trimaran.cli.terminal.streams import run_guarded
 from trimaran.node.errors import CertificateError
+from trimaran.node.variables import describe_unknown
 
 HELP = """A durable, highly available message queue over plain HTTP, replicated on three small machines.
 
@@ -118,6 +119,8 @@ UNGUARDED_COMMANDS = frozenset({"serve", "work"})
 
 In `serve`, the node's logging handles such errors. In `work`, the user's application handles them.
 """
+NODE_COMMANDS = (["serve"], ["local"], ["backup", "run"], ["backup", "restore"])
+"""The commands that read a node's settings, and so refuse an unknown `TRIMARAN_` variable. The others warn of it."""
 TAKE_LEADING_HYPHENS = frozenset({"send", "publish", "ack", "nack", "extend"})
 """Commands with an argument that may begin with a hyphen."""
 _FLAG = re.compile(r"(--?|[–—])[A-Za-z][\w-]*(=.*)?", re.DOTALL)
@@ -257,6 +260,9 @@ def run(tokens: Sequence[str]) -> int:
     """Run one command line and return its exit code. Only a bug raises an exception."""
     try:
         tokens = command_first(tokens)
+        is_node_command = any(tokens[: len(each)] == each for each in NODE_COMMANDS)
+        if not is_node_command and (unknown := describe_unknown(os.environ)):
+            print_stderr(f"warning: ignoring the {printable(unknown)}")
         return int(_app(NAMES.isdisjoint(tokens)).meta(tokens, exit_on_error=False, print_error=False) or Exit.DONE)
     except CycloptsError as error:
         _print_error(str(error), tokens)

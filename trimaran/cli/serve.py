@@ -17,7 +17,7 @@ from trimaran.api.input.values import format_size
 from trimaran.cli.terminal.files import STANDARD_INPUT, UserPath
 from trimaran.cli.terminal.output import UsageError, print_stderr
 from trimaran.node.config import FIELDS, Config, ConfigError, admin_key, flag
-from trimaran.node.config_loading import load
+from trimaran.node.config_loading import check_variables, load
 
 
 def serve(**flags: Any) -> int:
@@ -140,6 +140,10 @@ def local(
         raise UsageError("--shards needs at least 3 nodes: try --nodes 6 --shards 2")
     if not 1 <= http_port <= 65_000:
         raise UsageError(f"--http-port {http_port}: choose from 1 to 65000")
+    try:
+        check_variables(os.environ)
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
     if in_container():
         print_stderr("warning: no published port reaches these nodes. For a container that the host can use, run serve")
     return asyncio.run(run_local(nodes, data, http_port, fresh=fresh, shards=shards, apply=apply))

@@ -8,17 +8,17 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, get_args
 
 import msgspec
+from msgspec.structs import FieldInfo
 
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
 from trimaran.api.input.admin_key import AdminKey, read_admin_key
 from trimaran.api.input.container import in_container
-from trimaran.api.input.issuers import IssuerSettings
+from trimaran.api.input.gateway_settings import GatewaySettings
 from trimaran.api.input.proxy import Proxy, read_proxy
-from trimaran.api.input.values import GIB, KIB, MIB
-from trimaran.cluster.raft.membership import MEMBERS_MAX
+from trimaran.cluster.node_settings import Group, setting
 from trimaran.storage.limits import OPERATION_BYTES_MAX, PUSH_TIMEOUT_MS_MAX
 
 ELECTION_HEARTBEATS_MIN = 4
@@ -47,25 +47,23 @@ PORT_MAX = 65_535
 _PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
-def _setting(description: str, **bounds: Any) -> msgspec.Meta:
-    return msgspec.Meta(description=description, **bounds)
+class Config(GatewaySettings, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """All of a node's settings. The base classes declare those that gateways and replicas read."""
 
-
-class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A node's settings. `trimaran serve --help` shows the descriptions."""
-
-    node: Annotated[str, _setting("This node's name. It must be one of --peers.")] = "n1"
-    data: Annotated[Path, _setting("The node's data directory.")] = Path("trimaran-data")
+    node: Annotated[str, setting(Group.NODE, "This node's name. It must be one of --peers.")] = "n1"
+    data: Annotated[Path, setting(Group.NODE, "The node's data directory.")] = Path("trimaran-data")
     http: Annotated[
         str,
-        _setting(
+        setting(
+            Group.NODE,
             "HOST:PORT to listen on for clients. The host * means all interfaces, with IPv4 and IPv6. In the container "
-            "image, the default is *:7700, with --plain-http unless there is a certificate."
+            "image, the default is *:7700, with --plain-http unless there is a certificate.",
         ),
     ] = "127.0.0.1:7700"
     liveness_port: Annotated[
         int,
-        _setting(
+        setting(
+            Group.NODE,
             "A second port on the host of --http, which answers only /healthz, over plain HTTP. An overload of the "
             "clients' port does not delay it. Default: none.",
             ge=0,
@@ -75,216 +73,116 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     raft: Annotated[
         str,
         # A single node opens no Raft port unless this is set, so that it exposes nothing that it does not need.
-        _setting("HOST:PORT to listen on for other nodes. Default: its address in --peers; none for a single node."),
+        setting(
+            Group.NODE,
+            "HOST:PORT to listen on for other nodes. Default: its address in --peers; none for a single node.",
+        ),
     ] = ""
     peers: Annotated[
         dict[str, str],
-        _setting(
+        setting(
+            Group.NODE,
             "All nodes of the cluster, including this one: n1=HOST:PORT,n2=HOST:PORT. Omit it for a single node. "
-            "After a membership change, the cluster's own record takes precedence."
+            "After a membership change, the cluster's own record takes precedence.",
         ),
     ] = {}
     shard_ports: Annotated[
         str,
         # Each replica is a process with its own port. None is opened until shards are enabled.
-        _setting(
+        setting(
+            Group.NODE,
             "Ports for this node's replicas of data shards, one for each: FIRST-LAST, or a comma-separated list. The "
-            f"other nodes must be able to reach them. Default: the {SHARD_PORTS} ports after that of --raft."
+            f"other nodes must be able to reach them. Default: the {SHARD_PORTS} ports after that of --raft.",
         ),
     ] = ""
-    gateways: Annotated[int, _setting("Number of HTTP processes. Add one for each spare core.", ge=1, le=64)] = 1
     apply: Annotated[
         Path | None,
-        _setting(
+        setting(
+            Group.NODE,
             "A definitions file to apply at each start, as `trimaran apply` does. The node is not ready before that. "
-            "It makes no change that needs a confirmation."
+            "It makes no change that needs a confirmation.",
         ),
     ] = None
-
-    store_bytes_max: Annotated[
-        int,
-        # This size reserves address space, not disk. It costs nothing until it is used, so the default is generous.
-        _setting("Maximum size of the store. It is not allocated in advance.", ge=64 * MIB, le=64 * 1024 * GIB),
-    ] = 256 * GIB
-    disk_reserve_bytes: Annotated[
-        int,
-        # Acks and deletes are writes too. The reserve is what allows a full node to drain its queues.
-        _setting("Free disk space reserved for receives and acks. Below it, sends are rejected.", ge=16 * MIB),
-    ] = 64 * MIB
-
-    scrub_interval_ms: Annotated[
-        int,
-        # Damage to data that is never read goes unnoticed. A day is short compared with the time between disk failures.
-        _setting("How often all stored data is verified and compared with the other nodes. 0 disables it.", ge=0),
-    ] = 86_400_000
-    scrub_bytes_per_s: Annotated[int, _setting("Maximum read rate of a scrub, in bytes per second.", ge=64 * KIB)] = (
-        16 * MIB
-    )
-
-    auto_finish_upgrade: Annotated[
-        bool,
-        _setting(
-            "Finish an upgrade as soon as all nodes run the new release, without `trimaran cluster upgrade finish`. "
-            "No node can go back after that. Set it on every node."
-        ),
-    ] = False
-
-    heartbeat_ms: Annotated[int, _setting("Interval between the leader's heartbeats.", ge=10, le=10_000)] = 100
-    election_min_ms: Annotated[int, _setting("Minimum election timeout: the time without heartbeats.", ge=100)] = 600
-    election_max_ms: Annotated[int, _setting("Maximum election timeout. The actual one is random.", le=60_000)] = 1200
-
-    request_timeout_ms: Annotated[
-        int, _setting("How long a request waits for the cluster before it fails with 503.", ge=100, le=120_000)
-    ] = 10_000
-    header_timeout_ms: Annotated[int, _setting("How long a client may take to send request headers.", ge=100)] = 10_000
-    body_timeout_ms: Annotated[
-        int, _setting("How long a client may take for 16 KiB of a request's body, or pause in reading.", ge=100)
-    ] = 30_000
-    connections_max: Annotated[int, _setting("Maximum client connections for each gateway.", ge=1, le=1_000_000)] = (
-        10_000
-    )
-    connections_per_address_max: Annotated[
-        int,
-        # Less than the total, so that one client cannot lock out the others. A proxy counts as one address.
-        _setting(
-            "Maximum connections from one address (for IPv6, one /64). 0 means half of the total.", ge=0, le=1_000_000
-        ),
-    ] = 0
-    request_bytes_max: Annotated[int, _setting("Maximum size of a request body.", ge=KIB)] = 16 * MIB
-    in_flight_bytes_max: Annotated[
-        int,
-        # The connection limit alone does not bound memory: each connection may hold a large request or unread response.
-        _setting(
-            "Memory budget of each gateway for requests and responses in flight. 0 means 1/16 of the memory.", ge=0
-        ),
-    ] = 0
 
     https_cert: Annotated[
-        Path | None, _setting("Certificate chain for HTTPS. The file is reloaded when it changes.")
+        Path | None, setting(Group.HTTPS, "Certificate chain for HTTPS. The file is reloaded when it changes.")
     ] = None
-    https_key: Annotated[Path | None, _setting("Private key for --https-cert.")] = None
+    https_key: Annotated[Path | None, setting(Group.HTTPS, "Private key for --https-cert.")] = None
     plain_http: Annotated[
         bool,
         # Without TLS, an eavesdropper can read messages, and the secrets that HTTP Basic authentication sends.
-        _setting(
+        setting(
+            Group.HTTPS,
             "Serve other machines without HTTPS. Use it behind a proxy that terminates TLS, or on a fully trusted "
-            "network."
+            "network.",
         ),
     ] = False
 
-    public_url: Annotated[
-        str,
-        # The Java and JavaScript SDKs connect to the host in a queue's URL, whatever endpoint they were given.
-        _setting(
-            "URL under which clients reach the cluster through a proxy; it may have a path prefix. Queue URLs begin "
-            "with it. Default: the host of each request."
-        ),
-    ] = ""
-    trust_forwarded: Annotated[
-        bool,
-        # Any client can send these headers, so they are only meaningful if a proxy overwrites them.
-        _setting("Trust the X-Forwarded-Host and X-Forwarded-Proto headers that a proxy sets."),
-    ] = False
-
-    sqs_without_pauses: Annotated[
-        bool,
-        # The default matches SQS, so that programs tested here work there. Test suites often want it off.
-        _setting(
-            "Let SQS clients purge a queue again, or recreate a deleted one, without the 60-second wait that SQS "
-            "requires."
-        ),
-    ] = False
-
-    sns_certificate_url_for_dotnet: Annotated[
-        bool,
-        _setting(
-            "Give SQS clients with the .NET SDK the field SigningCertURL too. Its Message.ParseMessage rejects that."
-        ),
-    ] = False
-    push_allow: Annotated[
-        str,
-        # Off by default, which also keeps a restored copy of a cluster from calling the production endpoints.
-        _setting(
-            "Addresses that push targets may call, comma-separated: public (HTTPS only), loopback, and ranges such as "
-            "10.2.0.0/16. Set the same on every node. Default: push is off."
-        ),
-    ] = ""
     push_proxy: Annotated[
-        str, _setting("Send all push requests through this proxy: http(s)://HOST:PORT. Set the same on every node.")
-    ] = ""
-    push_proxy_credentials: Annotated[Path | None, _setting("File with USER:PASSWORD for --push-proxy.")] = None
-    push_response_bytes: Annotated[
-        int,
-        _setting(
-            "How much of a failed push response's body managers can see. That reveals responses from the addresses "
-            "in --push-allow. Set the same on every node.",
-            ge=0,
-            le=4 * KIB,
+        str,
+        setting(
+            Group.PUSH, "Send all push requests through this proxy: http(s)://HOST:PORT. Set the same on every node."
         ),
-    ] = 0
+    ] = ""
+    push_proxy_credentials: Annotated[Path | None, setting(Group.PUSH, "File with USER:PASSWORD for --push-proxy.")] = (
+        None
+    )
     push_drain_ms: Annotated[
         int,
         # Longer than a push target's default timeout, and shorter than the 30 seconds that service managers wait.
-        _setting("How long a stopping node waits for its push requests in flight.", ge=0, le=PUSH_TIMEOUT_MS_MAX),
+        setting(
+            Group.PUSH, "How long a stopping node waits for its push requests in flight.", ge=0, le=PUSH_TIMEOUT_MS_MAX
+        ),
     ] = 25_000
 
     admin_key_file: Annotated[
         Path | None,
-        _setting(
+        setting(
+            Group.ACCESS,
             "File with an admin key, as ID:SECRET, that the node creates if the cluster has no access keys. The "
-            "variable TRIMARAN_ADMIN_KEY can hold the key instead."
+            "variable TRIMARAN_ADMIN_KEY can hold the key instead.",
         ),
     ] = None
-    oidc: Annotated[
-        dict[str, IssuerSettings],
-        _setting(
-            "OIDC issuers, for temporary keys and for sign-in to the console: one table [oidc.NAME] for each. As a "
-            "flag or a variable, give the same tables as a JSON object. Set the same on every node."
-        ),
-    ] = {}
-    insecure_listen: Annotated[
-        bool,
-        # Without this setting, remote clients need an access key, and so are rejected until one exists.
-        _setting(
-            "While no access key exists, accept native API requests from other machines too. Any client that can "
-            "reach --http then has full access."
-        ),
-    ] = False
-    local_same_user: Annotated[
-        bool,
-        _setting(
-            "While no access key exists, serve only the local programs of the node's own user and of root. This keeps "
-            "out a proxy that runs as another user, such as a service mesh's sidecar. Needs Linux."
-        ),
-    ] = False
     seal_key: Annotated[
         Path | None,
         # Kept outside the store, so that a copy of the store reveals no secrets.
-        _setting(
+        setting(
+            Group.ACCESS,
             "File with the key that encrypts access-key secrets. It must be the same on every node. Default: seal.key "
-            "next to --tls-key, or in --data, where a single node creates it."
+            "next to --tls-key, or in --data, where a single node creates it.",
         ),
     ] = None
     storage_key: Annotated[
         Path | None,
-        _setting(
+        setting(
+            Group.ACCESS,
             "File with the keys that encrypt the stored messages, from `trimaran encryption new-key`. It must be "
-            "outside --data. When the node starts, it converts its data to the first key. Default: no encryption."
+            "outside --data. When the node starts, it converts its data to the first key. Default: no encryption.",
         ),
     ] = None
-    tls_ca: Annotated[Path | None, _setting("CA certificates for verifying the other nodes.")] = None
-    tls_cert: Annotated[Path | None, _setting("This node's certificate. Its common name must be --node.")] = None
-    tls_key: Annotated[Path | None, _setting("Private key for --tls-cert.")] = None
+    tls_ca: Annotated[Path | None, setting(Group.ACCESS, "CA certificates for verifying the other nodes.")] = None
+    tls_cert: Annotated[
+        Path | None, setting(Group.ACCESS, "This node's certificate. Its common name must be --node.")
+    ] = None
+    tls_key: Annotated[Path | None, setting(Group.ACCESS, "Private key for --tls-cert.")] = None
+
     otlp_url: Annotated[
-        str, _setting("Send traces to this collector, by OTLP over HTTP: http://HOST:4318. Needs the `tracing` extra.")
+        str,
+        setting(
+            Group.LOGGING,
+            "Send traces to this collector, by OTLP over HTTP: http://HOST:4318. Needs the `tracing` extra.",
+        ),
     ] = ""
     trace_percent: Annotated[
         float,
         # Spans cost gateway CPU time, so only a sample is traced.
-        _setting("Percentage of requests and messages to trace among those without a trace context.", ge=0, le=100),
+        setting(
+            Group.LOGGING,
+            "Percentage of requests and messages to trace among those without a trace context.",
+            ge=0,
+            le=100,
+        ),
     ] = 1
-    log_format: Annotated[Literal["json", "console"], _setting("Log format: JSON or human-readable.")] = "json"
-    log_level: Annotated[Literal["debug", "info", "warning", "error"], _setting("Minimum level to log.")] = "info"
 
     @property
     def members(self) -> Mapping[str, str]:
@@ -308,7 +206,19 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
 HTTPS_FILES = ("https_cert", "https_key")
-FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
+
+
+def group_of(field: FieldInfo) -> Group:
+    """Return the group that a setting's declaration names."""
+    match get_args(field.type):
+        case (_, msgspec.Meta(extra={"group": Group() as group})):
+            return group
+    raise TypeError(f"the setting {field.name} has no group: declare it as Annotated[TYPE, setting(GROUP, TEXT)]")
+
+
+_DECLARED = msgspec.structs.fields(Config)
+FIELDS = {field.name: field for group in Group for field in _DECLARED if group_of(field) is group}
+"""The settings by name, in the order of their groups."""
 
 
 def flag(name: str) -> str:
@@ -399,6 +309,9 @@ def _check_exporter() -> None:
 
 
 def _check_peers(config: Config, raft: Address | None) -> None:
+    # Imported here, because other commands need this module only for the names of the settings.
+    from trimaran.cluster.raft.membership import MEMBERS_MAX
+
     if not config.peers:
         return
     names = ", ".join(config.peers)

@@ -4,7 +4,7 @@ In order of precedence, a value comes from a flag (`--heartbeat-ms`), the enviro
 TOML file named by `--config` (`heartbeat_ms = 100`), or the default. In the file, `tls_*` and `https_*` may also be
 written as the tables `[tls]` and `[https]`.
 
-An invalid value raises a `ConfigError` that names its source.
+An invalid value, an unknown key and an unknown variable raise a `ConfigError` that names the source.
 """
 
 from __future__ import annotations
@@ -24,29 +24,32 @@ from trimaran.api.input.text import decode_text, split_lines
 from trimaran.api.input.values import parse_bool, parse_by_name, parse_path
 from trimaran.api.push.allow_list import AllowList
 from trimaran.node.config import FIELDS, Config, ConfigError, check, decode_path, flag
+from trimaran.node.variables import describe_unknown, own_variables, variable_of
 
 
 def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None, file: Path | None = None) -> Config:
     """Merge the settings from the flags, the environment and the file, and validate the result. Raises `ConfigError`.
 
-    `flags` holds only the flags that the user gave, keyed by the field names of `Config`. Unknown `TRIMARAN_*`
-    variables are ignored, because platforms such as Kubernetes set variables with that prefix for a service named
-    "trimaran".
+    `flags` holds only the flags that the user gave, keyed by the field names of `Config`.
     """
+    environment = environment or {}
+    check_variables(environment)
     given: dict[str, tuple[Any, str]] = {}
     if file is not None:
         given |= {name: (value, f"{name} in {file}") for name, value in _read(file).items()}
-    variables = {
-        variable.removeprefix("TRIMARAN_").lower(): (value, variable)
-        for variable, value in (environment or {}).items()
-        if variable.startswith("TRIMARAN_")
-    }
-    given |= {name: each for name, each in variables.items() if name in FIELDS}
+    variables = own_variables(environment)
+    given |= {name: (variables[each], each) for name in FIELDS if (each := variable_of(name)) in variables}
     given |= {name: (value, flag(name)) for name, value in flags.items()}
     try:
-        return _build(given, environment or {})
+        return _build(given, environment)
     except ConfigError as error:
         raise ConfigError(hide_secrets(str(error), (str(value) for value, _ in given.values()))) from None
+
+
+def check_variables(environment: Mapping[str, str]) -> None:
+    """Raise `ConfigError` if a variable with the prefix `TRIMARAN_` is unknown."""
+    if unknown := describe_unknown(environment):
+        raise ConfigError(f"{unknown}. Correct or unset it; trimaran serve --help lists the settings")
 
 
 def _build(given: Mapping[str, tuple[Any, str]], environment: Mapping[str, str]) -> Config:

@@ -13,12 +13,12 @@ from aiohttp.typedefs import Middleware
 
 from trimaran.api.app import HttpServer
 from trimaran.api.http.liveness import listen_for_probes
-from trimaran.api.http.memory_budget import default_bytes
 from trimaran.api.http.request import prepare
 from trimaran.api.http.server import SPARE_MAX
 from trimaran.api.http.settings import HttpSettings
 from trimaran.api.input.addresses import Address
 from trimaran.api.input.container import in_container
+from trimaran.api.input.gateway_settings import GatewaySettings
 from trimaran.api.monitoring.metrics.routes import report_periodically
 from trimaran.api.native.admin.key_rotation import KeyRotation
 from trimaran.api.native.overview.flow_history import FlowHistory
@@ -100,33 +100,18 @@ async def _serve(config: Config, gateway: GatewayConfig, client_type: type[Shard
     client = client_type(config.node, f"unix:{gateway.socket}", tls, [certificate] if certificate is not None else [])
     await client.start()
     descriptors = raise_descriptor_limit(config.connections_max + WANTED_DESCRIPTORS)
-    connections_max, connections_per_address_max = _connections_max(config, descriptors)
+    settings = HttpSettings(
+        **config.values_of(GatewaySettings),
+        gateway=f"gateway-{gateway.number}",
+        seal_key=None if gateway.unsealed else seal_key(config),
+        flow_file=config.data / FLOW_FILE,
+        push_proxy=push_proxy(config),
+        admin_key=admin_key(config, os.environ),
+        applies_definitions=config.apply is not None,
+    )
     server = HttpServer(
         client,
-        HttpSettings(
-            config.request_timeout_ms,
-            config.header_timeout_ms,
-            config.body_timeout_ms,
-            connections_max,
-            config.request_bytes_max,
-            public_url=config.public_url,
-            trust_forwarded=config.trust_forwarded,
-            insecure_listen=config.insecure_listen,
-            local_same_user=config.local_same_user,
-            seal_key=None if gateway.unsealed else seal_key(config),
-            connections_per_address_max=connections_per_address_max,
-            in_flight_bytes_max=config.in_flight_bytes_max or default_bytes(config.gateways),
-            gateway=f"gateway-{gateway.number}",
-            sqs_without_pauses=config.sqs_without_pauses,
-            flow_file=config.data / FLOW_FILE,
-            push_allow=config.push_allow,
-            push_proxy=push_proxy(config),
-            push_response_bytes=config.push_response_bytes,
-            sns_certificate_url_for_dotnet=config.sns_certificate_url_for_dotnet,
-            admin_key=admin_key(config, os.environ),
-            applies_definitions=config.apply is not None,
-            oidc=config.oidc,
-        ),
+        _fit_connections(settings, descriptors),
         certificate,
         around,
         lambda: descriptors - FILE_DESCRIPTORS - sum(shard.links.count for shard in client.clients.values()),
@@ -189,16 +174,16 @@ async def _stop_at_access_key(client: ShardRouter, config: Config) -> None:
     os._exit(EXIT_INVALID_SETTINGS)
 
 
-def _connections_max(config: Config, descriptors: int) -> tuple[int, int]:
-    """Return the total and per-address connection limits, lowered to fit the file descriptor limit.
+def _fit_connections(settings: HttpSettings, descriptors: int) -> HttpSettings:
+    """Return the settings with the connection limits lowered to fit the file descriptor limit.
 
     Connections beyond that limit would be dropped without a response. The per-address limit shrinks in proportion.
     """
-    per_address = config.connections_per_address_max or max(1, config.connections_max // 2)
-    allowed = max(1, min(config.connections_max, descriptors - OWN_DESCRIPTORS))
-    if allowed < config.connections_max:
-        per_address = max(1, per_address * allowed // config.connections_max)
-        wanted = config.connections_max + OWN_DESCRIPTORS
+    per_address = settings.connections_per_address_max
+    allowed = max(1, min(settings.connections_max, descriptors - OWN_DESCRIPTORS))
+    if allowed < settings.connections_max:
+        per_address = max(1, per_address * allowed // settings.connections_max)
+        wanted = settings.connections_max + OWN_DESCRIPTORS
         remedy = f"ulimit -n {wanted}, or LimitNOFILE in a systemd unit"
         if in_container():
             remedy = f"docker run --ulimit nofile={wanted}, or ulimits in a Compose file"
@@ -209,7 +194,7 @@ def _connections_max(config: Config, descriptors: int) -> tuple[int, int]:
             cause="the limit of open files",
             remedy=remedy,
         )
-    return allowed, per_address
+    return msgspec.structs.replace(settings, connections_max=allowed, connections_per_address_max=per_address)
 
 
 def main() -> None:

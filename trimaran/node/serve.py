@@ -19,6 +19,7 @@ from trimaran.api.input.addresses import Address
 from trimaran.api.input.container import with_container_advice
 from trimaran.cluster.network.sockets import ALL_INTERFACES, listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
+from trimaran.cluster.node_settings import ReplicaSettings
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
 from trimaran.cluster.replica.shards.layout import read_layout
@@ -226,6 +227,7 @@ def _check_free(flag: str, address: Address) -> None:
 
 def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ReplicaConfig:
     return ReplicaConfig(
+        **config.values_of(ReplicaSettings),
         parent=os.getpid(),
         node=config.node,
         cluster=identity.cluster,
@@ -235,19 +237,8 @@ def _shard_config(config: Config, identity: Identity, unsealed: bool) -> Replica
         listen=config.raft,
         peers=dict(config.members),
         founders=identity.members,
-        store_bytes_max=config.store_bytes_max,
-        disk_reserve_bytes=config.disk_reserve_bytes,
-        scrub_interval_ms=config.scrub_interval_ms,
-        scrub_bytes_per_s=config.scrub_bytes_per_s,
-        heartbeat_ms=config.heartbeat_ms,
-        election_min_ms=config.election_min_ms,
-        election_max_ms=config.election_max_ms,
-        log_format=config.log_format,
-        log_level=config.log_level,
         tls=tls_files(config, unsealed),
-        auto_finish_upgrade=config.auto_finish_upgrade,
         shard_ports=shard_ports(config),
-        gateways=config.gateways,
         storage_key=str(config.storage_key.absolute()) if config.storage_key else "",
     )
 

@@ -263,8 +263,7 @@ def _config(machine: Node, replica: str) -> ReplicaConfig:
         heartbeat_ms=100,
         election_min_ms=600,
         election_max_ms=1200,
-        log_format="",
-        log_level="",
+        gateways=0,
         replica=replica if shard else "",
         shard_ports=machine.shard_ports,
     )

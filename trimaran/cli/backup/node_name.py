@@ -15,6 +15,7 @@ from trimaran.api.input.addresses import Address
 from trimaran.api.input.text import decode_text, split_lines
 from trimaran.cli.terminal.output import UsageError
 from trimaran.node.config import Config
+from trimaran.node.variables import variable_of
 
 
 def check_node_name(config: Config, file: Path | None, node: str | None, raft: str | None) -> None:
@@ -42,7 +43,7 @@ def check_node_name(config: Config, file: Path | None, node: str | None, raft: s
 
 def _is_given(setting: str, flag: str | None, file: Path | None) -> bool:
     """Whether a flag, an environment variable or `file` gives the setting. `file` is known to be valid TOML."""
-    if flag or os.environ.get(f"TRIMARAN_{setting.upper()}"):
+    if flag or os.environ.get(variable_of(setting)):
         return True
     return file is not None and setting in tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))
 

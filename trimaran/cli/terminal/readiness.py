@@ -14,6 +14,7 @@ import sys
 from contextlib import suppress
 
 from trimaran.cli.terminal import DEFAULT_URL
+from trimaran.node.variables import describe_unknown
 
 PATH = "/readyz?verbose=1"
 TIMEOUT_S = 2.0
@@ -30,11 +31,11 @@ result instead of repeating the request.
 def report_if_ready(options: list[str]) -> bool:
     """Try a fast version of `trimaran ready`, which does not import the argument parser.
 
-    The fast version handles only the common case: there is no option except --url, all URLs are plain HTTP, and the
-    first node is ready. In that case, print that the node is ready and return True. In any other case, return False,
-    and the caller must then run the full command.
+    The fast version handles only the common case: there is no option except --url and no unknown variable, all
+    URLs are plain HTTP, and the first node is ready. In that case, print that the node is ready and return True. In any
+    other case, return False, and the caller must then run the full command.
     """
-    if options and options[:-1] != ["--url"]:
+    if (options and options[:-1] != ["--url"]) or describe_unknown(os.environ):
         return False
     urls = (options[-1] if options else os.environ.get("TRIMARAN_URL", DEFAULT_URL)).split(",")
     if all(re.fullmatch(r"http://[\w.:-]+", url, re.ASCII) for url in urls):

@@ -33,7 +33,7 @@ spec:
         {{- end }}
     spec:
       automountServiceAccountToken: false
-      # Kubernetes would otherwise set TRIMARAN_* variables, which a node reads as settings.
+      # A node finds its peers by DNS, and needs no variables for services.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 45 }}
       securityContext:
@@ -68,8 +68,7 @@ spec:
         - name: node
           {{- include "trimaran.container" . | nindent 10 }}
             {{- if not (hasKey .Values.config "local_same_user") }}
-            # Keeps a mesh's sidecar out until the first access key exists. An older image ignores a variable, but would
-            # refuse this setting in the configuration file.
+            # Keeps a mesh's sidecar out until the first access key exists.
             - name: TRIMARAN_LOCAL_SAME_USER
               value: "true"
             {{- end }}
