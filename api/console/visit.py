@@ -56,7 +56,7 @@ LEADER_TIMEOUT_S = 1.5
 """How long a page waits for the leader, once per page. An election is faster, and the visitor should learn of an
 outage.
 """
-OUTAGE_CODES = ("no-majority", "no-leader")
+OUTAGE_CODES = ("no-majority", "no-leader", "release-too-old")
 """The problem codes that mean that the cluster cannot accept changes."""
 RIGHTS = web.AppKey("rights", dict)
 """The right that each API route requires."""

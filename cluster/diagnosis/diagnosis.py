@@ -33,6 +33,7 @@ from trimaran.cluster.diagnosis.view import ClusterView
 from trimaran.cluster.network.tls import WatchedCertificates
 from trimaran.cluster.network.wire import Notice
 from trimaran.cluster.raft.names import node_of
+from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED
 
 READING_MAP = "this node is reading the shard map"
 
@@ -85,6 +86,10 @@ class Diagnosis:
 
     def _find_problems(self, status: Status) -> list[Finding]:
         view = self._view
+        outdated = ", ".join(each.name for each in status.nodes if each.is_outdated)
+        if outdated and status.level < LEVEL_SERVED:  # nothing is served, and the usual advice for that would mislead
+            what = f"This node cannot work with {outdated}, whose release is older than {LAST_RELEASE}"
+            return [finding("release-too-old", what, release=LAST_RELEASE)]
         found = self._find_node_problems(status)
         if view.shard_0.is_removed:  # the members refuse this node, so every shard looks as if it had no leader
             return found

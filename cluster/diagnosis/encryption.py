@@ -36,7 +36,6 @@ class KeyUse:
     def __init__(self, status: Status, checks: Mapping[str, SelfChecks | None], record: KeyRecord = NO_RECORD) -> None:
         self.record = record
         self.history = record.of(self.kind)
-        self.level = status.level
         self._checks = {node.name: checks.get(node.name) if node.reachable else None for node in status.nodes}
         self._connection_errors = {node.name: node.trouble for node in status.nodes if not node.reachable}
         self.nodes = {name: None if each is None else self._keys_in(each) for name, each in self._checks.items()}

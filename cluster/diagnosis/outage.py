@@ -101,6 +101,8 @@ class Outage(NamedTuple):
         stopped = [each for each in self.voters if each.name in self.down and each.name not in running]
         facts = {"shard": self.shard, "stopped": bool(stopped), "errors": describe_troubles(stopped)}
         facts |= {"running": _list(each.name for each in up), "running_errors": describe_troubles(up)}
+        if outdated := [each.name for each in self.voters if each.is_outdated]:
+            return facts | {"outdated": _list(outdated)}  # they have their data, so no recovery is needed
         if self._is_founding and self.down:
             return facts | {"founders": _list(self.down)}
         return facts | (self._recovery(has_shards) if self.missing_votes else self._election())

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from trimaran.cluster.network.wire import ScrubReport
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MIN, LEVEL_SERVED
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
@@ -18,7 +18,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     receives a snapshot. The member itself reports `scrub` and `trouble`, the reason why it is not ready or its disk is
     full, or null if it is healthy. For an unreachable member, `trouble` is the connection error, if known. `release` is
     the version that the member runs, and `level_max` is the highest level that this version supports. Both are null
-    while the member is not connected. `shortage` is present while it is out of space, and names the limit.
+    while the member is not connected, except that `level_max` is set if its release is refused as too old. `shortage`
+    is present while it is out of space, and names the limit.
     """
 
     name: str
@@ -37,6 +38,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
     def not_ready_reason(self) -> str | None:
         """`trouble`, unless the member is only out of space."""
         return None if self.trouble == self.shortage else self.trouble
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the member is refused because its release is too old."""
+        return self.level_max is not None and self.level_max < LEVEL_SERVED
 
 
 class ShardStatus(msgspec.Struct, frozen=True):

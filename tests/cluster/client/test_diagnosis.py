@@ -18,6 +18,8 @@ from trimaran.cluster.diagnosis.full_stores import describe_full_stores
 from trimaran.cluster.diagnosis.problems import Finding
 from trimaran.cluster.leader.disk_space import STORE_FULL, ClusterDiskSpace
 from trimaran.cluster.network.wire import MemberReport
+from trimaran.cluster.raft.names import shard_of
+from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED
 from trimaran.storage.operations.refusals import Refused
 
 STATES = ("intact", "damaged", "partial", "empty", "down")
@@ -90,6 +92,31 @@ async def test_advice_for_a_data_shard_protects_every_remaining_copy(router: Off
         assert "recover" not in found.remedy
     for node in (node for node, state in by_node.items() if state == "down"):
         assert re.search(rf"{node}[n\d, ]* (is|are) unreachable", found.remedy)
+
+
+def run_old_release(router: OfflineRouter, *names: str) -> None:
+    router.stop(*names)
+    for name in names:
+        router.client_of(shard_of(name)).links.of(name).outdated_level_max = LEVEL_SERVED - 1
+
+
+async def test_node_among_nodes_of_a_too_old_release_reports_only_that(router: OfflineRouter) -> None:
+    run_old_release(router, *(name for names in REPLICAS.values() for name in names if not name.startswith("n1")))
+    router.report("n1", **LEADERLESS, level=LEVEL_SERVED - 1)
+    (found,) = router.problems()
+    assert (found.code, found.severity) == ("release-too-old", "critical")
+    assert "n2, n3, n4" in found.what
+    assert f"upgrade every node to {LAST_RELEASE}" in found.remedy
+
+
+async def test_too_old_release_in_a_raised_cluster_needs_an_upgrade_and_no_recovery(router: OfflineRouter) -> None:
+    run_old_release(router, "n4")
+    assert [each.code for each in router.problems()] == ["bare-majority"]
+    router.lose_majority(3, "n2.3.3")
+    assert "trimaran recover" in only(router).remedy
+    run_old_release(router, "n4.3.3")
+    assert "Start n4 on the release of the other nodes" in only(router).remedy
+    assert "recover" not in only(router).remedy
 
 
 def remove(router: OfflineRouter, *nodes: str) -> None:

@@ -14,7 +14,7 @@ PLAIN, OLD, NEW = NodeKeys([], {"s": ""}), NodeKeys(["old"], {"s": "old"}), Node
 def judged(*nodes, is_reachable=True, record=NO_RECORD):
     checks = {f"n{number}": SelfChecks(storage_keys=keys) for number, keys in enumerate(nodes, 1)}
     listed = [SimpleNamespace(name=name, reachable=is_reachable or name == "n1", trouble="a key") for name in checks]
-    return Encryption(SimpleNamespace(level=12, nodes=listed), checks, record)
+    return Encryption(SimpleNamespace(nodes=listed), checks, record)
 
 
 @pytest.mark.parametrize(
