@@ -20,8 +20,8 @@ PACKAGES = ("storage", "cluster", "api")
 """Top-level folders that are installed inside the package `trimaran`."""
 LAYERS = (*PACKAGES, "node", "cli")
 """The server's packages, lowest first."""
-LIBRARIES = ("client", "tasks", "outbox", "adapters")
-"""The packages that applications import."""
+LIBRARIES = ("client", "tasks", "outbox", "adapters", "supervision")
+"""The packages that are installed without the server's dependencies."""
 SOURCES = sorted(
     path
     for layer in LAYERS
@@ -94,7 +94,7 @@ def test_imports_point_down() -> None:
 
 
 def test_files_are_short() -> None:
-    long = [name_of(path) for path in SOURCES if len(path.read_text().splitlines()) > LINES_MAX]
+    long = [name_of(path) for path in PRODUCT if len(path.read_text().splitlines()) > LINES_MAX]
     assert not long, f"split a file of more than {LINES_MAX} lines by job"
 
 
@@ -113,7 +113,8 @@ def loaded(node: ast.AST, *, for_types: bool = False) -> Iterator[str]:
 
 def test_no_import_cycles_between_files_or_between_folders_at_any_depth() -> None:
     """An import is an edge between the two entries, files or folders, of the deepest folder that has both modules."""
-    places = {path: place_of(path) for path in SOURCES}
+    # The package's own `__init__` exports the client lazily, and the client reads its version.
+    places = {path: place_of(path) for path in PRODUCT if path != ROOT / "trimaran/__init__.py"}
     modules = {".".join(("trimaran", *place)).removesuffix(".__init__"): place for place in places.values()}
     files, folders = defaultdict(set), defaultdict(set)
     for path, place in places.items():
@@ -124,6 +125,7 @@ def test_no_import_cycles_between_files_or_between_folders_at_any_depth() -> Non
                 folders[place[:depth]] |= {other[:depth]} - {place[:depth]}
     assert ("storage", "log") in folders["storage", "database"]
     assert ("api", "native", "overview") in folders["api", "native", "messages"]
+    assert ("tasks",) in folders["outbox",]
     for graph in (files, folders):
         TopologicalSorter(graph).prepare()  # raises `CycleError`, which names the cycle
 
@@ -351,7 +353,7 @@ def exists(reference: str) -> bool:
 
 
 def test_docs_and_comments_refer_to_modules_that_exist() -> None:
-    texts = [*SOURCES, *ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
+    texts = [*PRODUCT, *ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
     found = {(name_of(path), name) for path in texts for name in REFERENCE.findall(path.read_text())}
     assert found
     assert not {(place, name) for place, name in found if name not in NOT_MODULES and not exists(name)}

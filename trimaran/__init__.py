@@ -86,6 +86,6 @@ def __getattr__(name: str) -> object:
     if name.startswith("Async"):
         # The asyncio classes need aiohttp, which is slow to import. Import it now, so that the import does not stall
         # the event loop during the first request.
-        import_module("trimaran.client.preloading").preload()
+        import_module("trimaran.client.transport.preloading").preload()
     module = next((module for module, names in _MODULES.items() if name in names), "trimaran.client.errors")
     return getattr(import_module(module), name)

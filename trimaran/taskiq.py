@@ -29,8 +29,8 @@ from trimaran.client.credentials import TemporaryKey
 from trimaran.client.errors import AccessDenied, NotFound, TaskFailed, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.names import sanitize_name
-from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.transport.preloading import preload
 
 preload()
 warn_if_too_old(taskiq)

@@ -116,7 +116,7 @@ def test_worker_uses_the_saved_access_key(tmp_path: Path, monkeypatch: pytest.Mo
     save("ID", "secret")
     seen = []
     monkeypatch.setattr(
-        "trimaran.tasks.command.run", lambda work, _: seen.append((work.concurrency, os.environ["TRIMARAN_KEY"]))
+        "trimaran.supervision.command.run", lambda work, _: seen.append((work.concurrency, os.environ["TRIMARAN_KEY"]))
     )
     assert run(["work", "shop:app", "--concurrency", "3"]) == 0
     assert seen == [(3, "ID:secret")]

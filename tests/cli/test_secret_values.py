@@ -205,7 +205,7 @@ def leaks(kinds, monkeypatch, capsys):
     monkeypatch.setattr("trimaran.cli.local_cluster.run_local", start)
     monkeypatch.setattr("trimaran.cli.bench.failover.taken_port", start)
     monkeypatch.setattr("trimaran.cli.bench.sqs._run", start)
-    monkeypatch.setattr("trimaran.tasks.command.run", start)
+    monkeypatch.setattr("trimaran.supervision.command.run", start)
     monkeypatch.setattr("trimaran.cli.outbox._run_relay", start)
     monkeypatch.setattr("trimaran.cli.outbox.logs", Mock())
     monkeypatch.setattr("trimaran.cli.backup.run.configure_logging", Mock())

@@ -79,7 +79,13 @@ def test_start_avoids_slow_imports(program, output, avoided):
         code, printed, modules = run(url, *program)
     assert code == 0
     assert output in printed
-    assert not modules & {"aiohttp", "rich", avoided}
+    assert not modules & {"aiohttp", "prometheus_client", "rich", avoided}
+
+
+def test_start_of_a_worker_process_leaves_prometheus_client_to_the_application():
+    """The library chooses its multiprocess mode at its first import, so the application must make that import."""
+    code, _, modules = run("", "import trimaran.cli.work, trimaran.supervision.worker_process")
+    assert (code, "prometheus_client" in modules) == (0, False)
 
 
 FORK = "from trimaran import Client; import os; os.fork() or os._exit(0)"

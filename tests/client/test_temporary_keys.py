@@ -23,8 +23,8 @@ from trimaran.cli.main import run
 from trimaran.cli.terminal.saved_key import save
 from trimaran.client.transport import temporary_keys
 from trimaran.cluster.runtime.process import python
+from trimaran.supervision.connection import connection_for_supervisor
 from trimaran.tasks import App
-from trimaran.tasks.runtime.connection import connection_for_supervisor
 from trimaran.testing import InMemoryCluster
 
 __all__ = ["closed_url"]

@@ -111,7 +111,8 @@ def test_packaged_chart_renders_as_its_sources_do(dist: Path) -> None:
 def test_client_install_has_few_dependencies_and_no_upper_bounds(client: Path) -> None:
     (package,) = distributions(name="trimaran", path=[str(packages(client))])
     requirements = [Requirement(text) for text in package.requires or () if "extra ==" not in text]
-    assert [requirement.name for requirement in requirements] == ["aiohttp", "cronsim", "cyclopts", "msgspec", "tzdata"]
+    names = [requirement.name for requirement in requirements]
+    assert names == ["aiohttp", "cronsim", "cyclopts", "msgspec", "prometheus-client", "tzdata"]
     assert {specifier.operator for requirement in requirements for specifier in requirement.specifier} == {">="}
 
 

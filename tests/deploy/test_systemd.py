@@ -19,7 +19,7 @@ from trimaran.cluster.runtime.process import EXIT_DISK_FAILED
 from trimaran.node.config import Config
 from trimaran.node.notify import Notifier
 from trimaran.node.serve import STOP_MARGIN_S
-from trimaran.tasks.runtime.supervisor import EXIT_TIMEOUT_S
+from trimaran.supervision.supervisor import EXIT_TIMEOUT_S
 from trimaran.tasks.worker import GRACE_S
 
 pytestmark = pytest.mark.slow

@@ -28,7 +28,7 @@ NODE_MODULES = (
 )
 OTHER_MODULES = (
     *(f"trimaran.cli.{name}" for name in ("main", "serve", "messages", "cluster")),
-    *(f"trimaran.tasks.runtime.{name}" for name in ("supervisor", "worker_process", "task_process")),
+    *(f"trimaran.supervision.{name}" for name in ("supervisor", "worker_process", "task_process")),
     *("trimaran.api.cli.main", "trimaran.node.serve", "trimaran.node.certificates", "trimaran.client.blocking"),
 )
 PARENTS = {"serve", "work", "--multiprocessing-fork"}

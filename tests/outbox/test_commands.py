@@ -128,7 +128,7 @@ async def test_outbox_relay_command_sends_the_manuals_sql_row_and_serves_metrics
     shop.sql(insert.replace("queues/", ""))
     environment = os.environ | {"TRIMARAN_OUTBOX": shop.url, "TRIMARAN_URL": client.url}
     with started(*TRIMARAN, "outbox", "relay", "--http", f"127.0.0.1:{port}", env=environment) as relay:
-        await until(lambda: "\ntrimaran_outbox_parked_rows 1\n" in get(port, "/metrics"), "the row is reported")
+        await until(lambda: "\ntrimaran_outbox_parked_rows 1.0\n" in get(port, "/metrics"), "the row is reported")
         await shop.until_rows(1)
         assert get(port, "/readyz") == "ok\n"
         relay.terminate()

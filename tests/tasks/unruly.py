@@ -17,8 +17,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import Path
 
+from trimaran.supervision.journal import Journal
 from trimaran.tasks import App, current_task
-from trimaran.tasks.runtime.journal import Journal
 
 POLL_S = 0.02
 ATTEMPTS = int(os.environ.get("WORK_ATTEMPTS", "1"))

@@ -17,9 +17,9 @@ from trimaran.cli.terminal.output import UsageError, print_line, print_stderr, p
 from trimaran.storage.limits import ACCESS_PATTERNS_MAX, ACCESS_TOTAL_PATTERNS_MAX
 from trimaran.storage.roles import is_pattern, matcher
 from trimaran.storage.settings import NAME_REMEDY, QUEUE_NAME, QueueSettings
+from trimaran.supervision.options import find_app
 from trimaran.tasks import needs as application
 from trimaran.tasks.app import App
-from trimaran.tasks.runtime.options import find_app
 from trimaran.tasks.schedules import named_schedules
 
 

@@ -25,12 +25,12 @@ from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.runner import Result, runner
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
-from trimaran.outbox import metrics
 from trimaran.outbox.database import Database, DatabaseError, NoOutbox
 from trimaran.outbox.relay import Relay, open_database
 from trimaran.outbox.store import Backlog, ParkedRow, Store
 from trimaran.outbox.watcher import Watcher
-from trimaran.tasks.runtime import logs, monitoring
+from trimaran.supervision import logs, monitoring
+from trimaran.supervision.status import Report
 
 T = TypeVar("T")
 PARKED_SHOWN_MAX = 100
@@ -105,9 +105,9 @@ async def _run_relay(running: Relay, watcher: Watcher, address: tuple[str, int] 
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: loop.is_closed() or loop.call_soon_threadsafe(running.stop))
 
-    def report() -> monitoring.Report:
+    def report() -> Report:
         unready = "the relay cannot read the outbox" if running.lag is None else ""
-        return monitoring.Report(unhealthy="", unready=unready, metrics=metrics.render(watcher.highest(running.lag)))
+        return Report(unhealthy="", unready=unready, lag=watcher.highest(running.lag))
 
     async with AsyncExitStack() as stack:
         if address is not None:

@@ -14,7 +14,7 @@ from trimaran.cli.terminal.output import CommandError, UsageError
 from trimaran.cli.terminal.services import Http, export_credentials, read_address
 from trimaran.client.errors import TrimaranError
 from trimaran.client.queues import LEASE_S
-from trimaran.tasks import command
+from trimaran.supervision import command
 from trimaran.tasks.worker import CONCURRENCY, GRACE_S
 
 AT_LEAST_ONE = validators.Number(gte=1)

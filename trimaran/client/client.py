@@ -12,11 +12,11 @@ from trimaran.client.base_client import BaseClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.nodes import Nodes
 from trimaran.client.options import Duration, milliseconds
-from trimaran.client.preloading import preload_if_only_root_can_import
 from trimaran.client.queues import AsyncQueue
 from trimaran.client.schedules import AsyncSchedule
 from trimaran.client.topics import AsyncTopic
 from trimaran.client.tracing import current_trace
+from trimaran.client.transport.preloading import preload_if_only_root_can_import
 from trimaran.client.transport.settings import wants_stream
 
 preload_if_only_root_can_import()

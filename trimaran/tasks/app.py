@@ -15,8 +15,8 @@ from trimaran.client.blocking import Client
 from trimaran.client.client import RETRY_TIMEOUT_S, AsyncClient
 from trimaran.client.credentials import TemporaryKey
 from trimaran.client.options import Duration, Settings, milliseconds
-from trimaran.client.preloading import preload
 from trimaran.client.queues import AsyncQueue
+from trimaran.client.transport.preloading import preload
 from trimaran.tasks import tracing
 from trimaran.tasks.hooks import FailureHook, WorkerHook
 from trimaran.tasks.jobs import AsyncJob, Job

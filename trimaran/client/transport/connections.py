@@ -1,6 +1,6 @@
 """Holds a client's connections for one event loop, and chooses the WebSocket stream or HTTP for each request.
 
-Importing this module imports aiohttp, which is slow. See `trimaran.client.preloading`.
+Importing this module imports aiohttp, which is slow. See `trimaran.client.transport.preloading`.
 """
 
 import asyncio

@@ -18,9 +18,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from trimaran.client.background import LOOP
-from trimaran.client.preloading import preload_if_present
 from trimaran.client.transport import attempts
 from trimaran.client.transport.attempts import PIECE_BYTES, Request, TransportUnusableError, connection_failure
+from trimaran.client.transport.preloading import preload_if_present
 from trimaran.client.transport.settings import Settings
 from trimaran.common.threads import is_gevent_active, native_lock, thread_id
 

@@ -5,19 +5,19 @@ from __future__ import annotations
 import asyncio
 from base64 import b64encode
 from collections.abc import Iterable
-from typing import Any, Protocol
+from typing import Any
 from uuid import uuid4
 
 import msgspec
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
-from trimaran.tasks.sending import Producer, encode_call
+from trimaran.tasks.sending import encode_call
 from trimaran.tasks.task import BoundTask, Task, TaskWithOptions
+from trimaran.tasks.workflows.application import WorkflowApp
 from trimaran.tasks.workflows.inputs import take_inputs
 from trimaran.tasks.workflows.jobs import AsyncWorkflowJob, WorkflowJob, parse_id
 from trimaran.tasks.workflows.plan import Chain, Group, Plan, Step, needs_input
-from trimaran.tasks.workflows.results import TaskRegistry
 from trimaran.tasks.workflows.upload import upload
 
 YIELD_EVERY = 200
@@ -25,12 +25,6 @@ YIELD_EVERY = 200
 STEP_INFO_BYTES = 40
 """The most that `StepInfo` adds to a message, apart from the names of its inputs."""
 RESERVED_OPTIONS = ("key", "unique", "dedup_id", "idempotency_key")
-
-
-class WorkflowApp(Producer, TaskRegistry, Protocol):
-    """The part of `App` that workflows need."""
-
-    queue: str
 
 
 class Workflow:

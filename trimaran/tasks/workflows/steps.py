@@ -11,10 +11,10 @@ import msgspec
 
 from trimaran.client.errors import APIError, DeadLetter, RetryLater, TrimaranError
 from trimaran.client.messages import AsyncMessage
-from trimaran.tasks.app import App
 from trimaran.tasks.signature import NO_RESULT, Arguments, CallBody, NoResult, limit_note
 from trimaran.tasks.task import Task
 from trimaran.tasks.workflows import results
+from trimaran.tasks.workflows.application import WorkflowApp
 from trimaran.tasks.workflows.commit import TEMPORARY, commit_when_possible
 from trimaran.tasks.workflows.fallback import steps as fallback
 from trimaran.tasks.workflows.fallback.messages import Run
@@ -26,7 +26,7 @@ _GONE = ("workflow-cancelled", "message-not-found", "queue-not-found")
 _read_info = msgspec.json.Decoder(StepInfo).decode
 
 
-def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Arguments, StepInfo | Run | None]:
+def read_call(app: WorkflowApp, task: Task[Any, Any, Any], body: CallBody) -> tuple[Arguments, StepInfo | Run | None]:
     """Decode a call's arguments, and its part of the workflow if it is a step. `start_step` adds the inputs."""
     if not body.arguments or ARGUMENT not in body.arguments:
         return fallback.read_call(app, task, body)
@@ -35,7 +35,7 @@ def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Argu
 
 
 async def start_step(
-    app: App, message: AsyncMessage[str], task: Task[Any, Any, Any], step: StepInfo, arguments: Arguments
+    app: WorkflowApp, message: AsyncMessage[str], task: Task[Any, Any, Any], step: StepInfo, arguments: Arguments
 ) -> None:
     """Add the previous result to the arguments. Cancels the execution if the workflow was cancelled."""
     client = message.queue.client
@@ -66,7 +66,7 @@ async def start_step(
 
 
 async def finish_step(
-    app: App,
+    app: WorkflowApp,
     message: AsyncMessage[str],
     task: Task[Any, Any, Any],
     step: StepInfo | Run,

@@ -9,11 +9,11 @@ from uuid import uuid4
 
 from trimaran.client.errors import APIError, RetryLater
 from trimaran.client.messages import AsyncMessage
-from trimaran.tasks.app import App
 from trimaran.tasks.sending import Outgoing, transact
 from trimaran.tasks.signature import Arguments, CallBody, limit_note, read_body
 from trimaran.tasks.status import observe
 from trimaran.tasks.task import Task
+from trimaran.tasks.workflows.application import WorkflowApp
 from trimaran.tasks.workflows.commit import TEMPORARY, Completion, commit
 from trimaran.tasks.workflows.fallback import messages, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTINUATION, Arrival, Continuation, Done, Run, Start
@@ -26,7 +26,7 @@ NO_VALUE = "null"
 """The note of a control message. A removed message can be found by its key only if it has a note."""
 
 
-def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Arguments, Run | None]:
+def read_call(app: WorkflowApp, task: Task[Any, Any, Any], body: CallBody) -> tuple[Arguments, Run | None]:
     """Decode a call's arguments, including a previous result, and its part of the workflow if it is a step."""
     if not body.arguments or ARGUMENT not in body.arguments:
         return task.signature.read(body), None
@@ -37,17 +37,19 @@ def read_call(app: App, task: Task[Any, Any, Any], body: CallBody) -> tuple[Argu
     return arguments, run
 
 
-def completion(app: App, message: AsyncMessage[str], task: Task[Any, Any, Any], run: Run, result: str) -> Completion:
+def completion(
+    app: WorkflowApp, message: AsyncMessage[str], task: Task[Any, Any, Any], run: Run, result: str
+) -> Completion:
     """Return the transaction that acks a step, and sends the message that follows it."""
     return _transaction(app, message, *_transition(run.context, run.use, Result(task.name, result), limit_note(result)))
 
 
-def _transaction(app: App, message: AsyncMessage[str], note: str, sends: list[Outgoing]) -> Completion:
+def _transaction(app: WorkflowApp, message: AsyncMessage[str], note: str, sends: list[Outgoing]) -> Completion:
     ack = {"queue": message.queue.name, "receipts": [message.receipt], "notes": {message.receipt: note}}
     return lambda key: transact(app, message.queue.client, sends, acks=[ack], idempotency_key=key)
 
 
-async def handle_control(app: App, message: AsyncMessage[str], body: CallBody) -> None:
+async def handle_control(app: WorkflowApp, message: AsyncMessage[str], body: CallBody) -> None:
     """Handle a control message. The caller acks it if it is still held. Raises `RetryLater` to keep it waiting."""
     try:
         match control := messages.read_control((body.arguments or {})[ARGUMENT]):
@@ -62,7 +64,7 @@ async def handle_control(app: App, message: AsyncMessage[str], body: CallBody) -
         raise RetryLater(RETRY_S, str(error)) from error
 
 
-async def _arrive(app: App, message: AsyncMessage[str], arrival: Arrival) -> None:
+async def _arrive(app: WorkflowApp, message: AsyncMessage[str], arrival: Arrival) -> None:
     """Complete the group if this is its last arrival. Return at once if the group has already completed."""
     slot = arrival.slot
     queue = message.queue

@@ -7,7 +7,7 @@ The worker process sends these events to the supervisor process:
 - `("heartbeat", running, stats)` several times a second.
 - `("keys", keys)` when the worker's temporary keys have changed. The supervisor passes the keys on to the worker
   processes that it starts later.
-- `("outbox", metrics)` with each heartbeat, if the worker runs an outbox relay and metrics are enabled.
+- `("outbox", lag)` with each heartbeat, if the worker runs an outbox relay and metrics are enabled.
 - `("retiring", reason)` when the worker takes no more tasks and should be replaced.
 - `("failed", is_usage_error, text)` if the worker cannot run at all.
 - `("stopped", was_interrupted)` after shutting down. The supervisor treats an exit without this event as a crash.
@@ -35,23 +35,22 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError, RetryLater, TrimaranError, Unavailable
 from trimaran.client.messages import AsyncMessage
 from trimaran.client.transport import program_keys
-from trimaran.outbox import metrics as outbox_metrics
 from trimaran.outbox.relay import Relay
 from trimaran.outbox.watcher import Watcher
+from trimaran.supervision import logs
+from trimaran.supervision.connection import connection_for_supervisor, share_keys
+from trimaran.supervision.journal import RUNNING, Entry, Journal, JournalWriter
+from trimaran.supervision.options import AppNotFound, WorkerOptions, find_app
+from trimaran.supervision.processes import Event, Parent, exit_now, ignore_signals, is_worn_out, run_loop
+from trimaran.supervision.status import Stats
+from trimaran.supervision.task_process import TaskProcesses
 from trimaran.tasks.app import App
 from trimaran.tasks.execution import Execution
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.runtime import logs
-from trimaran.tasks.runtime.connection import connection_for_supervisor, share_keys
 from trimaran.tasks.runtime.hook_calls import StartHookFailed, conclude
-from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal, JournalWriter
-from trimaran.tasks.runtime.monitoring import Stats
-from trimaran.tasks.runtime.options import AppNotFound, WorkerOptions, find_app
-from trimaran.tasks.runtime.processes import Event, Parent, exit_now, ignore_signals, is_worn_out, run_loop
 from trimaran.tasks.runtime.reporting import log_attempt, metric_name
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
 from trimaran.tasks.runtime.suspects import Turn
-from trimaran.tasks.runtime.task_process import TaskProcesses
 from trimaran.tasks.worker import Worker
 
 HEARTBEAT_S = 0.25
@@ -206,7 +205,7 @@ class SupervisedWorker(Worker):
         if stats is not None:
             self._runner.stats = Stats()
             if self._relay is not None:
-                self._parent.send("outbox", outbox_metrics.render(self._watcher.highest(self._relay.lag)))
+                self._parent.send("outbox", self._watcher.highest(self._relay.lag))
 
     def _send_keys(self) -> None:
         if (keys := program_keys.all_keys()) != self._sent_keys:

@@ -22,7 +22,7 @@ from importlib.util import find_spec
 from typing import Any, NoReturn
 from weakref import WeakSet
 
-from trimaran.tasks.runtime.options import WorkerOptions
+from trimaran.supervision.options import WorkerOptions
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT)
 EXIT_POLL_S = 0.25

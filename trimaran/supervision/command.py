@@ -1,12 +1,12 @@
-"""`trimaran work`: runs worker processes under a supervisor. See `trimaran.tasks.runtime`."""
+"""`trimaran work`: runs worker processes under a supervisor."""
 
 from __future__ import annotations
 
 import asyncio
 
-from trimaran.tasks.runtime import logs
-from trimaran.tasks.runtime.options import WorkerOptions, find_app
-from trimaran.tasks.runtime.supervisor import Supervisor
+from trimaran.supervision import logs
+from trimaran.supervision.options import WorkerOptions, find_app
+from trimaran.supervision.supervisor import Supervisor
 
 __all__ = ["WorkerOptions", "find_app", "run"]
 

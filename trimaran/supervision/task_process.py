@@ -27,17 +27,11 @@ from typing import Any
 
 from trimaran.client.errors import RetryLater
 from trimaran.client.messages import AsyncMessage
-from trimaran.tasks.app import App
-from trimaran.tasks.deadlocks import watch_queues
-from trimaran.tasks.execution import Execution
-from trimaran.tasks.middleware import Call
-from trimaran.tasks.queue_setup import worker_queues
-from trimaran.tasks.runtime import logs
-from trimaran.tasks.runtime.connection import share_keys
-from trimaran.tasks.runtime.hook_calls import StartHookFailed, call_start_hooks, call_stop_hooks, conclude
-from trimaran.tasks.runtime.journal import JournalWriter
-from trimaran.tasks.runtime.options import WorkerOptions, find_app
-from trimaran.tasks.runtime.processes import (
+from trimaran.supervision import logs
+from trimaran.supervision.connection import share_keys
+from trimaran.supervision.journal import JournalWriter
+from trimaran.supervision.options import WorkerOptions, find_app
+from trimaran.supervision.processes import (
     Child,
     Event,
     Parent,
@@ -48,6 +42,12 @@ from trimaran.tasks.runtime.processes import (
     kill_group,
     run_loop,
 )
+from trimaran.tasks.app import App
+from trimaran.tasks.deadlocks import watch_queues
+from trimaran.tasks.execution import Execution
+from trimaran.tasks.middleware import Call
+from trimaran.tasks.queue_setup import worker_queues
+from trimaran.tasks.runtime.hook_calls import StartHookFailed, call_start_hooks, call_stop_hooks, conclude
 from trimaran.tasks.runtime.reporting import metric_name
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S, LocalRunner
 from trimaran.tasks.runtime.suspects import PROCESS_ENDED

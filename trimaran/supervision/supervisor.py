@@ -26,10 +26,12 @@ from trimaran.client.leases import RECEIPTS_MAX
 from trimaran.client.subscription import Subscription
 from trimaran.client.transport import program_keys
 from trimaran.client.workers import return_after_s, worker_params
-from trimaran.tasks.runtime import monitoring, reload, worker_process
-from trimaran.tasks.runtime.journal import RUNNING, Entry, Journal
-from trimaran.tasks.runtime.options import WorkerOptions
-from trimaran.tasks.runtime.processes import Child, describe_exit, kill_group
+from trimaran.outbox.store import Lag
+from trimaran.supervision import monitoring, reload, worker_process
+from trimaran.supervision.journal import RUNNING, Entry, Journal
+from trimaran.supervision.options import WorkerOptions
+from trimaran.supervision.processes import Child, describe_exit, kill_group
+from trimaran.supervision.status import Report, Stats, Status
 from trimaran.tasks.runtime.runner import CANCEL_TIMEOUT_S
 
 TICK_S = 0.25
@@ -68,7 +70,7 @@ class _Process:
         self.grace_end_s = math.inf
         self.extended_s = -math.inf
         self.running = 0
-        self.outbox_metrics = ""
+        self.outbox_lag: Lag | None = None
         self.was_blocked = False
         self.error: Exception | None = None
 
@@ -93,7 +95,7 @@ class Supervisor:
         self._was_interrupted = False
         self._error: Exception | None = None
         self._heard_s = time.monotonic()
-        self._stats = monitoring.Stats()
+        self._stats = Stats()
         self._restarts = Counter[str]()
 
     async def run(self) -> int:
@@ -193,8 +195,8 @@ class Supervisor:
                         self._stats.merge(stats)
                 case ("keys", keys):
                     program_keys.remember(keys)
-                case ("outbox", metrics):
-                    process.outbox_metrics = metrics
+                case ("outbox", lag):
+                    process.outbox_lag = lag
                 case ("loaded", connection):
                     process.is_loaded = True
                     process.heard_s = time.monotonic()
@@ -338,18 +340,19 @@ class Supervisor:
             # The process is still importing the application, so it has fetched nothing.
             process.child.kill()
 
-    def _report(self) -> monitoring.Report:
+    def _report(self) -> Report:
         status = self._status()
         latest = max(self._processes, key=lambda each: each.heard_s, default=None)
-        return monitoring.Report(
+        return Report(
             unhealthy="" if status.is_healthy else "no worker process is running",
             unready="" if status.ready_processes else "no worker process is taking tasks",
-            metrics=monitoring.render(status) + ("" if latest is None else latest.outbox_metrics),
+            lag=None if latest is None else latest.outbox_lag,
+            workers=status,
         )
 
-    def _status(self) -> monitoring.Status:
+    def _status(self) -> Status:
         ready = [each for each in self._processes if each.is_ready and not (each.is_leaving or each.child.has_exited)]
-        return monitoring.Status(
+        return Status(
             is_healthy=any(each.is_ready for each in self._processes) or time.monotonic() - self._heard_s < HEALTHY_S,
             ready_processes=0 if self._stopping.is_set() else len(ready),
             running_tasks=sum(process.running for process in self._processes),
