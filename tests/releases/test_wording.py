@@ -33,9 +33,7 @@ ALLOWED = {
     "api/push/sender.py": (1, "shared constants, which aiohttp has joined into one text"),
     "cluster/runtime/process.py": (1, "an error of uvloop"),
     "storage/database/snapshots.py": (1, "an error of LMDB"),
-    "trimaran/adapters/kombu_topology.py": (1, "the name of a setting that an old node rejects"),
     "trimaran/cli/definitions/": (2, "the choice of the line and of the advice that an error shows"),
-    "trimaran/client/base_queue.py": (1, "the name of a field that an old node rejects"),
 }
 """The number of searches that a file may have, and their subject."""
 

@@ -32,8 +32,8 @@ def _reference():
         name, thing = f"{module.__name__}.{heading}", module
         for part in heading.split("."):
             thing = getattr(thing, part)
-        bases = thing.__mro__ if inspect.isclass(thing) and issubclass(thing, BaseException) else ()
-        yield name, {"provides": [base.__name__ for base in bases], "is async": inspect.iscoroutinefunction(thing)}
+        caught_as = [base.__name__ for base in getattr(thing, "__mro__", ()) if issubclass(base, BaseException)]
+        yield name, {"provides": caught_as, "is async": inspect.iscoroutinefunction(thing)}
         listed = "".join(re.findall(r"^\*\*Attributes\*\*\n\n((?:- .*\n)+)", text, re.MULTILINE))
         attributes = re.findall(r"^- `(\w+)`", listed, re.MULTILINE) + [codes(row[0])[0] for row in rows(text)]
         yield from ((f"{name}.{attribute}", {}) for attribute in attributes)
