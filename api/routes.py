@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import wraps
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from trimaran.api.aws import endpoint
 from trimaran.api.gateway.context import CLIENT
@@ -43,12 +44,12 @@ from trimaran.api.native.overview import flow
 from trimaran.api.native.problems import report
 from trimaran.api.native.workflows import results, state, upload
 from trimaran.api.openapi import document
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.route import DocumentedRoute
 from trimaran.api.stream import endpoint as stream_endpoint
 from trimaran.storage.rights import Right
 
 
-def _after_connecting(route: Route) -> Route:
+def _after_connecting(route: DocumentedRoute) -> DocumentedRoute:
     """Wrap a route so that it first waits until the gateway's current attempts to connect to other nodes have ended.
 
     This is for routes that report or check the state of the nodes. Without the wait, such a route would report a node
@@ -60,10 +61,10 @@ def _after_connecting(route: Route) -> Route:
         await request.config_dict[CLIENT].finish_connecting()
         return await route.handler(request)
 
-    return route._replace(handler=handler)
+    return replace(route, handler=handler)
 
 
-ROUTES: tuple[Route, ...] = (
+ROUTES: tuple[DocumentedRoute, ...] = (
     # Routes are matched in this order, so the most frequent come first.
     *send.ROUTES,
     *receive.ROUTES,
@@ -109,7 +110,7 @@ ROUTES: tuple[Route, ...] = (
 )
 SERVED = (
     *ROUTES,
-    *(route._replace(method="HEAD") for route in ROUTES if route.method == "GET" and route.right is not Right.RECEIVE),
+    *(replace(route, method="HEAD") for route in ROUTES if route.method == "GET" and route.right is not Right.RECEIVE),
     stream_endpoint.ROUTE,
 )
 """`ROUTES`; HEAD for each GET that changes nothing (GET /receive_message takes a message); and the stream, which

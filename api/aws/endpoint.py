@@ -53,7 +53,8 @@ from trimaran.api.http.memory_budget import Reservation, check_capacity, reserva
 from trimaran.api.http.meter import ABANDONED, PROBLEM, UNROUTED, measure
 from trimaran.api.http.problem import Problem
 from trimaran.api.http.request import READ_METHODS, SETTINGS
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.api.push.sender import SENDER
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
@@ -347,7 +348,10 @@ async def call_aws(request: web.Request) -> web.StreamResponse:
     raise web.HTTPMethodNotAllowed(request.method, ["GET", "HEAD"])
 
 
-ROUTES = (Route("POST", "/", call_aws, Right.ADMINISTER, None, {200: dict[str, Any]}),)
+ROUTES = Section.ENTRY_POINTS.routes(
+    Route("POST", "/", call_aws, Right.ADMINISTER, None, {200: dict[str, Any]}),
+    Example("/?Action=ListQueues"),
+)
 """The route for `POST /`, the path to which AWS SDKs send their requests. The route exists only for speed: aiohttp
 takes 50% longer to handle a request whose path has no route. AWS requests never reach the handler `call_aws`, because
 `aws_middleware` answers them first. The handler sees only requests that are not AWS requests.

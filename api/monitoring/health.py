@@ -19,7 +19,8 @@ from trimaran.api.http.problem import SERVER
 from trimaran.api.http.public_url import PUBLIC_URL
 from trimaran.api.http.request import SETTINGS, choice, respond
 from trimaran.api.native.problems.report import ProblemFoundOut, problem_out
-from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section, in_query
 from trimaran.cluster.diagnosis.missing_data import can_get_data, find_missing_data
 from trimaran.cluster.diagnosis.problems import Finding, sort_by_severity
 from trimaran.cluster.diagnosis.rollout import StartupGate, find_unready_replicas
@@ -144,7 +145,11 @@ _PARAMETERS = [
     ),
 ]
 ROUTES = (
-    Route("GET", "/", get_root, Right.OPEN, None, {200: dict[str, Any]}),
-    Route("GET", "/healthz", get_health, Right.OPEN, None, {200: HealthOut}),
-    Route("GET", "/readyz", get_readiness, Right.OPEN, None, {200: HealthOut, 503: HealthOut}, _PARAMETERS),
+    *Section.ENTRY_POINTS.routes(Route("GET", "/", get_root, Right.OPEN, None, {200: dict[str, Any]}), Example("/")),
+    *Section.MONITORING.routes(
+        Route("GET", "/healthz", get_health, Right.OPEN, None, {200: HealthOut}),
+        Example("/healthz", response={"status": "alive"}),
+        Route("GET", "/readyz", get_readiness, Right.OPEN, None, {200: HealthOut, 503: HealthOut}, _PARAMETERS),
+        Example("/readyz", response={"status": "ready"}),
+    ),
 )

@@ -6,7 +6,7 @@ at other resources, which the caller may be about to create.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from hmac import compare_digest
 from typing import Annotated, Any
 
@@ -27,7 +27,8 @@ from trimaran.api.native.queues import check_settings
 from trimaran.api.native.quotas import QuotaIn, read_quota
 from trimaran.api.native.schedules import ScheduleIn, plan_out, read_schedule
 from trimaran.api.native.topics import SubscriptionIn, TopicIn, read_subscription, read_topic
-from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.openapi.examples import PUSH_URL, Example
+from trimaran.api.openapi.route import Handler, Route, Section, in_query
 from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.push.queries import GetPushTarget
@@ -161,14 +162,23 @@ _READ_ONLY = in_query(
 _STRICT = in_query(
     "strict", _READ_ONLY["schema"], "With true, an SQS or SNS attribute that the PUT would warn about is an error."
 )
-ROUTES = tuple(
-    Route("POST", f"{path}/check", handler, Right.LOOK, body, responses, [_READ_ONLY, _STRICT])
-    for path, handler, body, responses in (
-        ("/v1/queues/{queue}", check_queue_settings, QueueSettings, _VALID),
-        ("/v1/queues/{queue}/push", check_push_target, PushTargetIn, {200: PushCheckOut}),
-        ("/v1/topics/{topic}", check_topic, TopicIn, _VALID),
-        (_SUBSCRIPTION, check_subscription, SubscriptionIn, _VALID),
-        ("/v1/schedules/{schedule}", check_schedule, ScheduleIn, {200: ScheduleCheckOut}),
-        ("/v1/quotas/{pattern}", check_quota, QuotaIn, _VALID),
-    )
+
+
+def _route(path: str, handler: Handler, body: object, responses: Mapping[int, object]) -> Route:
+    return Route("POST", f"{path}/check", handler, Right.LOOK, body, responses, [_READ_ONLY, _STRICT])
+
+
+ROUTES = Section.CHECKS.routes(
+    _route("/v1/queues/{queue}", check_queue_settings, QueueSettings, _VALID),
+    Example("/v1/queues/hooks/check", {"lease_ms": 60_000}, 204),
+    _route("/v1/queues/{queue}/push", check_push_target, PushTargetIn, {200: PushCheckOut}),
+    Example("/v1/queues/mails/push/check", {"url": PUSH_URL}, response={"differences": ["url"]}),
+    _route("/v1/topics/{topic}", check_topic, TopicIn, _VALID),
+    Example("/v1/topics/news/check", {"fifo": True}, 204),
+    _route(_SUBSCRIPTION, check_subscription, SubscriptionIn, _VALID),
+    Example("/v1/topics/news/subscriptions/all/check", {"queue": "hooks"}, 204),
+    _route("/v1/schedules/{schedule}", check_schedule, ScheduleIn, {200: ScheduleCheckOut}),
+    Example("/v1/schedules/daily/check", {"queue": "hooks", "cron": "0 9 * * *", "message": {"body": "go"}}),
+    _route("/v1/quotas/{pattern}", check_quota, QuotaIn, _VALID),
+    Example("/v1/quotas/shop-*/check", {"queues": 50}, 204),
 )

@@ -11,7 +11,8 @@ from trimaran.api.gateway.submit import query, submit
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, integer, read, respond
-from trimaran.api.openapi.route import KEY, PAGE, Parameter, Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, PAGE, Parameter, Route, Section
 from trimaran.storage.limits import OWNER_PATTERNS_MAX, OWNER_SETTINGS_CHARACTERS_MAX
 from trimaran.storage.operations.owners import ListOwners, SetOwner, is_resource
 from trimaran.storage.rights import Right
@@ -86,7 +87,18 @@ async def put_owner(request: web.Request) -> web.Response:
     return web.Response(status=204, headers={"Server": SERVER})
 
 
-ROUTES = (
+# Values for the examples.
+_OWNED = {
+    "resource": "queue:hooks",
+    "scope": ["hook*"],
+    "file_settings": ["lease_ms"],
+    "by_program": False,
+    "program_settings": [],
+}
+
+ROUTES = Section.OWNERS.routes(
     Route("GET", "/v1/owners", list_owners, Right.LOOK, None, {200: OwnersOut}, PAGE),
+    Example("/v1/owners", response={"owners": [_OWNED]}),
     Route("PUT", "/v1/owners/{resource}", put_owner, Right.MANAGE, OwnerIn, {204: None}, [KEY]),
+    Example("/v1/owners/queue:mails", {"scope": ["mail*"], "file_settings": ["lease_ms"]}, 204),
 )

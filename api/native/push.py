@@ -27,7 +27,8 @@ from trimaran.api.native.push_formats import (
     SecretRotationIn,
     target_out,
 )
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
+from trimaran.api.openapi.examples import AT, PUSH_SECRET, PUSH_URL, Example
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, Section, put_responses
 from trimaran.api.push.allow_list import ALLOW_REMEDY
 from trimaran.api.push.endpoints import MASK, Endpoint, check_headers, open_endpoint, parse_url, seal_endpoint
 from trimaran.api.push.payloads import Message, webhook_payload
@@ -253,12 +254,38 @@ async def _change(
 
 _PATH = "/v1/queues/{queue}/push"
 _ONE = {200: PushTargetOut}
-ROUTES = (
+
+# Values for the examples.
+_TARGET = {
+    "queue": "hooks",
+    "url": PUSH_URL,
+    "timeout_ms": 15_000,
+    "concurrency": 20,
+    "header_names": ["X-Team"],
+    "format": "body",
+    "state": "active",
+    "created": AT,
+}
+_TRIAL = {"delivered": True, "status": 204, "reason": "HTTP 204 No Content", "duration_ms": 12, "node": "n1"}
+
+ROUTES = Section.PUSH.routes(
     Route("GET", "/v1/push-targets", list_push_targets, Right.LOOK, None, {200: PushTargetsOut}, PAGE),
+    Example("/v1/push-targets?limit=10", response={"push_targets": [_TARGET]}),
     Route("PUT", _PATH, put_push_target, Right.MANAGE, PushTargetIn, put_responses(PushTargetOut), [KEY, OWNER]),
+    Example(
+        "/v1/queues/mails/push",
+        {"url": PUSH_URL, "concurrency": 20, "headers": {"X-Team": "shop"}},
+        201,
+        _TARGET | {"queue": "mails", "secret": PUSH_SECRET},
+    ),
     Route("GET", _PATH, get_push_target, Right.MANAGE, None, _ONE, [CONSISTENCY]),
+    Example("/v1/queues/hooks/push", response=_TARGET),
     Route("POST", f"{_PATH}/rotate-secret", rotate_push_secret, Right.MANAGE, SecretRotationIn, _ONE, [KEY]),
+    Example("/v1/queues/hooks/push/rotate-secret", {"overlap_ms": 3_600_000}),
     Route("POST", f"{_PATH}/resume", resume_push_target, Right.MANAGE, None, _ONE, [KEY]),
+    Example("/v1/queues/hooks/push/resume", response=_TARGET),
     Route("POST", f"{_PATH}/test", test_push_target, Right.MANAGE, PushTrialIn, {200: PushTrialOut}),
+    Example("/v1/queues/hooks/push/test", {"body": "ahoy"}, response=_TRIAL),
     Route("DELETE", _PATH, delete_push_target, Right.MANAGE, None, {204: None}, [KEY]),
+    Example("/v1/queues/hooks/push", status=204),
 )

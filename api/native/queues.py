@@ -20,7 +20,8 @@ from trimaran.api.input.losses import Loss
 from trimaran.api.native.filters import FilterTimeoutOut, filter_timeout
 from trimaran.api.native.losses import loss_of
 from trimaran.api.native.owners import OWNER, is_from_program
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, in_query, put_responses
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, Section, in_query, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.operations.filter_indexes import FilterIndexInfo
@@ -350,10 +351,13 @@ _DEAD_LETTER_LIMIT = in_query(
     "Whether the dead-letter queue will have a size limit, if you are about to create or change it too.",
 )
 _DECLARES = (KEY, OWNER)
-ROUTES = (
+ROUTES = Section.QUEUES.routes(
     Route("GET", "/v1/queues", list_queues, Right.LOOK, None, {200: QueuesOut}, PAGE),
+    Example("/v1/queues?limit=100"),
     Route("PUT", "/v1/queues/{queue}", put_queue, Right.MANAGE, QueueSettings, put_responses(QueuePutOut), _DECLARES),
+    Example("/v1/queues/refunds", {"attempts_max": 5, "dead_letter_queue": "dead", "history_ms": 3_600_000}, 201),
     Route("PATCH", "/v1/queues/{queue}", change_queue, Right.MANAGE, SettingsChange, {200: QueuePutOut}, _DECLARES),
+    Example("/v1/queues/orders", {"lease_ms": 60_000}),
     Route(
         "POST",
         "/v1/queues/{queue}/loss/check",
@@ -363,9 +367,15 @@ ROUTES = (
         {200: LossOut},
         [_DEAD_LETTER_LIMIT],
     ),
+    Example("/v1/queues/orders/loss/check", {"retention_ms": 3_600_000}),
     Route("GET", "/v1/queues/{queue}", get_queue, Right.LOOK, None, {200: QueueOut}, [CONSISTENCY]),
+    Example("/v1/queues/orders?consistency=local"),
     Route("DELETE", "/v1/queues/{queue}", delete_queue, Right.MANAGE, None, {204: None}, [KEY, _LAST_ID]),
+    Example("/v1/queues/orders", status=204),
     Route("POST", "/v1/queues/{queue}/pause", pause_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),
+    Example("/v1/queues/orders/pause"),
     Route("POST", "/v1/queues/{queue}/resume", resume_queue, Right.MANAGE, None, {200: QueuePutOut}, [KEY]),
+    Example("/v1/queues/orders/resume"),
     Route("POST", "/v1/queues/{queue}/purge", purge_queue, Right.MANAGE, None, {200: PurgedOut}, [KEY, _LAST_ID]),
+    Example("/v1/queues/orders/purge", response={"purged": 4}),
 )

@@ -12,7 +12,8 @@ from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Count
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, read, respond
-from trimaran.api.openapi.route import KEY, Route, put_responses
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, Route, Section, put_responses
 from trimaran.storage.operations.quotas import DeleteQuota, ListQuotas, PutQuota
 from trimaran.storage.records import Quota, Usage
 from trimaran.storage.rights import Right
@@ -111,8 +112,11 @@ def _quota(quota: Quota, usage: Usage) -> QuotaOut:
     return QuotaOut(quota.pattern, _limits(quota), used)
 
 
-ROUTES = (
+ROUTES = Section.ACCESS.routes(
     Route("GET", "/v1/quotas", list_quotas, Right.ADMINISTER, None, {200: QuotasOut}),
+    Example("/v1/quotas"),
     Route("PUT", "/v1/quotas/{pattern}", put_quota, Right.ADMINISTER, QuotaIn, put_responses(QuotaPutOut), [KEY]),
+    Example("/v1/quotas/yard-*", {"queues": 50}, 201),
     Route("DELETE", "/v1/quotas/{pattern}", delete_quota, Right.ADMINISTER, None, {204: None}, [KEY]),
+    Example("/v1/quotas/shop-*", status=204),
 )

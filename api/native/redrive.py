@@ -30,7 +30,8 @@ from trimaran.api.http.request import (
 )
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import read_filter
-from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, Route, in_query
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, Route, Section, in_query
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.redrive import (
@@ -379,12 +380,49 @@ _DEAD_LETTERS = "/v1/queues/{queue}/dead-letters"
 _RETRY = "/v1/queues/{queue}/messages/{message_id}/retry"
 _GROUPING = [in_query("group_by", {"enum": _GROUP_BY, "default": "reason"}), AFTER_ID, CONSISTENCY]
 _STARTED = {201: RedriveOut, 200: PreviewOut}
-ROUTES = (
+
+# Values for the examples.
+_NO_WIND = {"dead": {"reason": ["no wind"]}}
+_COMPLETE = {"complete": True, "after": 1}
+_GROUP = {
+    "reason": "no wind",
+    "queue": "trips",
+    "count": 1,
+    "first_id": 1,
+    "last_id": 1,
+    "first_given_up": AT,
+    "last_given_up": AT,
+}
+_PREVIEW = {"dry_run": True, "looked": 1, "held": 0, "destinations": {"trips": 1}, **_COMPLETE}
+_RUNNING = {
+    "task": 3,
+    "queue": "dead",
+    "state": "running",
+    "messages": 1,
+    "looked": 0,
+    "moved": 0,
+    "held": 0,
+    "started": AT,
+    "to": None,
+    "filter": _NO_WIND,
+    "destinations": {},
+    "rate": {"messages": 100, "per_ms": 1000, "burst": 0},
+}
+
+ROUTES = Section.DEAD_LETTERS.routes(
     Route("GET", _DEAD_LETTERS, group_dead_letters, Right.READ, None, {200: DeadLettersOut}, _GROUPING),
+    Example("/v1/queues/dead/dead-letters?group_by=reason", response={"groups": [_GROUP], **_COMPLETE}),
     Route("POST", _RETRY, retry_dead_letter, Right.MANAGE, None, {200: RetriedOut}, [KEY]),
+    Example("/v1/queues/dead/messages/1/retry", response={"queue": "trips", "message_id": 2}),
     Route("POST", _TASKS, start_redrive, Right.MANAGE, RedriveIn, _STARTED, [KEY]),
+    Example("/v1/queues/dead/redrive", {"filter": _NO_WIND, "rate": {"messages": 100}}, 201, _RUNNING),
+    Example("/v1/queues/dead/redrive", {"filter": _NO_WIND, "dry_run": True}, response=_PREVIEW),
     Route("GET", _TASKS, list_redrives, Right.LOOK, None, {200: RedrivesOut}, [CONSISTENCY]),
+    Example("/v1/queues/dead/redrive"),
     Route("GET", _TASK, get_redrive, Right.LOOK, None, {200: RedriveOut}, [CONSISTENCY]),
+    Example("/v1/queues/dead/redrive/1"),
     Route("DELETE", _TASK, cancel_redrive, Right.MANAGE, None, {200: RedriveOut}, [KEY]),
+    Example("/v1/queues/dead-mails/redrive/2"),
     Route("POST", f"{_TASK}/undo", undo_redrive, Right.MANAGE, UndoIn, {201: RedriveOut}, [KEY]),
+    Example("/v1/queues/dead/redrive/1/undo", {}, 201),
 )

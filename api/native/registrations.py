@@ -14,7 +14,8 @@ from trimaran.api.http.fields import Count, Time, describe, text
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import RequestBody, integer, read, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Handler, Route, put_responses
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, DocumentedRoute, Handler, Route, Section, put_responses
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX
 from trimaran.storage.operations.registrations import (
     DeleteRegistration,
@@ -145,14 +146,19 @@ def _delete(kind: Kind) -> Handler:
     return _named(delete, f"delete_{kind}", f"Unregister a {kind}")
 
 
-def _routes(kind: Kind) -> tuple[Route, ...]:
-    one = f"/v1/{kind}s/{{{kind}}}"
-    return (
-        Route("GET", f"/v1/{kind}s", _list(kind), Right.LOOK, None, {200: _MANY[kind]}, PAGE),
+def _routes(kind: Kind, example_id: str) -> tuple[DocumentedRoute, ...]:
+    many = f"/v1/{kind}s"
+    one = f"{many}/{{{kind}}}"
+    return Section.REGISTRATIONS.routes(
+        Route("GET", many, _list(kind), Right.LOOK, None, {200: _MANY[kind]}, PAGE),
+        Example(f"{many}?limit=10"),
         Route("PUT", one, _put(kind), Right.MANAGE, RegistrationIn, put_responses(RegistrationPutOut), [KEY]),
+        Example(f"{many}/yard", {"name": "The yard", "type": "web"}, 201, {"id": "yard", "changed": True}),
         Route("GET", one, _get(kind), Right.LOOK, None, {200: RegistrationOut}, [CONSISTENCY]),
+        Example(f"{many}/{example_id}"),
         Route("DELETE", one, _delete(kind), Right.MANAGE, None, {204: None}, [KEY]),
+        Example(f"{many}/{example_id}", status=204),
     )
 
 
-ROUTES = (*_routes("producer"), *_routes("consumer"))
+ROUTES = (*_routes("producer", "shop"), *_routes("consumer", "mailer"))

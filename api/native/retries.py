@@ -11,7 +11,8 @@ from trimaran.api.access.audit import add_details
 from trimaran.api.gateway.submit import submit
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.request import queue_name, respond
-from trimaran.api.openapi.route import KEY, Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.cluster.audit import Detail
 from trimaran.storage.operations.retries import FindRetries, RetryNow
 from trimaran.storage.rights import Right
@@ -39,4 +40,7 @@ async def retry_now(request: web.Request) -> web.Response:
     return respond(request, RetriedNowOut(retried))
 
 
-ROUTES = (Route("POST", "/v1/queues/{queue}/retry-now", retry_now, Right.MANAGE, None, {200: RetriedNowOut}, [KEY]),)
+ROUTES = Section.MESSAGES.routes(
+    Route("POST", "/v1/queues/{queue}/retry-now", retry_now, Right.MANAGE, None, {200: RetriedNowOut}, [KEY]),
+    Example("/v1/queues/orders/retry-now", response={"retried": 1}),
+)

@@ -19,7 +19,8 @@ from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.http.request import RequestBody, integer, read, read_either, respond, wants_msgpack
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.owners import OWNER, is_from_program
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, Section, put_responses
 from trimaran.cluster.leader.cron import unwrap_ranges
 from trimaran.cluster.leader.schedules import next_times, timing_of
 from trimaran.common.cron_syntax import ScheduleError, canonical_zone
@@ -345,10 +346,36 @@ async def delete_schedule(request: web.Request) -> web.Response:
 
 
 _SCHEDULE = "/v1/schedules/{schedule}"
-ROUTES = (
+
+# Values for the examples.
+_DAILY = {
+    "cron": "0 9 * * MON-FRI",
+    "time_zone": "Europe/Berlin",
+    "queue": "mails",
+    "message": {"body": "news", "attributes": {"to": "crew"}},
+    "catch_up": "none",
+}
+_MORNINGS = [f"2023-11-{day}T08:00:00.000Z" for day in (15, 16, 17, 20, 21)]
+_STATE = {"overlap": "allow", "paused": False, "created": AT, "next": _MORNINGS, "sent": 0, "skipped": 0}
+_NEVER = {
+    "type": "urn:trimaran:invalid-request",
+    "title": "The request is not valid",
+    "status": 400,
+    "detail": "$.cron: character 5: this never fires: no month has such a day",
+    "field": "$.cron",
+    "remedy": "See docs/use/schedules.md for the syntax.",
+}
+
+ROUTES = Section.SCHEDULES.routes(
     Route("GET", "/v1/schedules", list_schedules, Right.READ_SCHEDULES, None, {200: SchedulesOut}, PAGE),
+    Example("/v1/schedules?limit=10"),
     Route("PUT", _SCHEDULE, put_schedule, Right.MANAGE, ScheduleIn, put_responses(SchedulePutOut), [KEY, OWNER]),
+    Example("/v1/schedules/reminder", _DAILY, 201, {"schedule": "reminder", "changed": True, "next": _MORNINGS}),
+    Example("/v1/schedules/leap", {"cron": "0 0 30 2 *", "queue": "mails", "message": {"body": "never"}}, 400, _NEVER),
     Route("GET", _SCHEDULE, get_schedule, Right.READ_SCHEDULES, None, {200: ScheduleOut}, [CONSISTENCY]),
+    Example("/v1/schedules/digest", response={"schedule": "digest", **_DAILY, **_STATE}),
     Route("PATCH", _SCHEDULE, pause_schedule, Right.MANAGE, PauseIn, {204: None}, [KEY]),
+    Example("/v1/schedules/digest", {"paused": True}, 204),
     Route("DELETE", _SCHEDULE, delete_schedule, Right.MANAGE, None, {204: None}, [KEY]),
+    Example("/v1/schedules/digest", status=204),
 )

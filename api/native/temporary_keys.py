@@ -15,7 +15,8 @@ from trimaran.api.http.times import timestamp
 from trimaran.api.identity.errors import IdentityError, IssuerUnavailableError, NotTrustedError, UnknownSigningKeyError
 from trimaran.api.identity.exchange import REQUEST_BYTES_MAX, exchange
 from trimaran.api.input.issuers import LIFETIME_MS, LIFETIME_MS_MAX, LIFETIME_MS_MIN
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import EXAMPLE_KEY_ID, Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.storage.rights import Right
 
 
@@ -84,6 +85,16 @@ def _problem(error: IdentityError) -> Problem:
     return problem
 
 
-ROUTES = (
+# Values for the examples.
+_ISSUED = {
+    "id": "TRSEXAMPLE",
+    "secret": "example-secret",
+    "holder": "k8s:system:serviceaccount:shop:billing",
+    "expires": "2030-01-31T09:00:00.000Z",
+    "lifetime_ms": 3_600_000,
+}
+
+ROUTES = Section.ACCESS.routes(
     Route("POST", "/v1/temporary-keys", create_temporary_key, Right.OPEN, TemporaryKeyIn, {201: TemporaryKeyOut}),
+    Example("/v1/temporary-keys", {"key": EXAMPLE_KEY_ID, "token": "example-token"}, 201, _ISSUED, is_run=False),
 )

@@ -26,7 +26,8 @@ from trimaran.api.http.request import (
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, read_filter
 from trimaran.api.native.owners import OWNER, is_from_program
-from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, put_responses
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, KEY, PAGE, Route, Section, put_responses
 from trimaran.storage.filters.filter import FilterScope
 from trimaran.storage.filters.patterns import PatternError, split_pattern
 from trimaran.storage.operations import refusals
@@ -275,12 +276,21 @@ async def delete_subscription(request: web.Request) -> web.Response:
 
 _TOPIC = "/v1/topics/{topic}"
 _SUBSCRIPTION = f"{_TOPIC}/subscriptions/{{subscription}}"
-ROUTES = (
+
+# Values for the examples.
+_LARGE = {"total": [{"numeric": [">=", 100]}]}
+
+ROUTES = Section.TOPICS.routes(
     Route("GET", "/v1/topics", list_topics, Right.LOOK, None, {200: TopicsOut}, PAGE),
+    Example("/v1/topics"),
     Route("PUT", _TOPIC, put_topic, Right.MANAGE, TopicIn, put_responses(TopicPutOut), [KEY, OWNER]),
+    Example("/v1/topics/news", {}, 201, {"topic": "news", "fifo": False, "changed": True}),
     Route("GET", _TOPIC, get_topic, Right.LOOK, None, {200: TopicOut}, [CONSISTENCY]),
+    Example("/v1/topics/shop"),
     Route("DELETE", _TOPIC, delete_topic, Right.MANAGE, None, {204: None}, [KEY]),
+    Example("/v1/topics/shop", status=204),
     Route("GET", f"{_TOPIC}/subscriptions", list_subscriptions, Right.LOOK, None, {200: SubscriptionsOut}, PAGE),
+    Example("/v1/topics/shop/subscriptions"),
     Route(
         "PUT",
         _SUBSCRIPTION,
@@ -290,6 +300,9 @@ ROUTES = (
         put_responses(SubscriptionPutOut),
         [KEY, OWNER],
     ),
+    Example("/v1/topics/shop/subscriptions/large", {"queue": "hooks", "pattern": "orders.*", "filter": _LARGE}, 201),
     Route("GET", _SUBSCRIPTION, get_subscription, Right.LOOK, None, {200: SubscriptionOut}, [CONSISTENCY]),
+    Example("/v1/topics/shop/subscriptions/mails"),
     Route("DELETE", _SUBSCRIPTION, delete_subscription, Right.SUBSCRIBE, None, {204: None}, [KEY]),
+    Example("/v1/topics/shop/subscriptions/mails", status=204),
 )

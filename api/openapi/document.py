@@ -16,8 +16,8 @@ from trimaran.api.http.fields import QueueName, TopicName
 from trimaran.api.http.problem import ProblemOut
 from trimaran.api.http.request import APPLIED_INDEX, JSON, MESSAGE_ID_MAX, MSGPACK, STALENESS_MS, respond_json
 from trimaran.api.input.addresses import NODE_NAME
-from trimaran.api.openapi.examples import EXAMPLES, Example
-from trimaran.api.openapi.route import CONSISTENCY, Parameter, Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, DocumentedRoute, Parameter, Route, Section
 from trimaran.api.openapi.schemas import schemas
 from trimaran.storage.limits import CONSUMER_BYTES_MAX
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID
@@ -61,24 +61,20 @@ _STALENESS: dict[str, Any] = {
 }
 
 
-def document(routes: Sequence[Route], prefix: str = "") -> dict[str, Any]:
+def document(routes: Sequence[DocumentedRoute], prefix: str = "") -> dict[str, Any]:
     """Build the OpenAPI document. `prefix` is the path of the public URL."""
     schema_of, components = schemas([ProblemOut, *_types(routes)])
-    examples: dict[tuple[str, str], list[Example]] = {}
-    for example in EXAMPLES:
-        examples.setdefault((example.method, template(example.path, routes)), []).append(example)
     paths: dict[str, Any] = {}
     for route in routes:
-        shown = examples.get((route.method.lower(), route.path), [])
         operation: dict[str, Any] = {
             "operationId": route.name,
-            "tags": [route.path.split("/")[2] if route.path.startswith("/v1/") else "node"],
+            "tags": [route.section.value],
             "summary": route.summary,
             "parameters": [*_in_path(route.path), *route.parameters],
-            "responses": _responses(route, schema_of, shown),
+            "responses": _responses(route, schema_of),
         }
         if route.request_type is not None:
-            bodies = [example.body for example in shown if example.body is not None and example.status < 400]
+            bodies = [each.body for each in route.examples if each.body is not None and each.status < 400]
             request_schema = schema_of[route.request_type]
             others = {
                 kind: {"schema": schema_of[other]} if other else {} for kind, other in route.other_request_types.items()
@@ -126,16 +122,15 @@ def _in_path(path: str) -> list[Parameter]:
     return [{"name": name, "in": "path", "required": True, "schema": _IN_PATH.get(name, text)} for name in names]
 
 
-def _responses(route: Route, schema_of: Mapping[Any, dict[str, Any]], shown: list[Example]) -> dict[str, Any]:
+def _responses(route: DocumentedRoute, schema_of: Mapping[Any, dict[str, Any]]) -> dict[str, Any]:
+    shown = [example for example in route.examples if example.response is not None]
     responses: dict[str, Any] = {}
     for status, kind in route.responses.items():
         responses[str(status)] = {"description": route.summary}
         if kind is not None:
-            bodies = [
-                example.response for example in shown if example.status == status and example.response is not None
-            ]
+            bodies = [example.response for example in shown if example.status == status]
             responses[str(status)]["content"] = _content(schema_of[kind], bodies)
-    refusals = [example.response for example in shown if example.status >= 400 and example.response is not None]
+    refusals = [example.response for example in shown if example.status >= 400]
     problem = {"schema": schema_of[ProblemOut], **_shown(refusals)}
     responses["default"] = {"description": "An error", "content": {"application/problem+json": problem}}
     if CONSISTENCY in route.parameters:
@@ -161,4 +156,7 @@ async def get_description(request: web.Request) -> web.Response:
     return respond_json(await asyncio.to_thread(request.config_dict[DESCRIPTION]))
 
 
-ROUTES = (Route("GET", "/openapi.json", get_description, Right.OPEN, None, {200: dict[str, Any]}),)
+ROUTES = Section.ENTRY_POINTS.routes(
+    Route("GET", "/openapi.json", get_description, Right.OPEN, None, {200: dict[str, Any]}),
+    Example("/openapi.json", response={"openapi": "3.1.0", "info": {"title": "Trimaran"}}, is_run=False),
+)

@@ -1,18 +1,22 @@
 """The description of a route. Every module of handlers ends with its `ROUTES`, and `api.routes` joins them.
 
-The server, the permission checks and /openapi.json all read these rows. To add a route, write a handler and add its
-row.
+The server, the permission checks and /openapi.json all read these rows. To add a route, write a handler, and add its
+`Route` and then an `Example` to the module's `ROUTES`.
 """
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from enum import StrEnum
+from typing import Any
 
+import msgspec
 from aiohttp import web
+from msgspec.structs import astuple
 
 from trimaran.api.http.request import MESSAGE_ID_MAX
+from trimaran.api.openapi.examples import Example
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 from trimaran.storage.rights import Right
 
@@ -21,7 +25,42 @@ Parameter = dict[str, Any]
 """An OpenAPI parameter object."""
 
 
-class Route(NamedTuple):
+class Section(StrEnum):
+    """A section of the HTTP reference, which is also the OpenAPI tag of its routes. The reference uses this order."""
+
+    MESSAGES = "Messages"
+    QUEUES = "Queues"
+    DEAD_LETTERS = "Dead letters"
+    TOPICS = "Topics"
+    SCHEDULES = "Schedules"
+    PUSH = "Push targets"
+    WORKFLOWS = "Workflows"
+    CHECKS = "Checks without effect"
+    OWNERS = "Owners"
+    REGISTRATIONS = "Producers and consumers"
+    MONITORING = "Monitoring"
+    ACCESS = "Access keys and quotas"
+    CLUSTER = "Cluster administration"
+    SHARDS = "Shards"
+    BACKUPS = "Backups and encryption"
+    SIMPLE = "Simple API"
+    ENTRY_POINTS = "Entry points"
+
+    def routes(self, *rows: Route | Example) -> tuple[DocumentedRoute, ...]:
+        """Put routes in this section, each with the examples that follow it. Raises `ValueError` if one has none."""
+        groups: list[tuple[Route, list[Example]]] = []
+        for row in rows:
+            if isinstance(row, Route):
+                groups.append((row, []))
+            else:
+                groups[-1][1].append(row)
+        for route, examples in groups:
+            if not examples:
+                raise ValueError(f"{route.method} {route.path} has no example: add an Example after its Route")
+        return tuple(DocumentedRoute(*astuple(route), section=self, examples=examples) for route, examples in groups)
+
+
+class Route(msgspec.Struct, frozen=True):
     """An HTTP method and path, with its handler and types.
 
     The handler's name is the OpenAPI operation id, which generated clients use. The first sentence of its docstring is
@@ -53,6 +92,14 @@ class Route(NamedTuple):
         """The first sentence of the handler's docstring."""
         text = " ".join((inspect.getdoc(self.handler) or "").split())
         return text.partition(". ")[0].removesuffix(".")
+
+
+class DocumentedRoute(Route, frozen=True, kw_only=True):
+    """A route with its section of the reference, and its examples. Every route of `api.routes.ROUTES` is one."""
+
+    section: Section
+    examples: Sequence[Example]
+    """The reference shows the first one, and /openapi.json the bodies of all."""
 
 
 def put_responses(kind: Any) -> dict[int, Any]:

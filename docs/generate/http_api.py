@@ -7,49 +7,15 @@ from typing import Any
 
 from docs.generate import live
 from docs.generate.markup import anchor, codes, fenced, inline, prose, table
-from docs.generate.operator_examples import OPERATOR_EXAMPLES
 from docs.generate.schemas import Schema, describe, fields, type_of
 from trimaran.api.access.declarations import DECLARING_ROUTES
 from trimaran.api.access.rights import ROLES
 from trimaran.api.http.request import JSON
-from trimaran.api.openapi.document import document, template
-from trimaran.api.openapi.examples import Example
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.document import document
+from trimaran.api.openapi.route import DocumentedRoute, Section
 from trimaran.api.routes import ROUTES
 from trimaran.storage.rights import Right
 
-_SECTIONS = {
-    "send": "Messages",
-    "receive": "Messages",
-    "settle": "Messages",
-    "inspection": "Messages",
-    "transactions": "Messages",
-    "queues": "Queues",
-    "redrive": "Dead letters",
-    "publish": "Topics",
-    "topics": "Topics",
-    "schedules": "Schedules",
-    "push": "Push targets",
-    "checks": "Checks without effect",
-    "owners": "Owners",
-    "registrations": "Producers and consumers",
-    "problems": "Monitoring",
-    "search": "Monitoring",
-    "flow": "Monitoring",
-    "holders": "Monitoring",
-    "browse": "Monitoring",
-    "health": "Monitoring",
-    "metrics": "Monitoring",
-    "access_keys": "Access keys and quotas",
-    "quotas": "Access keys and quotas",
-    "audit": "Access keys and quotas",
-    "cluster": "Cluster administration",
-    "members": "Cluster administration",
-    "upgrade": "Cluster administration",
-    "simple": "Simple API",
-}
-"""The section of each module of handlers, in the page's order. The remaining routes come last."""
-_OTHERS = "Other routes"
 _SUBSCRIBERS = "`manager` or `admin`; or `subscriber`, with `manager` on the subscription's queue"
 _ROLES = {
     "POST /v1/transactions": "`producer` to send and `consumer` to ack, nack or extend; or `manager` or `admin`",
@@ -66,16 +32,7 @@ _WIDTH = 100
 def blocks() -> list[str]:
     """Return the page."""
     described = document(ROUTES)
-    sections: dict[str, list[Route]] = {heading: [] for heading in (*_SECTIONS.values(), _OTHERS)}
-    for route in ROUTES:
-        sections[_SECTIONS.get(route.handler.__module__.removesuffix(".routes").rpartition(".")[2], _OTHERS)].append(
-            route
-        )
-    examples: dict[tuple[str, str], Example] = {}
-    for example in (*OPERATOR_EXAMPLES, *live.examples()):
-        key = example.method.upper(), template(example.path, ROUTES)
-        if example.status < 400 and (key not in examples or (example.body and not examples[key].body)):
-            examples[key] = example
+    responses = live.first_responses()
     page = [
         "# HTTP API",
         prose("""Every node serves these routes, and describes them at `/openapi.json`.
@@ -84,13 +41,13 @@ def blocks() -> list[str]:
             [access key](../operate/access-keys.md) needs one of the listed roles, and a pattern that matches the queue
             or topic. A `time` is an RFC 3339 string. The fields of each body are under [Schemas](#schemas)."""),
     ]
-    for heading, routes in sections.items():
+    for section in Section:
+        routes = [route for route in ROUTES if route.section is section]
         index = [(f"[`{each.method} {each.path}`]({anchor(_title(each))})", inline(each.summary)) for each in routes]
-        page += [f"## {heading}", table(("Route", "Purpose"), index)]
+        page += [f"## {section}", table(("Route", "Purpose"), index)]
         for route in routes:
             page += _route(route, described["paths"][route.path][route.method.lower()])
-            if shown := examples.get((route.method, route.path)):
-                page += _example(shown)
+            page += _example(route, responses)
     page.append("## Schemas")
     for name, schema in sorted(described["components"]["schemas"].items()):
         page.append(f"### {name} object")
@@ -102,14 +59,14 @@ def blocks() -> list[str]:
     return page
 
 
-def _title(route: Route) -> str:
+def _title(route: DocumentedRoute) -> str:
     return f"{route.method} {'the root path' if route.path == '/' else route.path}"
 
 
-def _roles(route: Route) -> str:
+def _roles(route: DocumentedRoute) -> str:
     if special := _ROLES.get(f"{route.method} {route.path}"):
         return special
-    if route.handler.__module__.endswith(".checks"):
+    if route.section is Section.CHECKS:
         return "those of the PUT, or any with `read_only=true`"
     if route.right is Right.OPEN:
         return "no key is needed"
@@ -117,7 +74,7 @@ def _roles(route: Route) -> str:
     return "any" if len(roles) == len(ROLES) else codes(roles)
 
 
-def _route(route: Route, operation: Schema) -> Iterator[str]:
+def _route(route: DocumentedRoute, operation: Schema) -> Iterator[str]:
     yield f"### {_title(route)}"
     yield inline(route.summary) + "."
     facts = [f"Role: {_roles(route)}"]
@@ -143,10 +100,12 @@ def _route(route: Route, operation: Schema) -> Iterator[str]:
     yield table(("Parameter", "In", "Type", "Description"), rows)
 
 
-def _example(example: Example) -> Iterator[str]:
+def _example(route: DocumentedRoute, responses: dict[str, Any]) -> Iterator[str]:
+    example = route.examples[0]
+    response = responses[route.name] if example.is_run else example.response
     key = f"\nIdempotency-Key: {example.key}" if example.key else ""
     status = f"{example.status} {HTTPStatus(example.status).phrase}"
-    for head, body in ((example.request_line + key, example.body), (status, example.response)):
+    for head, body in ((f"{route.method} {example.path}{key}", example.body), (status, response)):
         yield fenced(head if body is None else f"{head}\n\n{_json(body)}", "text")
 
 

@@ -1,36 +1,29 @@
 """Records example responses and metric families from an in-process node with a fixed clock."""
 
 import asyncio
-from functools import cache
+from typing import Any
 from unittest.mock import patch
 
 from prometheus_client.core import Metric
 
-from tests.api.push_endpoint import pushing
+from tests.api.examples import run_examples
 from tests.shards.offline import sharded_gateway
 from trimaran.api.monitoring.metrics import routes as metrics
 from trimaran.api.monitoring.metrics.node import node_metrics
-from trimaran.api.openapi.examples import EXAMPLES, Example
 
 
-@cache
-def examples() -> list[Example]:
-    """Run the examples of the OpenAPI document in order, and return them with the node's responses."""
-    return asyncio.run(_run_examples())
+def first_responses() -> dict[str, Any]:
+    """Run the routes' examples, and return the body of the response to each route's first one, by the route's name."""
+    return asyncio.run(_first_responses())
 
 
-async def _run_examples() -> list[Example]:
-    recorded = []
-    async with pushing() as (node, endpoint):
-        for example in EXAMPLES:
-            headers = {"Idempotency-Key": example.key} if example.key else {}
-            sent = endpoint.from_example(example.body)
-            async with node.http.request(example.method, example.path, json=sent, headers=headers) as response:
-                body = endpoint.as_example(await response.json(content_type=None))
-            if response.status != example.status:
-                raise ValueError(f"{example.request_line} returned {response.status}, not {example.status}: {body}")
-            recorded.append(example._replace(response=body))
-    return recorded
+async def _first_responses() -> dict[str, Any]:
+    responses: dict[str, Any] = {}
+    async for route, example, status, body in run_examples():
+        if status != example.status:
+            raise ValueError(f"{route.method} {example.path} returned {status}, not {example.status}: {body}")
+        responses.setdefault(route.name, body)
+    return responses
 
 
 def metric_families() -> list[Metric]:

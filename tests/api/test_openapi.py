@@ -11,16 +11,19 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
+from tests.api.examples import run_examples
 from tests.api.fake_client import FakeClient, Gateway
-from tests.api.push_endpoint import SNS_QUEUE, pushing
+from tests.api.push_endpoint import SNS_QUEUE
 from tests.api.validated_requests import ask, validator
 from trimaran.api.access.rights import NODE_LOCAL_RIGHTS
 from trimaran.api.app import application
 from trimaran.api.http.refusal_table import REFUSALS
 from trimaran.api.http.settings import HttpSettings
-from trimaran.api.openapi.document import document, template
-from trimaran.api.openapi.examples import EXAMPLES
+from trimaran.api.openapi.document import document, get_description, template
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.api.routes import RIGHTS, ROUTES, SERVED
+from trimaran.storage.rights import Right
 
 pytestmark = pytest.mark.slow
 
@@ -137,24 +140,37 @@ def test_openapi_schemas_are_valid() -> None:
         Draft202012Validator.check_schema(schema)
 
 
-async def test_openapi_examples_run_in_sequence_as_shown() -> None:
-    async with pushing() as (node, endpoint):
-        for example in EXAMPLES:
-            headers = {"Idempotency_Key": example.key} if example.key else {}
-            answer = await ask(
-                node, example.method.upper(), example.path, endpoint.from_example(example.body), **headers
-            )
-            assert answer.status == example.status, (example.request_line, answer.document)
-            assert example.response in (None, endpoint.as_example(answer.document)), example.request_line
+async def test_openapi_examples_run_as_shown() -> None:
+    wrong = [
+        (route.method, example.path, status, body)
+        async for route, example, status, body in run_examples()
+        if status != example.status or example.response not in (None, body)
+    ]
+    assert not wrong
 
 
-def test_openapi_has_an_example_for_each_client_operation() -> None:
-    described = {(method, path) for path, methods in DESCRIBED["paths"].items() for method in methods}
-    operators = re.compile("/v1/(cluster|shards|keys|temporary-keys|quotas|audit)")
-    wanted = {(method, path) for method, path in described if path.startswith("/v1/") and not operators.match(path)}
-    shown = {(example.method, template(example.path, ROUTES)) for example in EXAMPLES}
-    assert shown <= described
-    assert shown >= wanted | SEED_PATHS
+def test_openapi_examples_match_their_routes_and_schemas() -> None:
+    for route in ROUTES:
+        operation = DESCRIBED["paths"][route.path][route.method.lower()]
+        for example in route.examples:
+            assert template(example.path, ROUTES) == route.path
+            if example.is_run:
+                continue
+            response = operation["responses"][str(example.status)]
+            for described, body in ((operation.get("requestBody", {}), example.body), (response, example.response)):
+                if "content" in described:
+                    validator(described["content"]["application/json"]["schema"]).validate(body)
+                else:
+                    assert body is None, example.path
+
+
+def test_route_without_an_example_is_an_error() -> None:
+    first, second = (Route("GET", path, get_description, Right.OPEN, None, {200: None}) for path in ("/a", "/b"))
+    examples = Example("/a"), Example("/a?all"), Example("/b")
+    routes = Section.QUEUES.routes(first, *examples[:2], second, examples[2])
+    assert [[each.path for each in route.examples] for route in routes] == [["/a", "/a?all"], ["/b"]]
+    with pytest.raises(ValueError, match="GET /a has no example"):
+        Section.QUEUES.routes(first, second, examples[2])
 
 
 def test_manual_describes_every_queue_and_message_route_and_its_errors() -> None:
@@ -185,7 +201,7 @@ def test_manual_describes_every_queue_and_message_route_and_its_errors() -> None
 
 def test_openapi_includes_the_examples() -> None:
     sends = DESCRIBED["paths"]["/v1/queues/{queue}/messages"]["post"]
-    assert sends["requestBody"]["content"]["application/json"]["examples"]["1"]["value"]["body"] == "one sloop"
+    assert sends["requestBody"]["content"]["application/json"]["examples"]["1"]["value"]["body"] == "one ketch"
     assert sends["responses"]["201"]["content"]["application/json"]["examples"]["1"]["value"]["messages"]
 
 

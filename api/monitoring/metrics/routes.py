@@ -20,7 +20,8 @@ from trimaran.api.http.negotiation import quality
 from trimaran.api.http.problem import SERVER
 from trimaran.api.monitoring.metrics.node import node_metrics
 from trimaran.api.monitoring.metrics.scrape import TIMEOUT_MS, Scrape, read_scrape
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.storage.operations.queues import ListQueues
@@ -100,4 +101,7 @@ async def get_metrics(request: web.Request) -> web.Response:
     return web.Response(body=text, headers=headers | {"Vary": "Accept-Encoding"})
 
 
-ROUTES = (Route("GET", "/metrics", get_metrics, Right.OBSERVE, None, {200: None}),)
+ROUTES = Section.MONITORING.routes(
+    Route("GET", "/metrics", get_metrics, Right.OBSERVE, None, {200: None}),
+    Example("/metrics"),
+)

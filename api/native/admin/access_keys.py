@@ -21,7 +21,8 @@ from trimaran.api.http.problem import SERVER, Problem, invalid
 from trimaran.api.http.request import RequestBody, read, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.admin.removed_rights import warnings_after_edit
-from trimaran.api.openapi.route import KEY, Route
+from trimaran.api.openapi.examples import AT, EXAMPLE_KEY_ID, Example
+from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.storage.limits import (
     ACCESS_GRANTS_MAX,
     ACCESS_NOTE_BYTES_MAX,
@@ -355,11 +356,32 @@ def _key(key: AccessKey, used_ms: dict[str, int]) -> KeyOut:
     return KeyOut(key.id, key.roles, key.queues, grants, trusts, key.note, created, last_used, key.revision)
 
 
-ROUTES = (
+# Values for the examples.
+_KEY_PATH = f"/v1/keys/{EXAMPLE_KEY_ID}"
+_GRANT = {"roles": ["producer"], "queues": ["orders*"]}
+_KEY = {
+    "id": EXAMPLE_KEY_ID,
+    **_GRANT,
+    "note": "shop",
+    "grants": [_GRANT],
+    "trusts": [],
+    "created": AT,
+    "last_used": None,
+    "revision": 0,
+}
+_CERTIFICATE = "/SimpleNotificationService-5f0c9a1e7b3d48c2a6e1d07f94b8c352.pem"
+
+ROUTES = Section.ACCESS.routes(
     Route("GET", "/v1/keys", list_keys, Right.ADMINISTER, None, {200: KeysOut}),
+    Example("/v1/keys", response={"keys": [_KEY], "silent": []}, is_run=False),
     Route("POST", "/v1/keys", create_key, Right.ADMINISTER, KeyIn, {201: CreatedKeyOut}, [KEY]),
+    Example("/v1/keys", {**_GRANT, "note": "shop"}, 201, {**_KEY, "secret": "example-secret"}, is_run=False),
     Route("GET", "/v1/keys/{key}", get_key, Right.ADMINISTER, None, {200: KeyOut}),
+    Example(_KEY_PATH, response=_KEY, is_run=False),
     Route("PATCH", "/v1/keys/{key}", edit_key, Right.ADMINISTER, KeyEditIn, {200: EditedKeyOut}, [KEY]),
+    Example(_KEY_PATH, {"grants": [_GRANT], "revision": 0}, 200, {**_KEY, "revision": 1, "warnings": []}, is_run=False),
     Route("DELETE", "/v1/keys/{key}", revoke_key, Right.ADMINISTER, None, {204: None}, [KEY]),
+    Example(_KEY_PATH, status=204, is_run=False),
     Route("POST", "/v1/cluster/signing-key", rotate_signing_key, Right.ADMINISTER, RotationIn, {200: RotationOut}),
+    Example("/v1/cluster/signing-key", {"drop_old": False}, 200, {"certificate_path": _CERTIFICATE}, is_run=False),
 )

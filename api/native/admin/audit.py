@@ -15,7 +15,8 @@ from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.request import choice, integer, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.admin.audit_search import AuditFilter, AuditOutcome, Cursor, find_page, outcome_of
-from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.openapi.examples import AT, EXAMPLE_KEY_ID, Example
+from trimaran.api.openapi.route import Route, Section, in_query
 from trimaran.cluster.audit import KEPT, ChangeRecord
 from trimaran.storage.rights import Right
 
@@ -100,4 +101,25 @@ _PARAMETERS = [
     *(in_query(name, {"type": "string"}, description) for name, description in _TEXT_FILTERS.items()),
     in_query("outcome", {"type": "string", "enum": [*_OUTCOMES], "default": "any"}),
 ]
-ROUTES = (Route("GET", "/v1/audit", list_changes, Right.INSPECT, None, {200: AuditOut}, _PARAMETERS),)
+
+# Values for the examples.
+_CHANGE = {
+    "timestamp": AT,
+    "key": EXAMPLE_KEY_ID,
+    "address": "10.0.0.9",
+    "what": "delete queue",
+    "on": "orders",
+    "status": 204,
+    "refusal": "",
+    "times": 1,
+    "node": "n1",
+    "key_note": "deployments",
+    "details": [],
+    "holder": "",
+    "outcome": "done",
+}
+
+ROUTES = Section.ACCESS.routes(
+    Route("GET", "/v1/audit", list_changes, Right.INSPECT, None, {200: AuditOut}, _PARAMETERS),
+    Example("/v1/audit?limit=1", response={"changes": [_CHANGE], "silent": []}, is_run=False),
+)

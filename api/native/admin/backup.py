@@ -12,7 +12,8 @@ from trimaran.api.http.fields import Count, Time, describe
 from trimaran.api.http.problem import SERVER
 from trimaran.api.http.request import respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.storage.operations.backup import ForgetBackups, GetBackupStatus, ResumeCluster
 from trimaran.storage.rights import Right
 
@@ -56,8 +57,14 @@ async def resume_cluster(request: web.Request) -> web.Response:
     return web.Response(status=204, headers={"Server": SERVER})
 
 
-ROUTES = (
+# Values for the examples.
+_STATUS = {"last_backup": AT, "every_ms": 900_000, "restored_to": None, "paused": False}
+
+ROUTES = Section.BACKUPS.routes(
     Route("GET", "/v1/cluster/backup", get_backup_status, Right.LOOK, None, {200: BackupStatusOut}),
+    Example("/v1/cluster/backup", response=_STATUS, is_run=False),
     Route("DELETE", "/v1/cluster/backup", forget_backups, Right.ADMINISTER, None, {204: None}),
+    Example("/v1/cluster/backup", status=204),
     Route("POST", "/v1/cluster/resume", resume_cluster, Right.ADMINISTER, None, {204: None}),
+    Example("/v1/cluster/resume", status=204),
 )

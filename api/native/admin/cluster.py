@@ -14,10 +14,12 @@ from trimaran.api.gateway.context import CLIENT
 from trimaran.api.gateway.submit import router_of
 from trimaran.api.http.fields import Count, describe
 from trimaran.api.http.request import SETTINGS, integer, respond
-from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section, in_query
 from trimaran.cluster.client.control import ShardDigest
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.diagnosis.status import Status
+from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.rights import Right
 
 DIGEST_TIMEOUT_MS_MAX = 3_600_000
@@ -103,8 +105,21 @@ _DIGEST_TIMEOUT = in_query(
     "How long each replica may take to read its whole state. A large state needs more than the default, which is the "
     "node's `request_timeout_ms`.",
 )
-ROUTES = (
+
+# Values for the examples.
+_CLUSTER = {
+    "node": "n1",
+    "nodes": [{"name": f"n{n}", "address": f"10.0.0.{n}:7800", "reachable": True, "role": "voter"} for n in (1, 2, 3)],
+    "shards": [{"shard": 0, "leader": "n1", "term": 2, "commit_index": 812, "applied_index": 812}],
+    "level": LEVEL_MAX,
+}
+_DIGEST = {"shard": 0, "applied_index": 812, "digest": "5f1c9a7e03b2d846", "records": 57}
+
+ROUTES = Section.CLUSTER.routes(
     Route("GET", "/v1/cluster", get_cluster, Right.OBSERVE, None, {200: Status}),
+    Example("/v1/cluster", response=_CLUSTER, is_run=False),
     Route("POST", "/v1/cluster/scrub", start_scrub, Right.ADMINISTER, None, {202: ScrubStartedOut}),
+    Example("/v1/cluster/scrub", None, 202, {"asked_ms": 1_700_000_000_000}),
     Route("GET", "/v1/cluster/digest", get_digest, Right.INSPECT, None, {200: DigestOut}, [_DIGEST_TIMEOUT]),
+    Example("/v1/cluster/digest", response={"node": "n1", "shards": [_DIGEST]}, is_run=False),
 )

@@ -20,7 +20,8 @@ from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import read, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.admin.key_rotation import KeyRotation, key_uses
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.cluster.diagnosis.encryption import STATUS, ClusterState, KeyUse, NodeState
 from trimaran.cluster.network.wire import NodeKeys
 from trimaran.storage.operations.key_record import RecordKeys, RequireEncryption
@@ -165,8 +166,16 @@ def _not_ready(detail: str) -> Problem:
     return Problem(409, "keys-not-ready", "Not every node uses the key yet", detail, remedy=f"Run {STATUS}.")
 
 
-ROUTES = (
+# Values for the examples.
+_ID = "3c9f1b7a"
+_NODE: dict[str, object] = {"node": "n1", "state": "current", "key_ids": [_ID], "stores": {}, "next_step": None}
+_IN_USE = {"state": "complete", "key_id": _ID, "nodes": [_NODE], "keys": [{"id": _ID, "state": "current", "since": AT}]}
+
+ROUTES = Section.BACKUPS.routes(
     Route("GET", "/v1/cluster/encryption", get_encryption, Right.OBSERVE, None, {200: EncryptionOut}),
+    Example("/v1/cluster/encryption", response={**_IN_USE, "required_since": AT, "seal": _IN_USE}, is_run=False),
     Route("PUT", "/v1/cluster/encryption", put_encryption, Right.ADMINISTER, RequirementIn, {204: None}),
+    Example("/v1/cluster/encryption", {"required": True}, 204, is_run=False),
     Route("POST", "/v1/cluster/encryption/retire", retire_old_keys, Right.ADMINISTER, RetirementIn, {204: None}),
+    Example("/v1/cluster/encryption/retire", {"kind": "storage", "key_id": _ID}, 204, is_run=False),
 )

@@ -18,7 +18,8 @@ from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
 from trimaran.api.input.addresses import NODE_NAME, Address, AddressError
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.shards.removal import shards_to_drain
@@ -113,8 +114,11 @@ async def remove_member(request: web.Request) -> web.Response:
 
 
 _MEMBER = "/v1/cluster/members/{member}"
-ROUTES = (
+ROUTES = Section.CLUSTER.routes(
     Route("PUT", _MEMBER, add_member, Right.ADMINISTER, MemberIn, {200: MemberOut}),
+    Example("/v1/cluster/members/n4", {"address": "10.0.0.4:7800"}),
     Route("PATCH", _MEMBER, move_member, Right.ADMINISTER, MemberIn, {200: MemberOut}),
+    Example("/v1/cluster/members/n4", {"address": "10.0.0.5:7800"}),
     Route("DELETE", _MEMBER, remove_member, Right.ADMINISTER, None, {200: MemberOut}),
+    Example("/v1/cluster/members/n4", response={"name": "n4"}),
 )

@@ -12,11 +12,12 @@ from trimaran.api.gateway.submit import router_of, submit
 from trimaran.api.http.fields import describe
 from trimaran.api.http.problem import Problem, invalid, out_of_range, refused
 from trimaran.api.http.request import SETTINGS, RequestBody, read, respond
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.cluster.client.shards.gathering import all_of
 from trimaran.cluster.diagnosis.status import Status
 from trimaran.cluster.raft.names import node_of, shard_of
-from trimaran.storage.levels import LEVEL_MIN, LEVEL_SERVED
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED
 from trimaran.storage.operations.levels import LEVEL_NUMBER_MAX, RaiseLevel
 from trimaran.storage.operations.refusals import MEMBERS_NOT_READY, UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.rights import Right
@@ -140,7 +141,9 @@ def _check_resync(status: Status, shard: int, source: str) -> None:
     raise Problem(409, "resync-not-possible", "A resync is not possible", detail, remedy=remedy)
 
 
-ROUTES = (
+ROUTES = Section.CLUSTER.routes(
     Route("PUT", "/v1/cluster/level", raise_level, Right.ADMINISTER, LevelIn, {200: LevelOut}),
+    Example("/v1/cluster/level", {"level": LEVEL_MAX}, response={"level": LEVEL_MAX}),
     Route("POST", "/v1/cluster/resync", start_resync, Right.ADMINISTER, ResyncIn, {202: ResyncOut}),
+    Example("/v1/cluster/resync", {"source": "n1"}, 202, {"source": "n1", "nodes": ["n2", "n3"]}, is_run=False),
 )

@@ -15,7 +15,8 @@ from trimaran.api.http.request import queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.consumers.live import live_consumers
 from trimaran.api.native.messages.tasks import read_summaries
-from trimaran.api.openapi.route import CONSISTENCY, Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, Route, Section
 from trimaran.storage.operations.search import ListHolders, ListWaiting
 from trimaran.storage.rights import Right
 
@@ -82,7 +83,9 @@ async def list_holders(request: web.Request) -> web.Response:
     return respond(request, HoldersOut(holders, found.more), headers=headers)
 
 
-ROUTES = (
+ROUTES = Section.MONITORING.routes(
     Route("GET", "/v1/queues/{queue}/holders", list_holders, Right.READ, None, {200: HoldersOut}, [CONSISTENCY]),
+    Example("/v1/queues/orders/holders"),
     Route("GET", "/v1/queues/{queue}/waiting", list_waiting, Right.READ, None, {200: WaitingOut}),
+    Example("/v1/queues/orders/waiting"),
 )

@@ -28,7 +28,8 @@ from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import read_local, visible_queues
 from trimaran.api.native.problems.stuck import visible_stuck_work
-from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, Route, Section, in_query
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.network.wire import ClientProcess, ConsumersRequest, LiveConsumer
 from trimaran.storage.operations.search import LeasedMessage, ListHolders, ListLeases
@@ -172,6 +173,7 @@ async def live_consumers(request: web.Request, leased: dict[str, int]) -> LiveCo
 
 
 _PARAMETERS = [in_query("queue", {"type": "string"}, "Only the consumers of this queue."), CONSISTENCY]
-ROUTES = (
+ROUTES = Section.MONITORING.routes(
     Route("GET", "/v1/live-consumers", list_live_consumers, Right.READ, None, {200: LiveConsumersOut}, _PARAMETERS),
+    Example("/v1/live-consumers?queue=orders"),
 )

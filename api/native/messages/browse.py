@@ -19,7 +19,8 @@ from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import check_existing_name, choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.tasks import summaries_in
-from trimaran.api.openapi.route import CONSISTENCY, Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, Route, Section, in_query
 from trimaran.storage.limits import REASON_BYTES_MAX
 from trimaran.storage.operations.search import BrowseByState, MessageSummary, TaskSummary
 from trimaran.storage.rights import Right
@@ -171,4 +172,7 @@ _PARAMETERS = [
     in_query("limit", {"type": "integer", "minimum": 1, "maximum": LIMIT_MAX, "default": LIMIT_DEFAULT}),
     CONSISTENCY,
 ]
-ROUTES = (Route("GET", "/v1/queues/{queue}/browse", browse_messages, Right.READ, None, {200: BrowseOut}, _PARAMETERS),)
+ROUTES = Section.MONITORING.routes(
+    Route("GET", "/v1/queues/{queue}/browse", browse_messages, Right.READ, None, {200: BrowseOut}, _PARAMETERS),
+    Example("/v1/queues/orders/browse?state=ready"),
+)

@@ -33,7 +33,8 @@ from trimaran.api.http.times import read_time, timestamp
 from trimaran.api.native.messages.final_states import final_state_out, not_found, redact
 from trimaran.api.native.messages.pushed import FailedResponseOut, failed_response_of, webhook_id_of
 from trimaran.api.native.messages.tasks import add_tasks
-from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, in_query
+from trimaran.api.openapi.examples import AT, WEBHOOK_ID, Example
+from trimaran.api.openapi.route import AFTER_ID, CONSISTENCY, KEY, LIMIT, Route, Section, in_query
 from trimaran.api.push import failed_responses
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.block import messages_in
@@ -295,12 +296,48 @@ _AWAIT_PARAMETERS = [
     ),
     in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX}, "The longest time to wait."),
 ]
-ROUTES = (
+
+# Values for the examples.
+_ORDER = {
+    "message_id": 1,
+    "state": "leased",
+    "attempts": 1,
+    "due": "2023-11-14T22:14:20.000Z",
+    "attributes": {"colour": "red"},
+    "body": "one sloop",
+    "timestamp": AT,
+    "key": "order 7",
+    "first_delivered": AT,
+    "last_delivered": AT,
+    "consumer": "worker 1",
+}
+_ACKED = {"message_id": 3, "state": "gone", "note": "it floats", "fate": {"event": "acked", "timestamp": AT}}
+_LEASED = {"timestamp": AT, "event": "leased", "consumer": "worker 1"}
+_HISTORY = {
+    "message_id": 1,
+    "timestamp": AT,
+    "here": True,
+    "events": [_LEASED],
+    "forgotten": 0,
+    "webhook_id": WEBHOOK_ID,
+}
+_DELAYED = {"code": "delayed", "until": "2023-11-14T22:14:20.000Z"}
+
+ROUTES = Section.MESSAGES.routes(
     Route("GET", "/v1/queues/{queue}/messages", list_messages, Right.READ, None, {200: PageOut}, _LIST),
+    Example("/v1/queues/orders/messages?after=0&limit=1", response={"messages": [_ORDER]}),
+    Example("/v1/queues/orders/messages?key=order%207", response={"messages": [_ORDER]}),
     Route("GET", "/v1/queues/{queue}/await", await_message, Right.LOOK, None, {200: CompletionOut}, _AWAIT_PARAMETERS),
+    Example("/v1/queues/orders/await?key=order%207", response={"message_id": 1, "state": "leased", "note": "half way"}),
+    Example("/v1/queues/orders/await?message_id=3&wait_ms=20000", response=_ACKED),
     Route("GET", _MESSAGE, get_message, Right.READ, None, {200: ListedOut}, [CONSISTENCY]),
+    Example("/v1/queues/orders/messages/1", response=_ORDER | {"webhook_id": WEBHOOK_ID}),
     Route("PATCH", _MESSAGE, change_message, Right.MANAGE, ChangeIn, {204: None}, [KEY]),
+    Example("/v1/queues/orders/messages/2", {"at": "2030-01-31T08:00:00+01:00", "priority": 5}, 204),
     Route("DELETE", _MESSAGE, cancel_message, Right.MANAGE, None, {204: None}, [KEY]),
+    Example("/v1/queues/orders/messages/2", status=204),
     Route("GET", f"{_MESSAGE}/history", get_message_history, Right.LOOK, None, {200: HistoryOut}, [CONSISTENCY]),
+    Example("/v1/queues/orders/messages/1/history", response=_HISTORY),
     Route("GET", f"{_MESSAGE}/why", explain_message, Right.LOOK, None, {200: ReasonsOut}, [CONSISTENCY]),
+    Example("/v1/queues/orders/messages/2/why", response={"message_id": 2, "state": "delayed", "reasons": [_DELAYED]}),
 )

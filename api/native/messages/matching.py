@@ -26,7 +26,8 @@ from trimaran.api.http.request import MESSAGE_ID_MAX, RequestBody, queue_name, r
 from trimaran.api.native.messages.browse import LIMIT_MAX, QUERIES_MAX, StateFilter, selecting_query
 from trimaran.api.native.messages.tasks import Summary, summaries_in
 from trimaran.api.native.overview.queue_table import visible_queues
-from trimaran.api.openapi.route import KEY, Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
@@ -219,7 +220,9 @@ def _audit(request: web.Request, params: MatchingIn, count: int) -> None:
 
 
 _QUEUE = "/v1/queues/{queue}"
-ROUTES = (
+ROUTES = Section.MESSAGES.routes(
     Route("POST", f"{_QUEUE}/retry-matching", retry_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}, [KEY]),
+    Example("/v1/queues/orders/retry-matching", {"state": "retrying", "task": "shop.charge_card"}),
     Route("POST", f"{_QUEUE}/delete-matching", delete_matching, Right.MANAGE, MatchingIn, {200: MatchingOut}, [KEY]),
+    Example("/v1/queues/orders/delete-matching", {"task": "shop.charge_card", "dry_run": True}),
 )

@@ -18,7 +18,8 @@ from trimaran.api.http.fields import Duplicate, Id, RoutingKey, Time, describe
 from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import choice, path_number, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
-from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import CONSISTENCY, KEY, TRACEPARENT, Route, Section, in_query
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.patterns import PatternError, split_routing_key
 from trimaran.storage.limits import OPERATION_BYTES_MAX
@@ -235,8 +236,11 @@ _MESSAGES = "/v1/topics/{topic}/messages"
 _PUBLISHED = {201: PublishedOut, 200: DryRunOut}
 _DRY_RUN = in_query("dry_run", {"enum": ["false", "true"], "default": "false"})
 _PARAMETERS = [_DRY_RUN, KEY, TRACEPARENT]
-ROUTES = (
+ROUTES = Section.TOPICS.routes(
     # `Right.LOOK` is enough for a dry run. The rights of a real publish are checked when it is submitted.
     Route("POST", _MESSAGES, publish_messages, Right.LOOK, PublishIn, _PUBLISHED, _PARAMETERS),
+    Example("/v1/topics/shop/messages", {"routing_key": "orders.paid", "body": "one frigate"}, 201),
+    Example("/v1/topics/shop/messages?dry_run=true", {"routing_key": "stock.low", "body": "oars"}),
     Route("GET", f"{_MESSAGES}/{{message_id}}", get_routes, Right.LOOK, None, {200: RoutedOut}, [CONSISTENCY]),
+    Example("/v1/topics/shop/messages/1"),
 )

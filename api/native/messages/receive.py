@@ -33,7 +33,8 @@ from trimaran.api.http.request import (
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.filters import FilterIn, FilterTimeoutOut, filter_timeout, read_consumer_filter
 from trimaran.api.native.messages.settle import AckIn, ResultOut, ResultsOut, ack
-from trimaran.api.openapi.route import KEY, Route
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
@@ -250,6 +251,26 @@ def delivered(outcome: Received, block: memoryview, *, raw: bool) -> list[dict[s
     return messages
 
 
-ROUTES = (
+# Values for the examples.
+_DELIVERED = {
+    "message_id": 5,
+    "receipt": "120607bee5ba81aab5",
+    "attributes": {},
+    "body": "a sail",
+    "attempt": 1,
+    "timestamp": AT,
+}
+
+ROUTES = Section.MESSAGES.routes(
     Route("POST", "/v1/queues/{queue}/receive", receive_messages, Right.RECEIVE, ReceiveIn, {200: ReceivedOut}, [KEY]),
+    Example(
+        "/v1/queues/orders/receive",
+        {"max": 3, "lease_ms": 60_000, "consumer": "worker 2"},
+        200,
+        {"messages": [_DELIVERED], "lease_remaining_ms": 60_000},
+        key="4be0",
+    ),
+    Example(
+        "/v1/queues/orders/receive", {"filter": {"colour": [{"prefix": "dark "}]}, "wait_ms": 0}, 200, {"messages": []}
+    ),
 )

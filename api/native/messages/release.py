@@ -11,7 +11,8 @@ from trimaran.api.http.fields import Time, describe
 from trimaran.api.http.problem import SERVER, Problem
 from trimaran.api.http.request import RequestBody, path_number, queue_name, read
 from trimaran.api.http.times import read_time
-from trimaran.api.openapi.route import KEY, Route
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.storage.operations.search import ListLeases
 from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.rights import Right
@@ -43,4 +44,7 @@ async def release_message(request: web.Request) -> web.Response:
 
 
 _PATH = "/v1/queues/{queue}/messages/{message_id}/release"
-ROUTES = (Route("POST", _PATH, release_message, Right.MANAGE, ReleaseIn, {204: None}, [KEY]),)
+ROUTES = Section.MESSAGES.routes(
+    Route("POST", _PATH, release_message, Right.MANAGE, ReleaseIn, {204: None}, [KEY]),
+    Example("/v1/queues/orders/messages/1/release", {"last_delivered": AT}, 204),
+)

@@ -26,7 +26,8 @@ from trimaran.api.native.messages.tasks import read_summaries
 from trimaran.api.native.overview.batches import in_batches
 from trimaran.api.native.overview.queue_table import Queues, read_local, visible_queues
 from trimaran.api.native.problems.push import visible_targets
-from trimaran.api.openapi.route import AFTER_ID, Route, in_query
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import AFTER_ID, Route, Section, in_query
 from trimaran.storage.limits import KEY_BYTES_MAX
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations
@@ -191,4 +192,13 @@ _QUEUE = in_query(
     {"type": "string"},
     "Search the bodies, keys and attributes of this queue's messages instead. ASCII case is ignored.",
 )
-ROUTES = (Route("GET", "/v1/search", search, Right.LOOK, None, {200: SearchOut}, [_TEXT, _QUEUE, AFTER_ID]),)
+
+# Values for the examples.
+_FOUND = {"queue": "orders", "message_id": 1, "state": "leased", "timestamp": AT, "by": "key"}
+
+ROUTES = Section.MONITORING.routes(
+    Route("GET", "/v1/search", search, Right.LOOK, None, {200: SearchOut}, [_TEXT, _QUEUE, AFTER_ID]),
+    Example(
+        "/v1/search?text=order%207", response={"queues": [], "messages": [_FOUND], "producers": [], "consumers": []}
+    ),
+)

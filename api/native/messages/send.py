@@ -20,7 +20,8 @@ from trimaran.api.http.problem import BATCH_PLACE, invalid, refused
 from trimaran.api.http.request import JSON, parse, queue_name, read_either, respond, too_large
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.cloud_events import EVENT_TYPES, is_event, read_events
-from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import KEY, TRACEPARENT, Route, Section
 from trimaran.cluster.client.merging import REQUEST_MESSAGES_MAX
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import encode_block
@@ -175,4 +176,15 @@ def sent_messages(sent: Sent) -> list[SentMessageOut]:
 
 
 _SEND = "/v1/queues/{queue}/messages"
-ROUTES = (Route("POST", _SEND, send_messages, Right.SEND, SendIn, {201: SentOut}, [KEY, TRACEPARENT], EVENT_TYPES),)
+
+# Values for the examples.
+_ONE = {"body": "one ketch", "key": "order 8", "attributes": {"colour": "red"}}
+_BATCH = {"messages": [{"body": "two oars", "delay_ms": 60_000}, {"body_base64": "AP8=", "priority": 9}]}
+
+ROUTES = Section.MESSAGES.routes(
+    Route("POST", _SEND, send_messages, Right.SEND, SendIn, {201: SentOut}, [KEY, TRACEPARENT], EVENT_TYPES),
+    Example("/v1/queues/orders/messages", _ONE, 201, {"messages": [{"message_id": 6, "timestamp": AT}]}, key="7f3a"),
+    Example(
+        "/v1/queues/orders/messages", _BATCH, 201, {"messages": [{"message_id": n, "timestamp": AT} for n in (6, 7)]}
+    ),
+)

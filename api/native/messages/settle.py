@@ -26,7 +26,8 @@ from trimaran.api.gateway.submit import Submit, submit
 from trimaran.api.http.fields import describe, text
 from trimaran.api.http.problem import invalid
 from trimaran.api.http.request import RequestBody, idempotency_key, parse, queue_name, read, respond
-from trimaran.api.openapi.route import KEY, Route
+from trimaran.api.openapi.examples import RECEIPT, Example
+from trimaran.api.openapi.route import KEY, Route, Section
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.client.settle_retries import PieceSubmitter
@@ -273,8 +274,27 @@ def _cut(claims: list[Claim], spans_max: int) -> Iterator[list[Claim]]:
     yield piece
 
 
-ROUTES = (
+def _example_results(status: str) -> dict[str, object]:
+    return {"results": [{"receipt": RECEIPT, "status": status}]}
+
+
+ROUTES = Section.MESSAGES.routes(
     Route("POST", "/v1/queues/{queue}/ack", ack_messages, Right.RECEIVE, AckIn, {200: ResultsOut}, [KEY]),
+    Example(
+        "/v1/queues/orders/ack",
+        {"receipts": [RECEIPT], "notes": {RECEIPT: "it floats"}},
+        200,
+        _example_results("acked"),
+    ),
     Route("POST", "/v1/queues/{queue}/nack", nack_messages, Right.RECEIVE, NackIn, {200: ResultsOut}, [KEY]),
+    Example(
+        "/v1/queues/orders/nack",
+        {"receipts": [RECEIPT], "delay_ms": 5_000, "reason": "the yard is closed"},
+        200,
+        _example_results("nacked"),
+    ),
     Route("POST", "/v1/queues/{queue}/extend", extend_leases, Right.RECEIVE, ExtendIn, {200: ResultsOut}, [KEY]),
+    Example(
+        "/v1/queues/orders/extend", {"receipts": [RECEIPT], "lease_ms": 120_000}, 200, _example_results("extended")
+    ),
 )

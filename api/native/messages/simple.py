@@ -27,7 +27,8 @@ from trimaran.api.http.request import (
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.messages.receive import LeaseRemaining, delivered, lease_fields
 from trimaran.api.native.messages.settle import settle
-from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route
+from trimaran.api.openapi.examples import AT, Example
+from trimaran.api.openapi.route import AFTER_ID, KEY, LIMIT, Route, Section
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, OPERATION_BYTES_MAX
@@ -154,9 +155,21 @@ def _simple_form(message: dict[str, Any]) -> dict[str, Any]:
     return {"message_id": message["message_id"], "content": content, "timestamp": message["timestamp"]}
 
 
-ROUTES = (
+# Values for the examples.
+_HELLO = {"message_id": 2, "content": "Hello, world!", "timestamp": AT}
+_RECEIPT = "160b0ab4d5866c7ff1"
+
+ROUTES = Section.SIMPLE.routes(
     Route("POST", "/send_message", send_to_default, Right.SEND, SimpleMessage, {201: SimpleSent}, [KEY]),
+    Example("/send_message", {"message": "Hello, world!"}, 201, {"message_id": 3, "timestamp": AT}),
     Route("GET", "/receive_message", receive_from_default, Right.RECEIVE, None, {200: SimpleReceived}, [KEY]),
+    Example(
+        "/receive_message",
+        response=_HELLO | {"receipt": "105a235e7a37605512", "lease_remaining_ms": 30_000},
+        key="6a17",
+    ),
     Route("GET", "/messages", list_default, Right.READ, None, {200: SimplePage}, [AFTER_ID, LIMIT]),
+    Example("/messages?after=1&limit=10", response={"messages": [_HELLO]}),
     Route("POST", "/ack_message", ack_to_default, Right.RECEIVE, SimpleAck, {200: SimpleAcked}, [KEY]),
+    Example("/ack_message", {"receipt": _RECEIPT}, response={"receipt": _RECEIPT, "status": "acked"}),
 )

@@ -21,7 +21,8 @@ from trimaran.api.http.problem import BATCH_PLACE, Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, read_either, respond, too_large
 from trimaran.api.native.messages.send import SentMessageOut, encode_batch, sent_messages
 from trimaran.api.native.messages.settle import AckIn, ExtendIn, NackIn, ack_of, check_nack, extend_of, nack_of
-from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
+from trimaran.api.openapi.examples import AT, RECEIPT, Example
+from trimaran.api.openapi.route import KEY, TRACEPARENT, Route, Section
 from trimaran.storage.limits import (
     CHUNK_MESSAGES_MAX,
     OPERATION_BYTES_MAX,
@@ -287,7 +288,28 @@ def _receipts(steps: Sequence[AcksIn | NacksIn | ExtendsIn]) -> int:
 
 
 _KEYS = [KEY, TRACEPARENT]
-ROUTES = (
+
+# Values for the examples.
+_ACK_AND_SEND = {
+    "acks": [{"queue": "orders", "receipts": [RECEIPT]}],
+    "sends": [{"queue": "mails", "messages": [{"body": "your sloop is on its way"}]}],
+}
+_SENT = {"queue": "mails", "messages": [{"message_id": 2, "timestamp": AT}]}
+_STALE = {
+    "type": "urn:trimaran:stale-receipt",
+    "title": "A receipt is stale, so the request had no effect",
+    "status": 409,
+    "detail": "$.nacks[0].receipts[0]: the receipt no longer holds the message.",
+    "remedy": "Remove that receipt, and receive the message again.",
+    "field": "$.nacks[0].receipts[0]",
+    "stale": ["$.nacks[0].receipts[0]"],
+}
+
+ROUTES = Section.MESSAGES.routes(
     # `Right.LOOK` is only the minimum. The right that each step needs is checked when the transaction is submitted.
     Route("POST", "/v1/transactions", commit_transaction, Right.LOOK, TransactionIn, {200: CommittedOut}, _KEYS),
+    Example(
+        "/v1/transactions", _ACK_AND_SEND, 200, {"acked": 1, "nacked": 0, "extended": 0, "sends": [_SENT]}, key="e5d2"
+    ),
+    Example("/v1/transactions", {"nacks": [{"queue": "orders", "receipts": ["17a314955fe9792393"]}]}, 409, _STALE),
 )

@@ -14,7 +14,8 @@ from trimaran.api.http.problem import refused
 from trimaran.api.http.request import choice, queue_name, respond
 from trimaran.api.http.times import timestamp
 from trimaran.api.native.overview.flow_history import ALL_QUEUES, TIERS, FlowHistory, Rates, Sample, series_of
-from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section, in_query
 from trimaran.storage.operations.queues import GetQueue
 from trimaran.storage.operations.refusals import Refused
 from trimaran.storage.rights import Right
@@ -83,7 +84,9 @@ def _sample_out(sample: Sample) -> FlowSampleOut:
 
 
 _SPAN = in_query("span", {"enum": list(SPANS), "default": "15m"}, "The time range.")
-ROUTES = (
+ROUTES = Section.MONITORING.routes(
     Route("GET", "/v1/flow", get_flow, Right.INSPECT, None, {200: FlowOut}, [_SPAN]),
+    Example("/v1/flow"),
     Route("GET", "/v1/queues/{queue}/flow", get_queue_flow, Right.LOOK, None, {200: FlowOut}, [_SPAN]),
+    Example("/v1/queues/orders/flow?span=2h"),
 )

@@ -29,7 +29,8 @@ from trimaran.api.native.problems.backups import backup_problems, read_backup_st
 from trimaran.api.native.problems.descriptions import backlog
 from trimaran.api.native.problems.push import allow_list_problems, target_problems, visible_targets
 from trimaran.api.native.problems.stuck import StuckWork, has_old_backlog, visible_stuck_work
-from trimaran.api.openapi.route import Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.diagnosis.encryption import Encryption
@@ -326,4 +327,8 @@ async def get_problems(request: web.Request) -> web.Response:
     return respond(request, ProblemsOut([problem_out(found) for found in problems.worst], problems.more))
 
 
-ROUTES = (Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),)
+ROUTES = Section.MONITORING.routes(
+    Route("GET", "/v1/problems", get_problems, Right.OBSERVE, None, {200: ProblemsOut}),
+    Example("/v1/problems"),
+    Example("/v1/problems", response={"problems": [], "more": {}}, is_run=False),
+)

@@ -36,7 +36,8 @@ from trimaran.api.native.workflows.state import (
     failed_step,
     find_authorized,
 )
-from trimaran.api.openapi.route import KEY, Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, Route, Section, in_query
 from trimaran.cluster.client.reply import Reply
 from trimaran.storage.block import encode_block, messages_in
 from trimaran.storage.limits import NOTE_BYTES_MAX, OPERATION_BYTES_MAX, WORKFLOW_RESULT_BYTES_MAX
@@ -147,8 +148,11 @@ def _page(reply: Reply[ResultPage], grant: Grant) -> ResultPageOut:
 
 _INPUT = "/v1/queues/{queue}/messages/{message_id}/input"
 _CHECK = in_query("check_only", {"type": "boolean", "default": False}, "Only check that the step may run.")
-ROUTES = (
+ROUTES = Section.WORKFLOWS.routes(
     Route("POST", "/v1/queues/{queue}/complete", complete_step, Right.RECEIVE, CompleteStepIn, {204: None}, [KEY]),
+    Example("/v1/queues/images/complete", {"receipt": "142824652cd5494c54", "result": "small.png"}, 204),
     Route("GET", _INPUT, get_step_input, Right.READ, None, {200: ResultPageOut}, [START, _CHECK]),
+    Example("/v1/queues/images/messages/4/input", response={"items": [{"result": "sloop.png"}]}),
     Route("GET", PATH + "/result", get_workflow_result, Right.LOOK, None, {200: ResultPageOut}, [START]),
+    Example("/v1/queues/images/workflows/w7/result", response={"items": [{"result": "small.png"}]}),
 )

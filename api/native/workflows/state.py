@@ -17,7 +17,8 @@ from trimaran.api.http.fields import Count, Id, Time, describe
 from trimaran.api.http.problem import SERVER, invalid
 from trimaran.api.http.request import choice, integer, queue_name, respond
 from trimaran.api.http.times import timestamp
-from trimaran.api.openapi.route import KEY, Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, Route, Section, in_query
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.workflows.commands import WORKFLOW_ID, CancelWorkflow
 from trimaran.storage.operations.workflows.queries import GetWorkflow, ListSteps, ListWorkflows, WorkflowInfo
@@ -215,9 +216,13 @@ _LISTING = [
     START,
 ]
 _WAIT = in_query("wait_ms", {"type": "integer", "minimum": 0, "maximum": WAIT_MS_MAX}, "The longest time to wait.")
-ROUTES = (
+ROUTES = Section.WORKFLOWS.routes(
     Route("GET", "/v1/queues/{queue}/workflows", list_workflows, Right.LOOK, None, {200: WorkflowsOut}, _LISTING),
+    Example("/v1/queues/images/workflows?status=succeeded"),
     Route("GET", PATH, get_workflow, Right.LOOK, None, {200: WorkflowOut}, [_WAIT]),
+    Example("/v1/queues/images/workflows/w7?wait_ms=1000"),
     Route("GET", PATH + "/steps", list_steps, Right.LOOK, None, {200: WorkflowStepsOut}, [START]),
+    Example("/v1/queues/images/workflows/w7/steps"),
     Route("POST", PATH + "/cancel", cancel_workflow, Right.MANAGE, None, {204: None}, [KEY]),
+    Example("/v1/queues/images/workflows/w8/cancel", status=204),
 )

@@ -19,7 +19,8 @@ from trimaran.api.http.memory_budget import reservation_of
 from trimaran.api.http.problem import Problem, invalid, refused
 from trimaran.api.http.request import RequestBody, check_queue, queue_name, read_either, respond, too_large
 from trimaran.api.native.workflows.state import PATH, require_on_queues, workflow_id
-from trimaran.api.openapi.route import KEY, TRACEPARENT, Route
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import KEY, TRACEPARENT, Route, Section
 from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import encode_block
 from trimaran.storage.limits import (
@@ -197,6 +198,10 @@ def _refused(refusal: Refused) -> Problem:
     return problem
 
 
-ROUTES = (
+# Values for the examples.
+_CHAIN = [{"chain": 2}, {"message": {"body": "download"}}, {"message": {"body": "resize"}}]
+
+ROUTES = Section.WORKFLOWS.routes(
     Route("POST", PATH, upload_workflow, Right.SEND, WorkflowPartIn, {200: WorkflowUploadedOut}, [KEY, TRACEPARENT]),
+    Example("/v1/queues/images/workflows/w9", {"nodes": _CHAIN}, response={"uploaded": 3, "nodes": 3}),
 )

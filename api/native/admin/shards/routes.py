@@ -23,7 +23,8 @@ from trimaran.api.native.admin.shards.formats import (
     ShardTasksIn,
 )
 from trimaran.api.native.admin.shards.view import describe_change, read_shards
-from trimaran.api.openapi.route import Route, in_query
+from trimaran.api.openapi.examples import Example
+from trimaran.api.openapi.route import Route, Section, in_query
 from trimaran.cluster.audit import Detail
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
@@ -127,11 +128,49 @@ _VERSION = in_query(
     "Cancel only if the shard map still has this version.",
 )
 _CHANGE = "/v1/shards/change"
-ROUTES = (
+
+# Values for the examples.
+_LOAD = {"queues": 2, "topics": 1, "schedules": 0, "stored_bytes": 5_242_880, "messages_per_s": 3900.0}
+_SPLIT = {"kind": "split", "shard": 1, "target": 2, "patterns": ["shop-*"], "nodes": ["n4", "n5", "n6"], "leaving": ""}
+_IDLE: dict[str, object] = {"version": 4, "current": None, "planned": [], "failure": None}
+_COPYING = {"number": 2, "task": _SPLIT, "phase": "copying", "percent": 40}
+_REPLICA = {"node": "n1", "role": "leader", "problem": None, "store_bytes": 209_715_200, "core_percent": 31.0}
+_SHARDS = {
+    "enabled": True,
+    "shards": [
+        {
+            "shard": shard,
+            "patterns": patterns,
+            "leader": "n1",
+            "replicas": [{**_REPLICA, "address": f"10.0.0.1:780{shard}"}],
+            "load": load,
+        }
+        for shard, patterns, load in ((0, [], dict.fromkeys(_LOAD, 0)), (1, ["*"], _LOAD))
+    ],
+    "drained": [],
+    "change": _IDLE,
+}
+_FAMILY = {"shard": 1, "names": ["shop-dead", "shop-events", "shop-orders"], "load": _LOAD}
+_PLAN = {
+    "version": 4,
+    "steps": [{"task": _SPLIT, "load": _LOAD, "copied_bytes": 209_715_200}],
+    "drained": [],
+    "notes": [],
+}
+
+ROUTES = Section.SHARDS.routes(
     Route("GET", "/v1/shards", get_shards, Right.ADMINISTER, None, {200: ShardsOut}, [_SAMPLE]),
+    Example("/v1/shards?sample_ms=1000", response=_SHARDS, is_run=False),
     Route("GET", "/v1/shards/families", get_families, Right.ADMINISTER, None, {200: FamiliesOut}, [_SAMPLE]),
+    Example("/v1/shards/families?sample_ms=1000", response={"families": [_FAMILY]}, is_run=False),
     Route("POST", "/v1/shards/plan", plan_shard_change, Right.ADMINISTER, GoalIn, {200: PlanOut}),
+    Example("/v1/shards/plan", {"kind": "split", "patterns": ["shop-*"]}, 200, _PLAN, is_run=False),
     Route("GET", _CHANGE, get_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}),
+    Example(_CHANGE, response={**_IDLE, "version": 6, "current": _COPYING}, is_run=False),
     Route("PUT", _CHANGE, start_shard_change, Right.ADMINISTER, ShardTasksIn, {200: ShardChangeOut}),
+    Example(
+        _CHANGE, {"version": 4, "tasks": [_SPLIT]}, 200, {**_IDLE, "version": 5, "planned": [_SPLIT]}, is_run=False
+    ),
     Route("DELETE", _CHANGE, cancel_shard_change, Right.ADMINISTER, None, {200: ShardChangeOut}, [_VERSION]),
+    Example(_CHANGE, response={**_IDLE, "version": 8, "failure": "An operator cancelled the change."}, is_run=False),
 )
