@@ -19,7 +19,6 @@ import msgspec
 
 from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.wire import CONTROL_REQUEST, PING, PresenceUpdate
-from trimaran.storage.levels import PRESENCE_LEVEL
 
 CHECK_S = 0.5
 """Interval at which a leader checks which gateways it has heard from."""
@@ -32,11 +31,6 @@ UPDATE_CONSUMERS_MAX = 1000
 
 Consumer = tuple[str, str]
 """A queue, and the name of a consumer."""
-
-
-def _supports_presence(connection: Connection) -> bool:
-    peer = connection.peer
-    return peer is not None and peer.level_max >= PRESENCE_LEVEL and not peer.is_backup
 
 
 class Announcer:
@@ -65,9 +59,8 @@ class Announcer:
 
     def connected(self, replica: Connection) -> None:
         """Announce all consumers on a new connection."""
-        if _supports_presence(replica):
-            self._replicas[replica] = None
-            self._announce(list(self._counts), [replica])
+        self._replicas[replica] = None
+        self._announce(list(self._counts), [replica])
 
     def lost(self, replica: Connection) -> None:
         """Forget a closed connection."""
@@ -110,8 +103,8 @@ class Presence:
         self._checked_s = -inf
 
     def connected(self, gateway: Connection) -> None:
-        """Start watching a gateway. One of an older release is never silent, because it does not respond to pings."""
-        if _supports_presence(gateway):
+        """Start watching a gateway. A backup process has no consumers, and is not watched."""
+        if gateway.peer is not None and not gateway.peer.is_backup:
             self._gateways[gateway] = _Gateway()
 
     def lost(self, gateway: Connection) -> None:

@@ -25,7 +25,6 @@ SCHEDULES = "schedules"
 KINDS = (QUEUES, TOPICS, SCHEDULES)
 """The prefixes that limit a permission's name pattern to one kind of resource, as in `queues/orders`.
 
-The prefixes require cluster level 11.
 """
 KIND_OF = {"queue": QUEUES, "push": QUEUES, "topic": TOPICS, "subscription": TOPICS, "schedule": SCHEDULES}
 """Maps each type of resource to the prefix that covers it in a permission's name pattern. For example, the pattern
@@ -87,15 +86,6 @@ def admits(patterns: Sequence[str], name: str, kind: str = QUEUES) -> bool:
         if (not own or own == kind) and (rest == name or ("*" in rest and matches_whole(rest, name))):
             return True
     return not patterns
-
-
-def before_kinds(patterns: Sequence[str]) -> list[str]:
-    """Remove the prefix `queues/` from each pattern, because a shard below level 11 does not understand such prefixes.
-
-    Removing the prefix widens a pattern slightly. Unlike `queues/a*`, the pattern `a*` also matches the internal queues
-    of the SNS subscriptions of a topic whose name begins with `a`.
-    """
-    return [pattern.removeprefix(f"{QUEUES}/") for pattern in patterns]
 
 
 def matches_whole(pattern: str, name: str) -> bool:

@@ -9,7 +9,7 @@ from trimaran.api.access.signing_keys import SigningKeys
 from trimaran.api.gateway.message_ids import MessageIds
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.operations.aws import AwsStateWithSequences, GetAwsState
+from trimaran.storage.operations.aws import AwsState, GetAwsState
 
 
 class GatewayContext:
@@ -31,7 +31,7 @@ class GatewayContext:
         """Return the id format, which never changes once the cluster serves requests. Raises `ClusterError`."""
         if self.known_message_ids is None:
             state = (await self.router.submit(GetAwsState(), timeout_ms=self.timeout_ms)).outcome
-            if not isinstance(state, AwsStateWithSequences):
+            if not isinstance(state, AwsState):
                 raise ClusterError("not_done", "the format of message ids could not be read")
             self.known_message_ids = MessageIds(state.upgraded_ms, state.sequences_ms)
         return self.known_message_ids

@@ -27,7 +27,7 @@ _VARIANT = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
 
 
 class MessageIds:
-    """Derives message ids and sequence numbers. The times are those of `AwsStateWithSequences`."""
+    """Derives message ids and sequence numbers. The times are those of `AwsState`."""
 
     def __init__(self, upgraded_ms: int, sequences_ms: int) -> None:
         self._switch_ms = _switch_ms(upgraded_ms)

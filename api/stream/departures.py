@@ -30,7 +30,7 @@ from trimaran.cluster.client.links import Leader
 from trimaran.cluster.client.router import ShardRouter
 from trimaran.cluster.presence import Consumer
 from trimaran.storage.operations.receive import DeactivateConsumer
-from trimaran.storage.operations.search import AbandonedLeasesWithExpiries, FindAbandonedLeases
+from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
 from trimaran.storage.operations.settle import SPANS_MAX, EndLeases, Settled
 
 TIMEOUT_MS = 2000
@@ -137,7 +137,7 @@ class Departures:
         for _ in range(SCANS_MAX):
             query = FindAbandonedLeases(queue, _undecided(batch), start)
             found = (await client.submit(query, timeout_ms=TIMEOUT_MS)).outcome
-            if not isinstance(found, AbandonedLeasesWithExpiries):  # the queue is missing
+            if not isinstance(found, AbandonedLeases):  # the queue is missing
                 return _decide(batch, is_gone=False)
             _decide({name: batch[name] for name in found.present}, is_gone=False)
             for first in range(0, len(found.claims), SPANS_MAX):
@@ -149,7 +149,7 @@ class Departures:
             start = found.resume
         return _decide(batch, is_gone=True)
 
-    async def _end(self, queue: str, found: AbandonedLeasesWithExpiries, part: slice) -> None:
+    async def _end(self, queue: str, found: AbandonedLeases, part: slice) -> None:
         """End some of the leases that were found, except those that their consumer has extended since."""
         ending = EndLeases(queue, found.claims[part], found.expiries[part])
         outcome = (await self._client.submit(ending, timeout_ms=TIMEOUT_MS)).outcome

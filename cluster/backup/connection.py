@@ -20,7 +20,6 @@ from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import CONTROL_REQUEST, BackupRequest, BackupResponse, ControlResponse, Report
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.shards.layout import Layout
-from trimaran.storage.levels import BACKUP_LEVEL
 from trimaran.storage.operations.backup import RecordBackup
 from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.records.backup import NO_BACKUP_MS
@@ -164,12 +163,7 @@ class BackupConnection(ShardRouter):
         leader = links.leader.name if links.leader is not None else None
         members = [links.of(member.name) for member in links.members]
         reports = [link.report for link in members if link is not None and link.report is not None]
-        outdated = [report.node for report in reports if report.level_max < BACKUP_LEVEL]
-        healthy = [
-            report.node
-            for report in reports
-            if report.level_max >= BACKUP_LEVEL and report.has_quorum and report.not_ready_reason is None
-        ]
+        healthy = [report.node for report in reports if report.has_quorum and report.not_ready_reason is None]
         sources = sorted(healthy, key=lambda name: (name == leader, node_of(name) != self.node, name))
         cause = f"shard {shard} {_NO_LEADER}" if shard else f"the cluster {_NO_LEADER}"
         sending = [
@@ -177,12 +171,11 @@ class BackupConnection(ShardRouter):
             for link in members
             if link and link.report and link.connection and link.connection.is_receiving
         ]
-        return View(links.cluster, leader, sources, outdated, cause, sending)
+        return View(links.cluster, leader, sources, cause, sending)
 
     def _send(self, shard: int, node: str, request: bytes) -> None:
         link = self.client_of(shard).links.of(node) if shard in self.clients else None
-        # The node may have restarted with an older release, which would close the connection.
-        if link and link.connection and link.report and link.report.level_max >= BACKUP_LEVEL:
+        if link and link.connection and link.report:
             link.connection.send(CONTROL_REQUEST, request)
 
     # --- in the writer's thread ---------------------------------------------------------------------------------------
@@ -203,4 +196,4 @@ class BackupConnection(ShardRouter):
 
 
 def _no_view(cause: str) -> View:
-    return View("", None, [], [], cause)
+    return View("", None, [], cause)

@@ -12,14 +12,13 @@ class View(NamedTuple):
     """The cluster as of the replicas' latest reports.
 
     sources: the healthy replicas that can serve a backup, in order of preference, so with the leader last.
-    outdated: the nodes whose release cannot serve one. cause: why there is no leader, if there is none.
+    cause: why there is no leader, if there is none.
     sending: the replicas from which a frame is arriving. A connection on which it stalls is closed.
     """
 
     cluster: str
     leader: str | None
     sources: list[str]
-    outdated: list[str]
     cause: str = ""
     sending: Collection[str] = ()
 

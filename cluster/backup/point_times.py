@@ -50,18 +50,13 @@ def _starts_series(point: Point, previous: Point, calendars: Collection[Calendar
     return has_older_series and forward_ms > SET_BACK_MS
 
 
-def split_cluster_time(leader: BackupLogResponse, previous: Point | None) -> tuple[int, int]:
+def split_cluster_time(leader: BackupLogResponse) -> tuple[int, int]:
     """Split the leader's current cluster time into (running time, total downtime), both in milliseconds.
 
     Downtime is the time during which all replicas were stopped. Running time is the rest.
     """
-    downtime_ms = leader.downtime_ms
-    if previous is not None:
-        # A leader of release 0.4.0 or older always reports a downtime of 0. The total downtime cannot decrease, so the
-        # value in the previous restore point is a lower bound.
-        downtime_ms = max(downtime_ms, previous.downtime_ms)
     cluster_ms = leader.calendar.instant_of(leader.clock_ms)
-    return cluster_ms - downtime_ms, downtime_ms
+    return cluster_ms - leader.downtime_ms, leader.downtime_ms
 
 
 def oldest_kept(catalog: Catalog, numbers: list[int], keep_from_ms: int, calendar: Calendar) -> Point | None:

@@ -5,9 +5,8 @@ from __future__ import annotations
 from itertools import count
 from typing import TypeVar
 
-from trimaran import __version__
 from trimaran.cluster.backup.catalog import OBJECT_BYTES
-from trimaran.cluster.backup.errors import ClusterUnavailableError, PermanentError, PlainBackupError
+from trimaran.cluster.backup.errors import ClusterUnavailableError, PlainBackupError
 from trimaran.cluster.backup.feed import Feed
 from trimaran.cluster.backup.log_tail import LogTail
 from trimaran.cluster.backup.snapshot import POLL_S
@@ -54,11 +53,6 @@ class ShardReader:
         deadline_s = feed.monotonic() + LEADER_TIMEOUT_S
         while True:
             view = feed.view()
-            if view.leader in view.outdated:
-                raise PermanentError(
-                    f"the release on {', '.join(view.outdated)} cannot serve backups: upgrade every node to "
-                    f"{__version__} or later. Until then, copy the data directory of a stopped node"
-                )
             kept_after = self.kept_after if view.leader == self.source else None
             response = self._request_log(view.leader, kept_after) if view.leader in view.sources else None
             if response is not None and response.is_current and response.clock_ms and view.cluster:

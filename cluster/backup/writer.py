@@ -165,7 +165,7 @@ class Writer:
         leader = self._ask_leader()
         asked_s = self._feed.monotonic()
         newest = self._read_newest()
-        running_ms, downtime_ms = split_cluster_time(leader, newest)
+        running_ms, downtime_ms = split_cluster_time(leader)
         assert self._number is not None
         draft = _Draft(self._number + 1, newest)
         try:

@@ -10,8 +10,8 @@ A refusal guarantees that the operation had no effect, but for a resent operatio
 - A refusal of an earlier copy is ignored, because the latest copy may succeed.
 - A refusal that does not come from the log (`UNLOGGED_REFUSALS`) is reported as an unknown outcome, because an earlier
   copy may have succeeded.
-- A refusal from the log is final, because an earlier success would have been remembered. From level 8 on the refusal is
-  remembered too, so a copy that was delayed in the network cannot succeed after it.
+- A refusal from the log is final, because an earlier success would have been remembered. The refusal is remembered too,
+  so a copy that was delayed in the network cannot succeed after it.
 """
 
 from __future__ import annotations
@@ -410,11 +410,7 @@ class ShardClient(ControlClient):
 
     def _refuse(self, call: _Call, refusal: Refused) -> None:
         """Pass on the refusal of an operation's latest copy, unless an earlier copy may have taken effect."""
-        if refusal.code == DAMAGED and refusal.detail:  # a leader of release 0.3.0 is waiting for the wall clocks
-            if not call.is_resent:
-                call.sent_to = None  # the operation's only copy never entered the Raft log
-            self._fail(call, refusal.detail)
-        elif call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
+        if call.is_resent and refusal.code in UNLOGGED_REFUSALS and not is_query(call.operation):
             self._fail(call, REFUSED_WHEN_RESENT)
         else:
             if refusal.code == STORE_FULL:

@@ -53,7 +53,6 @@ from trimaran.cluster.network.wire import (
 )
 from trimaran.cluster.raft.membership import ChangeRefusedError
 from trimaran.cluster.raft.names import node_of, shard_of
-from trimaran.storage.levels import NODE_REPORTS_LEVEL
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Outcome, OutcomeT, Query, is_query
 from trimaran.storage.operations.refusals import Refused
@@ -180,16 +179,9 @@ class ControlClient:
         return {member.name: member_status(member, self.links, now_s) for member in members}
 
     def self_checks(self) -> dict[str, SelfChecks | None]:
-        """Return the self-checks of each connected member, or None for one that has not published yet. Does no I/O.
-
-        Release 0.1.0 never publishes any, so its nodes get an empty result.
-        """
+        """Return the self-checks of each connected member, or None for one that has not published yet. Does no I/O."""
         links = {member.name: self.links.of(member.name) for member in self.links.members}
-        reports = {name: link.report for name, link in links.items() if link is not None and link.report is not None}
-        return {
-            name: each.checks if each.level_max >= NODE_REPORTS_LEVEL else SelfChecks()
-            for name, each in reports.items()
-        }
+        return {name: link.report.checks for name, link in links.items() if link and link.report}
 
     def key_record(self) -> KeyRecord:
         """Return the latest record of storage keys and seal keys that any replica has reported. Does no I/O."""
@@ -287,14 +279,14 @@ class ControlClient:
 
     def report_key_uses(self, used_ms: dict[str, int]) -> None:
         """Tell all reachable replicas when access keys were used. They do not respond."""
-        for connection in filter(None, self._upgraded_replicas().values()):
+        for connection in filter(None, self._member_connections().values()):
             connection.send(CONTROL_REQUEST, msgspec.msgpack.encode(KeyUsageRequest(0, used_ms)))
 
     async def key_usage(self, *, timeout_ms: int) -> tuple[dict[str, int], list[str]]:
         """Return the last use of each access key that any replica knows of, and the nodes that could not be asked."""
         last_ms = dict[str, int]()
         missing = list[str]()
-        responses = await self._request_all(KeyUsageRequest, timeout_ms, self._upgraded_replicas())
+        responses = await self._request_all(KeyUsageRequest, timeout_ms, self._member_connections())
         for name, response in responses.items():
             if isinstance(response, KeyUsageResponse):
                 last_ms |= {key: at_ms for key, at_ms in response.used_ms.items() if at_ms > last_ms.get(key, 0)}
@@ -304,14 +296,14 @@ class ControlClient:
 
     async def resources(self, *, timeout_ms: int) -> dict[str, ResourcesResponse]:
         """Return the use of disk and memory of each node that responds."""
-        found = await self._request_all(ResourcesRequest, timeout_ms, self._upgraded_replicas())
+        found = await self._request_all(ResourcesRequest, timeout_ms, self._member_connections())
         return {name: response for name, response in found.items() if isinstance(response, ResourcesResponse)}
 
-    def _upgraded_replicas(self) -> dict[str, Connection | None]:
-        """Return each member's connection; None if there is none, or if it runs release 0.1.0."""
+    def _member_connections(self) -> dict[str, Connection | None]:
+        """Return each member's connection, or None for a member that is not connected."""
         links = {member.name: self.links.of(member.name) for member in self.links.members}
         return {
-            name: link.connection if link and link.report and link.report.level_max >= NODE_REPORTS_LEVEL else None
+            name: link.connection if link and link.report else None
             for name, link in (links if self.links.shard else links | {self._node: self.links.own}).items()
         }
 

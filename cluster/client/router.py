@@ -39,7 +39,7 @@ from trimaran.cluster.network.wire import LocalReadResponse, Report, SelfChecks
 from trimaran.cluster.raft.names import node_of
 from trimaran.cluster.replica.shards.layout import Layout, socket_name
 from trimaran.cluster.runtime.process import forever
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.operations.backup import ResumeCluster
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.entry import Operation, Outcome, OutcomeT, is_query
@@ -132,7 +132,7 @@ class ShardRouter:
     def level_for(self, name: str) -> int:
         """Return the level of the shard that serves a name, as its replicas report it."""
         client = self.client_of(self.routes.shard_of(name) if self.data_shards else 0)
-        return max((report.level for report in client.reports().values()), default=LEVEL_MIN)
+        return max((report.level for report in client.reports().values()), default=LEVEL_SERVED)
 
     def date_ms_for(self, name: str) -> int | None:
         """Return the calendar time of the shard that serves a name, or None if its leader does not report it."""
@@ -168,7 +168,7 @@ class ShardRouter:
     async def read_map(self, *, timeout_ms: int) -> ShardMap:
         """Return the current map from the leader of shard 0. Raises `ClusterError`."""
         outcome = (await self.submit_to(0, GetShardMap(), timeout_ms=timeout_ms)).outcome
-        if isinstance(outcome, CurrentShardMap):  # otherwise the level is too low for shards
+        if isinstance(outcome, CurrentShardMap):
             self.adopt(outcome.shard_map)
         return self.shard_map
 
@@ -279,8 +279,7 @@ class ShardRouter:
         while True:
             paused_data_shards = self.data_shards.keys() - resumed
             paused_shard_0 = {0} - resumed
-            # Shard 0 is resumed last. Releases up to 0.2.0 check only shard 0 to see whether the cluster is paused, so
-            # shard 0 must stay paused for as long as any other shard is paused.
+            # Shard 0 is resumed last, so that it still shows the pause if a data shard cannot be reached.
             for shards in (paused_data_shards, paused_shard_0):
                 replies = await all_of(self.submit_to(each, ResumeCluster(), timeout_ms=timeout_ms) for each in shards)
                 resumed |= shards

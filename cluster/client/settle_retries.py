@@ -18,7 +18,6 @@ from contextlib import suppress
 from trimaran.cluster.client.errors import ClusterError
 from trimaran.cluster.client.reply import Reply
 from trimaran.cluster.client.router import ShardRouter
-from trimaran.storage.levels import SETTLE_SPANS_LEVEL
 from trimaran.storage.operations.aws import AwsState, GetAwsState
 from trimaran.storage.operations.settle import Ack, Claim, Settled, SettleOperation
 
@@ -46,7 +45,7 @@ class PieceSubmitter:
         return self._submit(operation, piece=number, is_counted=is_counted)
 
     async def choose(self, current: list[SettleOperation], at_level_7: list[SettleOperation]) -> list[SettleOperation]:
-        """Return `current`, or the earlier split that another attempt of this request has used or may use.
+        """Return `current`, or the earlier split that another attempt of this request has used.
 
         No message is settled yet. Raises the errors of `Submit`.
         """
@@ -57,8 +56,6 @@ class PieceSubmitter:
         may_differ = is_migrated or await self._has_been_at_level_7()
         if may_differ and await self._is_any_stored(MARKER):
             return current
-        if self._client.status().level < SETTLE_SPANS_LEVEL:  # a gateway of release 0.1.0 may get the retry
-            return earlier
         if may_differ:
             # Release 0.2.0 stores no marker, but only the current split has pieces with the higher numbers.
             shared = range(len(earlier))
@@ -79,7 +76,7 @@ class PieceSubmitter:
         return False
 
     async def _has_been_at_level_7(self) -> bool:
-        """Whether the cluster is at level 7 or was upgraded. A local read keeps data shards independent of shard 0."""
+        """Whether the cluster was upgraded from level 7. A local read keeps data shards independent of shard 0."""
         state = None
         with suppress(ClusterError):
             state = (await self._client.read_local(GetAwsState(), timeout_ms=LOCAL_READ_TIMEOUT_MS)).outcome

@@ -163,8 +163,8 @@ def parse_every(every_ms: int) -> Every:
 def unwrap_ranges(expression: str) -> str:
     """Rewrite ranges that wrap around, such as SAT-SUN, NOV-FEB or 22-2, as lists.
 
-    The leader of any release can parse the result, so this syntax needs no level. Raises `ScheduleError`, with a
-    position in `expression`, if an expression with such a range is invalid in another way.
+    Raises `ScheduleError`, with a position in `expression`, if an expression with such a range is invalid in another
+    way.
     """
     if len(expression) > CRON_CHARACTERS_MAX or (unwrapped := without_wraps(expression)) == expression:
         return expression

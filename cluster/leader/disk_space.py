@@ -48,8 +48,8 @@ def without_notes(operation: Operation) -> Operation:
     match operation:
         case Ack(notes=notes) | Extend(notes=notes) if notes:
             return msgspec.structs.replace(operation, notes={})
-        case Nack():
-            return operation.without_optional_values()
+        case Nack(traceback=traceback) if traceback:
+            return msgspec.structs.replace(operation, traceback="")
         case CompleteStep(note=str()):
             return msgspec.structs.replace(operation, note=None)
         case Keyed():

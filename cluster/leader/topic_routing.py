@@ -21,7 +21,6 @@ from trimaran.storage.filters.subscriptions import (
     compile_subscriptions,
     find_topic,
 )
-from trimaran.storage.levels import read_level
 from trimaran.storage.limits import PUBLISH_STEPS_MAX
 from trimaran.storage.operations.entry import block_of, encode_item
 from trimaran.storage.operations.publish import Publish
@@ -93,7 +92,7 @@ class Router:
         if topic is None:
             return None
         table = self._tables.pop(topic.number, None)
-        if table is None or table.version != topic.version or table.level != read_level(self._state):
+        if table is None or table.version != topic.version:
             self._bytes -= 0 if table is None else table.bytes
             table = yield from compile_subscriptions(self._state, topic, self._matching.budget, table)
             self._bytes += table.bytes

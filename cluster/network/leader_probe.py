@@ -3,7 +3,7 @@
 Silence alone cannot distinguish a lost machine from a process that is waiting for a core or a disk, so the election
 timeout must be long. But the kernel of a busy machine still acknowledges TCP segments. A follower therefore pings a
 leader whose heartbeat is late, and asks its own kernel whether the pings were acknowledged. The leader's process takes
-no part, so it may be of any release.
+no part.
 
 The result only ends this follower's election timeout early. No connection is closed, and an election still needs the
 pre-votes of a majority. Behind a TCP proxy, and on systems other than Linux, the probe detects nothing.

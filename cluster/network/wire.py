@@ -34,8 +34,6 @@ VERSION = 7
 Hellos, reports and Raft messages may gain trailing fields with defaults at any time. Any other change needs a new
 level.
 """
-FIRST_RELEASE = "0.1.0"
-"""The release assumed for a peer that does not report one."""
 FRAME_BYTES_MAX = 2 * OPERATION_BYTES_MAX
 """Maximum frame size. A frame always fits one operation of the maximum size, and may batch others up to twice that."""
 HELLO_BYTES_MAX = 4096
@@ -91,7 +89,7 @@ class Hello(msgspec.Struct, frozen=True, tag="trimaran"):
     storage_key: str | None = None
     """The id of the key that encrypts the replica's store, or empty if the store is not encrypted.
 
-    It is None if the sender runs release 0.3.0 or older.
+    It is None for a gateway.
     """
     key_policy: KeyPolicy = KeyPolicy()
     """The storage keys that this replica does not allow. It refuses a peer whose `storage_key` is one of them."""
@@ -184,7 +182,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     issuers: dict[str, bytes] = {}
     """A digest of the settings of each OIDC issuer that the node accepts, by the issuer's name."""
     seal_keys: NodeKeys | None = None
-    """The ids of the keys with which the node encrypts secrets. None if the node runs release 0.3.0 or older."""
+    """The ids of the keys with which the node encrypts secrets."""
     exposed_files: list[str] = []
     """The node's secret files that other users can read or write."""
     first_key: str = ""
@@ -193,10 +191,7 @@ class SelfChecks(msgspec.Struct, array_like=True, frozen=True):
     The field is empty if the cluster already has a key with this id, but with another secret than the configured one.
     """
     number: int = 0
-    """A counter that rises with each run of the checks, so that a reader can wait for fresh results.
-
-    It is always 0 if the node runs release 0.4.0 or older.
-    """
+    """A counter that rises with each run of the checks, so that a reader can wait for fresh results."""
 
 
 StoreState = Literal["intact", "behind", "damaged", "partial", "empty", "new", "unusable"]
@@ -207,16 +202,6 @@ waiting for a repair. In the other states it cannot vote in an existing cluster.
 entries, and no leader has admitted it yet. empty: the same, but without any entry. new: it has no entry, and no record
 that its cluster was founded. unusable: its store does not open.
 """
-
-
-class ClockMismatch(msgspec.Struct, array_like=True, frozen=True):
-    """From a leader of release 0.3.0: the wall clocks are `ahead_s` ahead of cluster time, or behind if negative.
-
-    wait_s: for how long it still refuses sends and receives because of that, or None if it serves.
-    """
-
-    ahead_s: int
-    wait_s: int | None = None
 
 
 class Report(msgspec.Struct, array_like=True, frozen=True):
@@ -254,12 +239,12 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     # The store
     scrub: ScrubReport = ScrubReport()
     access_index: int = 0
-    """The index of the last applied entry that created or revoked an access key."""
+    """The index of the last applied entry that changed an access key, a quota or the record of encryption keys."""
     full_reason: str | None = None
     """Why the replica has no space for new messages, or None if it has space. A full replica is still ready."""
 
     # Upgrades
-    release: str = FIRST_RELEASE
+    release: str = ""
     level: int = LEVEL_MIN
     """The feature level that is in effect in the replica's state."""
     level_max: int = LEVEL_MIN
@@ -269,10 +254,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
     # The node's self-checks
     checks: SelfChecks | None = None
-    """The latest results of the node's checks of its own files and settings, or None if there are no results yet.
-
-    A node of release 0.1.0 never reports any results.
-    """
+    """The latest results of the node's checks of its own files and settings, or None if there are no results yet."""
 
     # Shards
     map_version: int = 0
@@ -288,12 +270,9 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     snapshot_error: str | None = None
     """The latest failure of a snapshot transfer that the replica is retrying, or None."""
     store_state: StoreState | None = None
-    """How much of the shard's data the replica has. None if the replica runs release 0.2.0 or older."""
+    """How much of the shard's data the replica has."""
     is_at_size_limit: bool | None = None
-    """Whether the store's free space is bounded by its configured size limit rather than by the disk.
-
-    It is None if the replica runs release 0.2.0 or older.
-    """
+    """Whether the store's free space is bounded by its configured size limit rather than by the disk."""
     blank_peers: list[str] = []
     """The connected replicas that are *blank*, which means that they belong to no cluster yet.
 
@@ -309,8 +288,8 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     """
 
     # Wrong clocks and slow disks
-    clock_mismatch: ClockMismatch | None = None
-    """How far the wall clocks differ from cluster time. Only leaders of release 0.3.0 report this field."""
+    unused: None = None
+    """Keeps the positions of the following fields."""
     clock_skews_s: dict[str, int] = {}
     """For each voter whose wall clock persistently differs from the cluster's date: by how much that clock is ahead.
 
@@ -329,7 +308,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
 
     # Time
     clock_ms: int = 0
-    """The current cluster time. It is 0 if the replica is not acting as the leader, or runs release 0.3.0 or older."""
+    """The current cluster time. It is 0 if the replica is not acting as the leader."""
     calendar_offset_ms: int = 0
     """The number of milliseconds to add to the current cluster time to get the current date."""
     may_clock_be_behind: bool = False
@@ -343,15 +322,12 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     silent_gateways: int = 0
     """The number of this node's gateways that have stopped sending heartbeats.
 
-    Only a replica of shard 0 counts them. The field is always 0 if the replica runs release 0.4.0 or older.
+    Only a replica of shard 0 counts them.
     """
     commit_s: int = 0
-    """The duration of the replica's last disk commit, rounded down to whole seconds.
-
-    It is always 0 if the replica runs release 0.4.0 or older.
-    """
+    """The duration of the replica's last disk commit, rounded down to whole seconds."""
     connected_peers: list[str] = []
-    """The other replicas that this replica is connected to. Always empty if it runs release 0.5.0 or older."""
+    """The other replicas that this replica is connected to."""
 
 
 class DigestRequest(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -457,10 +433,7 @@ class AuditResponse(msgspec.Struct, array_like=True, frozen=True, tag=6):
 
 
 class ResyncRequest(msgspec.Struct, array_like=True, frozen=True, tag=7):
-    """Asks this replica to replace its state with a snapshot from `source`. Response: `ResyncResponse`.
-
-    Only for a replica whose `level_max` is at least `RESYNC_LEVEL`. The cluster's level does not matter.
-    """
+    """Asks this replica to replace its state with a snapshot from `source`. Response: `ResyncResponse`."""
 
     number: int
     source: str
@@ -487,10 +460,7 @@ class GatewayHeartbeat(msgspec.Struct, array_like=True, frozen=True, tag=133):
 
 
 class KeyUsageRequest(msgspec.Struct, array_like=True, frozen=True, tag=131):
-    """Reports when access keys were used. Unless `number` is 0, it requests a `KeyUsageResponse`.
-
-    Like `ResourcesRequest`, only for a replica whose `level_max` is above `LEVEL_MIN`.
-    """
+    """Reports when access keys were used. Unless `number` is 0, it requests a `KeyUsageResponse`."""
 
     number: int
     used_ms: dict[str, int] = {}
@@ -535,10 +505,7 @@ class HandoverRequest(msgspec.Struct, array_like=True, frozen=True, tag=140):
 
 
 class PresenceUpdate(msgspec.Struct, array_like=True, frozen=True, tag=150):
-    """Changes the consumers that are subscribed through this gateway, each given as (queue, name). No response.
-
-    Only for a replica whose `level_max` is at least `PRESENCE_LEVEL`.
-    """
+    """Changes the consumers that are subscribed through this gateway, each given as (queue, name). No response."""
 
     number: int
     arrived: list[tuple[str, str]]
@@ -601,8 +568,7 @@ class ConsumersResponse(msgspec.Struct, array_like=True, frozen=True, tag=151):
 class BackupSnapshotRequest(msgspec.Struct, array_like=True, frozen=True, tag=20):
     """Requests snapshot data for a backup. Response: `BackupSnapshotResponse`s.
 
-    With `keeps_log`, the replica retains the log that follows the snapshot. Like `BackupLogRequest`, this is only for a
-    replica whose `level_max` is at least `BACKUP_LEVEL`. The cluster's level does not matter.
+    With `keeps_log`, the replica retains the log that follows the snapshot.
     """
 
     number: int
@@ -657,10 +623,7 @@ class BackupLogResponse(msgspec.Struct, array_like=True, frozen=True, tag=21):
     requires_encryption: bool = False
     """In shard 0: whether the cluster requires encrypted stores."""
     downtime_ms: int = 0
-    """The part of the cluster time that has passed while all replicas were stopped.
-
-    It is always 0 if the replica runs release 0.4.0 or older.
-    """
+    """The part of the cluster time that has passed while all replicas were stopped."""
 
 
 class BackupHoldRequest(msgspec.Struct, array_like=True, frozen=True, tag=30):

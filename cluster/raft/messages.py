@@ -1,9 +1,9 @@
 """The messages that replicas exchange.
 
-An *urgent* message does not depend on the current tick's transaction, so it may be sent before that is durable. All
-others (votes, acknowledgements, and anything that carries a newly adopted term) must be held back until the store has
-committed. Otherwise a crash could make the replica forget what it has already told a peer. The engine's host does the
-holding back, based on the class attribute `urgent`.
+An *urgent* message promises nothing that depends on the current tick's transaction, so it may be sent before that is
+durable. It may still carry a term that is not durable yet, as `PreVoteResponse` does. Vote requests, votes and
+acknowledgements must be held back until the store has committed. Otherwise a crash could make the replica forget what
+it has promised a peer. The engine's host does the holding back, based on the class attribute `urgent`.
 
 All messages except those for entry repair carry the sender's term. They are encoded as MessagePack arrays with an
 integer tag. Pickle is never used.
@@ -64,12 +64,9 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=1):
     The leader sends it only while searching for the last index at which the follower's log matches the leader's log.
     """
     epoch: ClockEpoch | None = None
-    """The `ClockEpoch` to which `clock_ms` belongs. Releases up to 0.4.0 do not send this field."""
+    """The `ClockEpoch` to which `clock_ms` belongs."""
     catching_up: dict[str, int] = {}
-    """For each member that is catching up, the first log index that the member needs (`cluster.raft.retention`).
-
-    Releases up to 0.5.0 do not send this field.
-    """
+    """For each member that is catching up, the first log index that the member needs (`cluster.raft.retention`)."""
 
 
 class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
@@ -106,14 +103,10 @@ class AppendResponse(msgspec.Struct, array_like=True, frozen=True, tag=2):
     epoch: ClockEpoch | None = None
     """The latest `ClockEpoch` that the follower knows.
 
-    The follower sends this field only if the leader does not know the cluster time yet. Releases up to 0.4.0 never send
-    the field.
+    The follower sends this field only if the leader does not know the cluster time yet.
     """
     has_backlog: bool = False
-    """Whether the follower has so many unapplied entries that it would keep clients waiting if it became the leader.
-
-    Releases up to 0.5.0 do not send this field.
-    """
+    """Whether the follower has so many unapplied entries that it would keep clients waiting if it became the leader."""
 
 
 class PreVote(msgspec.Struct, array_like=True, frozen=True, tag=3):
@@ -138,7 +131,7 @@ class PreVoteResponse(msgspec.Struct, array_like=True, frozen=True, tag=4):
 class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=5):
     """Requests a vote in `term`. Response: `Vote`, or none. `forced`: the leader is handing over to the sender.
 
-    `round` counts the repetitions of the request in this term. Releases up to 0.3.0 respond only to the first.
+    `round` counts the repetitions of the request in this term.
     """
 
     urgent: ClassVar[bool] = False

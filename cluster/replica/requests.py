@@ -17,7 +17,6 @@ from trimaran.cluster.replica.reset import REPLICA_DAMAGED
 from trimaran.storage.operations.checks import is_intact
 from trimaran.storage.operations.entry import Outcome, decode_items
 from trimaran.storage.operations.refusals import Refused
-from trimaran.storage.operations.search import BrowseByState, ListLeases
 from trimaran.storage.queries.answer import answer
 
 
@@ -107,9 +106,4 @@ class Requests:
     def _refusal_of(self, request: LocalReadRequest) -> Outcome | None:
         if self._parts.health.cause is not None:
             return Refused(REPLICA_DAMAGED)
-        # During an upgrade, the level check refuses queries that not every node supports yet. These two queries skip
-        # the check, so that the web console can still list messages. That is safe, because a local read comes from this
-        # node's gateway, which runs the same release as this replica.
-        if type(request.query) in (BrowseByState, ListLeases):
-            return None
         return self._parts.levels.check(request.query)

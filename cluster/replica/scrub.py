@@ -315,7 +315,6 @@ class Scrub:
 
     def on_digest(self, node: str, message: Digest, now_s: float) -> None:
         """Record the digest of another replica."""
-        # Ignore the digest of a damaged replica. Release 0.2.0 sends one even when it is damaged.
         if message.format <= FORMAT_MAX and node not in self._damaged_nodes():
             self._vote(message.index, message.pass_ms, node, message.digest, now_s)
 

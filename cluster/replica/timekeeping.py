@@ -16,7 +16,6 @@ from trimaran.cluster.raft.engine import Engine
 from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.storage.base.protocols import Store
 from trimaran.storage.dates import read_calendar
-from trimaran.storage.levels import CALENDAR_LEVEL, read_level
 from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.timers import SetCalendar
 from trimaran.storage.queries.summary import clock_ms
@@ -52,8 +51,8 @@ class _Estimate(NamedTuple):
     """
     is_running: bool
     """Whether the voter has kept running, and so knows the cluster time instead of estimating it."""
-    epoch: ClockEpoch | None
-    """The latest epoch that the voter knows, or None if its release does not report one."""
+    epoch: ClockEpoch
+    """The latest epoch that the voter knows."""
 
 
 class Timekeeper:
@@ -112,18 +111,16 @@ class Timekeeper:
         """Adopt the leader's cluster time and epoch. A `clock_ms` of 0 means that the leader does not know the time."""
         clock = self._clock
         clock.set(clock_ms)
-        epoch = epoch or max(clock.epoch, ClockEpoch())  # a leader of release 0.4.0 or older sends no epoch
-        if clock_ms and epoch != clock.epoch:
+        if clock_ms and epoch is not None and epoch != clock.epoch:
             clock.epoch = epoch
             self._boot_offset_ms_max = -inf  # so that `before_commit` stores the new epoch
 
     def on_response(self, node: str, response: AppendResponse) -> None:
         """Record the clocks that a follower reported."""
         if not self._clock.is_known:
-            # A follower of release 0.3.0 or older sends no estimate, so its wall clock is used as the estimate.
-            estimate_ms = response.clock_ms or response.estimate_ms or response.wall_ms
+            estimate_ms = response.clock_ms or response.estimate_ms
             ahead_ms = estimate_ms - 1000 * self._clock.uptime_s()
-            self._estimates[node] = _Estimate(ahead_ms, bool(response.clock_ms), response.epoch)
+            self._estimates[node] = _Estimate(ahead_ms, bool(response.clock_ms), response.epoch or NO_EPOCH)
         elif response.clock_ms:
             self.wall_clocks.record(node, response.wall_ms, response.clock_ms)
 
@@ -164,7 +161,7 @@ class Timekeeper:
         if is_incomplete and not running_ms and now_s < self._estimates_until_s:
             return
 
-        latest_epoch = max(each.epoch or NO_EPOCH for each in estimates)
+        latest_epoch = max(each.epoch for each in estimates)
         last_entry_ms = self._last_logged_ms()
         agreed_ms = self._agree(estimates, latest_epoch, last_entry_ms, uptime_ms)
         # The new cluster time must not be later than the time of a voter that has not restarted. Such a voter still
@@ -184,7 +181,7 @@ class Timekeeper:
         no timestamps yet, all estimates count.
         """
         clock = self._clock
-        current_ms = [each.ahead_ms for each in estimates if each.epoch in (None, latest) or not last_entry_ms]
+        current_ms = [each.ahead_ms for each in estimates if each.epoch == latest or not last_entry_ms]
         agreed_ms = reached_by_majority(current_ms, len(self._engine.memberships.latest.voters))
         if agreed_ms > -inf:
             return agreed_ms
@@ -238,11 +235,11 @@ class Timekeeper:
             return
         self._step_ms = 0
         self._last_entry_ms = now_ms
-        if step_ms and read_level(store) >= CALENDAR_LEVEL:
+        if step_ms:
             _log.warning("the calendar follows the wall clocks", seconds=round(step_ms / 1000))
             step = SetCalendar(read_calendar(store).offset_ms + step_ms)
             self._step_index = self._engine.leader_role.propose(encode_entry(now_ms, [encode_item(0, 0, step)]))
-        elif is_idle:
+        else:
             self._engine.leader_role.propose(encode_entry(now_ms, []))
 
     def _store_reference(self, reference: ClockReference) -> None:

@@ -20,7 +20,6 @@ from trimaran.cluster.network.wire import (
     ConsumersRequest,
     ConsumersResponse,
 )
-from trimaran.storage.levels import LIVE_CONSUMERS_LEVEL
 
 WAIT_S = 0.5
 """How long the replica waits for the reports. A frozen or unreachable gateway must not block the response."""
@@ -97,6 +96,6 @@ class ConsumersRelay:
 
 
 def _can_report(gateway: Connection) -> bool:
-    """Whether the peer answers a `ConsumersRequest`. Older releases and backup processes are not asked."""
+    """Whether the peer answers a `ConsumersRequest`. A backup process does not."""
     peer = gateway.peer
-    return peer is not None and peer.level_max >= LIVE_CONSUMERS_LEVEL and not peer.is_backup
+    return peer is not None and not peer.is_backup

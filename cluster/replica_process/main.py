@@ -1,7 +1,4 @@
-"""The entry point of a replica's process (`cluster.replica_process`).
-
-The supervisor and monitoring scripts know the process by this module's name, which is the same in all releases.
-"""
+"""The entry point of a replica's process (`cluster.replica_process`)."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ def parse(text: str) -> list[bytes]:
 
 
 def encode(keys: Sequence[bytes]) -> bytes:
-    """Return the content of a file. A single key has no comments, so that earlier releases can read it."""
+    """Return the content of a file. A single key is one line, which can be pasted into a secret."""
     if len(keys) == 1:
         return base64.b64encode(keys[0]) + b"\n"
     return (_HEADING + "".join(f"{base64.b64encode(key).decode()}  # {id_of(key)}\n" for key in keys)).encode()

@@ -27,7 +27,6 @@ from trimaran.storage.filters.filter import (
     PathCheck,
     summarize,
 )
-from trimaran.storage.levels import DOTTED_KEYS_LEVEL, LEVEL_MAX
 from trimaran.storage.limits import (
     FILTER_BYTES_MAX,
     FILTER_COMBINATIONS_MAX,
@@ -47,12 +46,9 @@ _Placed = tuple[tuple[str, ...], Check]
 """A check, after the path of the object that it applies to."""
 
 
-def compile_filter(policy: bytes | str, on: FilterScope = "attributes", level: int = LEVEL_MAX) -> Filter:
-    """Compile a filter from JSON. For any invalid input this raises `FilterError`, and no other exception.
-
-    The cluster's `level` decides the meaning of dots, so that leaders of all releases agree. It never affects validity.
-    """
-    compiler = _Compiler(on, has_paths=on == "body" and level >= DOTTED_KEYS_LEVEL)
+def compile_filter(policy: bytes | str, on: FilterScope = "attributes") -> Filter:
+    """Compile a filter from JSON. For any invalid input this raises `FilterError`, and no other exception."""
+    compiler = _Compiler(on)
     members = _parsed(policy)
     checks, combinations = compiler.all_of(members, "", 1, 1, 1)
     if combinations > FILTER_COMBINATIONS_MAX:
@@ -66,9 +62,9 @@ def compile_filter(policy: bytes | str, on: FilterScope = "attributes", level: i
 class _Compiler:
     """Compiles one filter, counting its keys and wildcard stars against the limits."""
 
-    def __init__(self, on: FilterScope, *, has_paths: bool) -> None:
+    def __init__(self, on: FilterScope) -> None:
         self._on = on
-        self._has_paths = has_paths
+        self._has_paths = on == "body"
         self._keys = 0
         self._stars = 0
 

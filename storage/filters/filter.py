@@ -7,7 +7,7 @@ describes the language, and its examples run as tests.
 
     {"kind": ["order", {"prefix": "refund."}], "total": [{"numeric": [">=", 100]}], "test": [{"exists": false}]}
 
-From level 9 on, `{"a.b": …}` and `{"a": {"b": …}}` are two *spellings* of one field, in body filters and in bodies.
+`{"a.b": …}` and `{"a": {"b": …}}` are two *spellings* of one field, in body filters and in bodies.
 The compiler nests the filter's keys, and `PathCheck` finds the body's spellings.
 
 A filter is compiled once (`storage.filters.compiler`). Matching is a pure function of the filter's text and the

@@ -18,7 +18,6 @@ from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.filter import Filter, MatchResult
 from trimaran.storage.filters.subscriptions import MessageView
-from trimaran.storage.levels import read_level
 from trimaran.storage.limits import (
     INDEXING_BODY_BYTES_MAX,
     INDEXING_BYTES_MAX,
@@ -116,8 +115,6 @@ class Indexer:
         self._progress: dict[tuple[int, bool], _Progress] = {}
         """Progress in partly matched chunks, by queue number and by whether the chunk is new or in the backlog."""
         self._filters: dict[int, Filter | None] = {}
-        self._level = 0
-        """The level at which `_filters` were compiled."""
 
     @property
     def is_due(self) -> bool:
@@ -133,9 +130,6 @@ class Indexer:
         if queue is None:
             return None
         self._last = queue.number
-        if (level := read_level(self._state)) != self._level:
-            self._level = level
-            self._filters = {}
         pass_budget = _PassBudget(budget)
         for partly in queue.partly_indexed:
             self._progress.setdefault((queue.number, partly.index > 0), _Progress.from_record(partly))
@@ -259,7 +253,7 @@ class Indexer:
             known = records.decode_consumer_filter(self._state.get(keys.filter_key(queue.number, number)) or b"")
             pass_budget.spend(len(known.filter))
             try:
-                self._filters[number] = compile_filter(known.filter, known.filter_on, self._level)
+                self._filters[number] = compile_filter(known.filter, known.filter_on)
             except FilterError:
                 self._filters[number] = None
         return self._filters[number]

@@ -18,7 +18,6 @@ from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.fields import Fields
 from trimaran.storage.filters.filter import Filter, FilterScope
 from trimaran.storage.filters.patterns import PatternError, PatternIndex
-from trimaran.storage.levels import read_level
 from trimaran.storage.limits import PUBLISH_STEPS_MAX, VERDICT_CHARACTERS_MAX
 from trimaran.storage.operations.publish import Publish, Target
 from trimaran.storage.operations.topics import Verdict
@@ -57,11 +56,10 @@ class MessageView:
 
 
 class SubscriptionTable:
-    """The compiled subscriptions of a topic, as of the topic's `version` and the cluster's `level`."""
+    """The compiled subscriptions of a topic, as of the topic's `version`."""
 
-    def __init__(self, version: int, level: int) -> None:
+    def __init__(self, version: int) -> None:
         self.version = version
-        self.level = level
         self.bytes = 0
         """Estimated memory use."""
         self.subscriptions: dict[str, Subscription] = {}
@@ -83,7 +81,7 @@ class SubscriptionTable:
                 self._filters[name] = old
             elif subscription.filter:
                 steps += len(subscription.filter)
-                self._filters[name] = compile_filter(subscription.filter, subscription.filter_on, self.level)
+                self._filters[name] = compile_filter(subscription.filter, subscription.filter_on)
             self._index.add(subscription.pattern, name)
         except (PatternError, FilterError) as error:
             self._broken[name] = str(error)
@@ -177,9 +175,7 @@ def compile_subscriptions(
     state: State, topic: Topic, budget: Budget, previous: SubscriptionTable | None = None
 ) -> Resumable[SubscriptionTable]:
     """Compile a topic's subscriptions. They may change between resumptions; each is compiled as it was when read."""
-    table = SubscriptionTable(topic.version, read_level(state))
-    if previous is not None and previous.level != table.level:
-        previous = None
+    table = SubscriptionTable(topic.version)
     prefix = keys.subscription_prefix(topic.number)
     start = b""
     while (found := state.first(prefix, start)) is not None:

@@ -17,7 +17,11 @@ from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.preallocation import is_disk_full
 
 FILL_PACE = Pace(16 << 20, 0.5)
-"""Pace at which preallocated files are zero-filled. It is low so that a fast-growing backlog is not written twice."""
+"""Pace at which preallocated files are filled with zeros.
+
+Each filled byte is written twice: first as a zero, and then as data. The low pace bounds that cost. A log that grows
+faster than this uses files that have not been filled.
+"""
 
 COMPACTION_BYTES_MIN = 1 << 30
 """Log size above which compaction looks for mostly dead files even when there is plenty of space."""

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from trimaran.storage.levels import GRANTS_LEVEL, KEY_EDITS_LEVEL, LEVEL_MIN, NARROW_KEYS_LEVEL, READ_ONLY_ROLES_LEVEL
+from trimaran.storage.levels import GRANTS_LEVEL, LEVEL_MIN, NARROW_KEYS_LEVEL, READ_ONLY_ROLES_LEVEL
 from trimaran.storage.limits import (
     ACCESS_GRANTS_MAX,
     ACCESS_NOTE_BYTES_MAX,
@@ -40,7 +40,7 @@ from trimaran.storage.roles import (
 class CreateAccessKey(Command["AccessKeyCreated"], frozen=True, tag=26):
     """Create an access key. See `storage.records.AccessKey`."""
 
-    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id: str
     sealed: bytes
@@ -76,7 +76,7 @@ class EditAccessKey(Command["AccessKeyEdited"], frozen=True, tag=202):
     is still at that revision.
     """
 
-    traits = management_traits(KEY_EDITS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id: str
     grants: list[KeyGrant] | None = None
@@ -125,7 +125,7 @@ def _is_valid_trust(trust: Trust) -> bool:
 class RevokeAccessKey(Command[Done], frozen=True, tag=27):
     """Revoke an access key."""
 
-    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id: str
 
@@ -136,7 +136,7 @@ class RevokeAccessKey(Command[Done], frozen=True, tag=27):
 class ListAccessKeys(Returns["AccessKeyList"], frozen=True, tag=51):
     """List all access keys, by id."""
 
-    traits = Traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
 
 # --- outcomes ---------------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Operations, queries and outcomes for the values that all gateways must share to serve SQS and SNS. From level 8."""
+"""Operations, queries and outcomes for the values that all gateways must share to serve SQS and SNS."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import SEALED_SIGNING_LEVEL, SNS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import SealedSigningKey, SigningKey
@@ -25,7 +24,7 @@ REPLACED_CERTIFICATE_MS = DAY_MS
 class CreateSigningKey(Command[Done], frozen=True, tag=110):
     """Store an unsealed signing key, unless the cluster has one. It is ignored from level 9 on. → `Done`."""
 
-    traits = management_traits(SNS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     key: SigningKey
 
@@ -37,28 +36,23 @@ class CreateSigningKey(Command[Done], frozen=True, tag=110):
 class GetAwsState(Returns["AwsState"], frozen=True, tag=111):
     """Read the shared values. → `AwsState`."""
 
-    traits = Traits(SNS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
 
-class AwsState(msgspec.Struct, array_like=True, frozen=True, tag=111):
+class AwsState(msgspec.Struct, array_like=True, frozen=True, tag=114):
     """The shared values."""
 
     upgraded_ms: Instant
     """Cluster time at which the state reached level 8; 0 if the cluster was created at level 8 or later."""
     signing_key: SigningKey | None
-
-
-class AwsStateWithSequences(AwsState, frozen=True, tag=114):
-    """The shared values from level 9 on."""
-
     sequences_ms: Instant = 0
-    """When the cluster reached that level; 0 if it began there."""
+    """When the cluster reached level 9; 0 if it began there or higher."""
 
 
 class AddSigningKey(Command[Done], frozen=True, tag=112):
     """Store a sealed key that signs SNS notifications. → `Done`."""
 
-    traits = management_traits(SEALED_SIGNING_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     sealed: bytes
     certificate: bytes
@@ -73,7 +67,7 @@ class AddSigningKey(Command[Done], frozen=True, tag=112):
 class ListSigningKeys(Returns["SigningKeyList"], frozen=True, tag=113):
     """Read the signing keys and the certificates of replaced keys. → `SigningKeyList`."""
 
-    traits = Traits(SEALED_SIGNING_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
 
 class SigningKeyList(msgspec.Struct, array_like=True, frozen=True, tag=113):

@@ -1,10 +1,9 @@
-"""Operations, queries and outcomes of backups and restores. From level 8."""
+"""Operations, queries and outcomes of backups and restores."""
 
 from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import BACKUP_LEVEL
 from trimaran.storage.limits import TIME_END_MS
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
@@ -18,7 +17,7 @@ ID_GAP_MAX = 2**51
 class RecordBackup(Command[Done], frozen=True, tag=120):
     """Record that a restore point was written, so that an overdue backup can be reported."""
 
-    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     at_ms: int
     """The time of the point, or `NO_BACKUP_MS` to record only the schedule."""
@@ -33,7 +32,7 @@ class RecordBackup(Command[Done], frozen=True, tag=120):
 class ForgetBackups(Command[Done], frozen=True, tag=121):
     """Delete the record of the last backup, so that no further one is expected."""
 
-    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
 
 class MarkRestored(Command[Done], frozen=True, tag=122):
@@ -42,7 +41,7 @@ class MarkRestored(Command[Done], frozen=True, tag=122):
     A restore appends this operation to the log. It takes effect for the operations that follow it.
     """
 
-    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     id_gap: int
     remove_keys: bool
@@ -57,13 +56,13 @@ class MarkRestored(Command[Done], frozen=True, tag=122):
 class ResumeCluster(Command[Done], frozen=True, tag=123):
     """End the pause after a restore. This has no effect on a cluster that is not paused."""
 
-    traits = management_traits(BACKUP_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
 
 class GetBackupStatus(Returns["BackupStatus"], frozen=True, tag=124):
     """Read the records of the last backup and the last restore. They name no queue, so any key may observe them."""
 
-    traits = Traits(BACKUP_LEVEL, Right.OBSERVE, Scope.ALL_SHARDS)
+    traits = Traits(Right.OBSERVE, Scope.ALL_SHARDS)
 
 
 class BackupStatus(msgspec.Struct, array_like=True, frozen=True, tag=124):

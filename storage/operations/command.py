@@ -6,10 +6,9 @@ from typing import Any, ClassVar, Generic, Self, TypeVar, cast
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN, PUSH_LEVEL
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Traits
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.subscription_queues import is_subscription_queue
 
 _OutcomeT_co = TypeVar("_OutcomeT_co", covariant=True)
 
@@ -43,7 +42,7 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
 
     @property
     def level_required_by_values(self) -> int:
-        """The level that its values need. Override it for a field or a value that is newer than the operation."""
+        """The level that its values need. Override it for a field or a value that the last release lacks."""
         return LEVEL_MIN
 
     def without_optional_values(self) -> Self:
@@ -123,10 +122,10 @@ def level_of(operation: Returns[object]) -> int:
     """Return the lowest level (`storage.levels`) that can carry an operation or a query.
 
     Gateways and the leader refuse an operation above the cluster's level, so the log never holds an entry that a
-    replica of an older release would reject, or would apply while ignoring a field.
+    replica of the last release would reject, or would apply while ignoring a field. Levels up to `LEVEL_SERVED` are
+    declared only where a rule reads them to replay an old log.
     """
-    level_of_names = PUSH_LEVEL if any(map(is_subscription_queue, operation.resource_names)) else LEVEL_MIN
-    return max(operation.traits.level, operation.level_required_by_values, level_of_names)
+    return max(operation.traits.level, operation.level_required_by_values)
 
 
 def distinct(*names: str | None) -> tuple[str, ...]:

@@ -30,13 +30,11 @@ from typing import TYPE_CHECKING, Any, Self, get_args
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.access_keys import AccessKeyOperation, AccessKeyOutcome, AccessKeyQuery
 from trimaran.storage.operations.aws import (
     AddSigningKey,
     AwsState,
-    AwsStateWithSequences,
     CreateSigningKey,
     GetAwsState,
     ListSigningKeys,
@@ -101,7 +99,7 @@ ENTRY_KIND = 0
 class Forget(Command[Done], frozen=True, tag=10):
     """Delete the session's stored outcomes with a `seq` below `below`. The gateway has received all of them."""
 
-    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     below: int
 
@@ -135,7 +133,7 @@ class Keyed(Command[Any], frozen=True, tag=11):
     Its level, names, rights and cost are those of `operation` too.
     """
 
-    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=True, cost=_cost_of_keyed)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=True, cost=_cost_of_keyed)
 
     key: bytes
     """The 16-byte digest of the idempotency key."""
@@ -258,7 +256,6 @@ Outcome = (
     | CurrentLevel
     | IdempotencyKeyFound
     | AwsState
-    | AwsStateWithSequences
     | SigningKeyList
     | BackupStatus
     | ShardOutcome

@@ -7,7 +7,6 @@ from typing import Literal
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.traits import Scope, management_traits
 from trimaran.storage.records import PartlyIndexed
@@ -30,7 +29,7 @@ class Matched(msgspec.Struct, array_like=True, frozen=True):
 class StepIndexing(Command[Done], frozen=True, tag=30):
     """Store filter matches. Proposed by the leader, and ignored unless `step` is the queue's next indexing step."""
 
-    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     number: int
     """The queue's number."""

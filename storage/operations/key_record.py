@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import Literal
 
-from trimaran.storage.levels import KEY_RECORD_LEVEL
 from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.traits import Scope, management_traits
 from trimaran.storage.records.key_record import KEYS_MAX, KeyKind
@@ -17,7 +16,7 @@ _KEY_ID = re.compile(r"[0-9a-f]{8,16}")
 class RecordKeys(Command[Done], frozen=True, tag=210):
     """Record the key that every node has as its current one. It has no effect if that key is retired."""
 
-    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     kind: KeyKind
     current: str
@@ -34,7 +33,7 @@ class RecordKeys(Command[Done], frozen=True, tag=210):
 class RequireEncryption(Command[Done], frozen=True, tag=211):
     """Begin or stop refusing the replicas whose stores have no storage key, or a retired one."""
 
-    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     is_required: bool
 
@@ -42,7 +41,7 @@ class RequireEncryption(Command[Done], frozen=True, tag=211):
 class ResealSecret(Command[Done], frozen=True, tag=212):
     """Store the same secret under another seal key. It has no effect unless `old` is still stored."""
 
-    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     kind: Literal["access-key", "signing-key"]
     id: str
@@ -59,7 +58,7 @@ class ResealSecret(Command[Done], frozen=True, tag=212):
 class ResealPushTarget(Command[Done], frozen=True, tag=213):
     """Like `ResealSecret`, for the endpoint of a push target, which may be in a data shard."""
 
-    traits = management_traits(KEY_RECORD_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     old: bytes

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import UPGRADES_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.rights import Right
@@ -16,7 +15,7 @@ LEVEL_NUMBER_MAX = 65_535
 class RaiseLevel(Command["CurrentLevel"], frozen=True, tag=90):
     """Raise the level, from the next log entry on. A level that is already as high is kept."""
 
-    traits = management_traits(UPGRADES_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     level: int
 
@@ -38,7 +37,7 @@ class CurrentLevel(msgspec.Struct, array_like=True, frozen=True, tag=90):
 class AdoptMigration(Command[Done], frozen=True, tag=91):
     """Declare valid the state of the replicas that had applied `applied_index` when they were migrated."""
 
-    traits = management_traits(UPGRADES_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     applied_index: int
 
@@ -46,7 +45,7 @@ class AdoptMigration(Command[Done], frozen=True, tag=91):
 class FindIdempotencyKey(Returns["IdempotencyKeyFound"], frozen=True, tag=92):
     """Look up the idempotency record under the digest `key`."""
 
-    traits = Traits(UPGRADES_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
     key: bytes
 

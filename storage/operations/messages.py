@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import (
     HOLD_MS_MAX,
     ID_END,
@@ -25,7 +24,7 @@ from trimaran.storage.rights import Right
 class ChangeMessage(Command[Done], frozen=True, tag=12):
     """Edit a message that is not leased. -1 and None leave a field unchanged."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     message_id: int
@@ -53,7 +52,7 @@ class ChangeMessage(Command[Done], frozen=True, tag=12):
 class CancelMessage(Command[Done], frozen=True, tag=13):
     """Delete one message, in any state. If it is leased, its receipt becomes stale."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     message_id: int
@@ -69,7 +68,7 @@ class CancelMessage(Command[Done], frozen=True, tag=13):
 class Browse(Returns["MessageList"], frozen=True, tag=34):
     """List messages in any state, without leasing them, by id."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     after: int
@@ -80,7 +79,7 @@ class Browse(Returns["MessageList"], frozen=True, tag=34):
 class GetMessage(Returns["MessageList"], frozen=True, tag=35):
     """Get one message, in any state, as a list of one."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     message_id: int
@@ -89,7 +88,7 @@ class GetMessage(Returns["MessageList"], frozen=True, tag=35):
 class FindMessages(Returns["MessageList"], frozen=True, tag=36):
     """List the messages with the producer-assigned `key`, by id."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     key: str
@@ -101,7 +100,7 @@ class FindMessages(Returns["MessageList"], frozen=True, tag=36):
 class GetHistory(Returns["MessageHistory"], frozen=True, tag=37):
     """Get the recorded history of a message."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     message_id: int
@@ -110,7 +109,7 @@ class GetHistory(Returns["MessageHistory"], frozen=True, tag=37):
 class ExplainMessage(Returns["Reasons"], frozen=True, tag=38):
     """Explain why a message is not being delivered."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     message_id: int
@@ -119,7 +118,7 @@ class ExplainMessage(Returns["Reasons"], frozen=True, tag=38):
 class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
     """Wait up to `wait_ms` until a message is removed or dead-lettered, then return its status."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE, waits=True)
+    traits = Traits(Right.LOOK, Scope.QUEUE, waits=True)
 
     queue: str
     message_id: int

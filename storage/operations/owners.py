@@ -41,7 +41,7 @@ def is_resource(text: str) -> bool:
 class SetOwner(Command[Done], frozen=True, tag=190):
     """Record the definitions file that owns an existing resource. See `ResourceOwner`."""
 
-    traits = management_traits(OWNERS_LEVEL, Right.MANAGE, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.ONE_SHARD, adds_data=False)
 
     resource: str
     scope: list[str]
@@ -77,7 +77,7 @@ class SetOwner(Command[Done], frozen=True, tag=190):
 class ListOwners(Returns["OwnerList"], frozen=True, tag=191):
     """List the recorded owners by resource. A page has fewer than `limit` if their records are large."""
 
-    traits = Traits(OWNERS_LEVEL, Right.LOOK, Scope.ALL_SHARDS)
+    traits = Traits(Right.LOOK, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only resources after this one."""

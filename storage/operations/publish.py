@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, SNS_LEVEL
 from trimaran.storage.limits import DEDUP_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
@@ -35,7 +34,6 @@ class Publish(Command["Published"], frozen=True, tag=19):
     """Send messages atomically to the queues of all matching subscriptions. The messages are in the item's block."""
 
     traits = send_traits(
-        LEVEL_MIN,
         Right.SEND,
         Scope.TOPIC,
         cost=_cost_of_publish,
@@ -58,16 +56,12 @@ class Publish(Command["Published"], frozen=True, tag=19):
     """The topic's version when the leader computed `targets`."""
     external_ids: list[str] = []
     """The id that the gateway gave each message, such as the `MessageId` of SNS; empty if they have none. A fifo topic
-    returns it for duplicates. Requires level 8.
+    returns it for duplicates.
     """
 
     @property
     def is_valid(self) -> bool:
         return all(run.is_valid for run in self.runs) and all(fits(each, DEDUP_BYTES_MAX) for each in self.external_ids)
-
-    @property
-    def level_required_by_values(self) -> int:
-        return SNS_LEVEL if self.external_ids else LEVEL_MIN
 
 
 class Published(msgspec.Struct, array_like=True, frozen=True, tag=11):

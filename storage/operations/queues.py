@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Self
-
 import msgspec
 
 from trimaran.storage.instants import Instant, Since
@@ -11,6 +9,7 @@ from trimaran.storage.levels import (
     LEVEL_MIN,
     LONG_SQS_SETTING_LEVEL,
     OWNERS_LEVEL,
+    PUSH_LEVEL,
     RETROACTIVE_DELAY_LEVEL,
 )
 from trimaran.storage.limits import TAGS_MAX
@@ -28,7 +27,7 @@ from trimaran.storage.subscription_queues import is_subscription_queue
 class PutQueue(Command["QueuePut"], frozen=True, tag=1):
     """Create a queue, or replace its settings."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=True)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=True)
 
     queue: str
     settings: QueueSettings
@@ -66,11 +65,9 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
             LEVEL_MIN if self.instead_of is None else level_required(self.instead_of),
             LONG_SQS_SETTING_LEVEL if len(self.settings.sqs) > TAGS_MAX else LEVEL_MIN,
             OWNERS_LEVEL if self.by_program or self.declared else LEVEL_MIN,
+            PUSH_LEVEL if any(map(is_subscription_queue, self.resource_names)) else LEVEL_MIN,
             RETROACTIVE_DELAY_LEVEL if self.retroactive_delay else LEVEL_MIN,
         )
-
-    def without_optional_values(self) -> Self:
-        return msgspec.structs.replace(self, by_program=False, declared=[]) if self.by_program else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:
@@ -88,7 +85,7 @@ class PutQueue(Command["QueuePut"], frozen=True, tag=1):
 class DeleteQueue(Command[Done], frozen=True, tag=2):
     """Delete a queue and all its messages."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     pause: bool = False
@@ -100,7 +97,7 @@ class DeleteQueue(Command[Done], frozen=True, tag=2):
 class PurgeQueue(Command["Purged"], frozen=True, tag=3):
     """Delete all messages of a queue, including leased ones."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     pause: bool = False
@@ -115,7 +112,7 @@ class PurgeQueue(Command["Purged"], frozen=True, tag=3):
 class GetQueue(Returns["QueueInfo"], frozen=True, tag=32):
     """Get a queue's settings and counts."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
 
@@ -123,7 +120,7 @@ class GetQueue(Returns["QueueInfo"], frozen=True, tag=32):
 class ListQueues(Returns["QueueList"], frozen=True, tag=33):
     """List queues by name. A page has fewer than `limit` queues if their records are large."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.ALL_SHARDS)
+    traits = Traits(Right.LOOK, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only names after this one."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
 from trimaran.storage.records import Quota, Usage
@@ -15,7 +14,7 @@ from trimaran.storage.roles import is_pattern
 class PutQuota(Command["QuotaPut"], frozen=True, tag=70):
     """Set a quota, or replace the one of the same pattern. See `storage.records.Quota`."""
 
-    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ALL_SHARDS, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ALL_SHARDS, adds_data=False)
 
     quota: Quota
 
@@ -27,7 +26,7 @@ class PutQuota(Command["QuotaPut"], frozen=True, tag=70):
 class DeleteQuota(Command[Done], frozen=True, tag=71):
     """Delete a quota."""
 
-    traits = management_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ALL_SHARDS, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ALL_SHARDS, adds_data=False)
 
     pattern: str
 
@@ -35,7 +34,7 @@ class DeleteQuota(Command[Done], frozen=True, tag=71):
 class ListQuotas(Returns["QuotaList"], frozen=True, tag=72):
     """List all quotas by pattern, with their usage."""
 
-    traits = Traits(LEVEL_MIN, Right.ADMINISTER, Scope.ALL_SHARDS)
+    traits = Traits(Right.ADMINISTER, Scope.ALL_SHARDS)
 
 
 class QuotaPut(msgspec.Struct, array_like=True, frozen=True, tag=70):

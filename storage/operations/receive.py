@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Literal, Self
+from typing import Literal
 
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, PRESENCE_LEVEL, PUSH_LEVEL, RECEIVE_LIMITS_LEVEL
 from trimaran.storage.limits import (
     ACCESS_KEY_ID_MAX,
     BATCH_MESSAGES_MAX,
@@ -27,7 +26,6 @@ class Receive(Command["Received"], frozen=True, tag=5):
     """Lease ready messages. The outcome may have no deliveries."""
 
     traits = CommandTraits(
-        LEVEL_MIN,
         Right.RECEIVE,
         Scope.QUEUE,
         adds_data=False,
@@ -94,24 +92,11 @@ class Receive(Command["Received"], frozen=True, tag=5):
             is_plain and self.messages_max == 1 + len(self.others) and 0 < min(self.others) <= max(self.others) < ID_END
         )
 
-    def without_optional_values(self) -> Self:
-        return (
-            msgspec.structs.replace(self, bytes_max=0, one_per_group=False)
-            if self.bytes_max or self.one_per_group
-            else self
-        )
-
-    @property
-    def level_required_by_values(self) -> int:
-        if self.push_version or self.only_wait:
-            return PUSH_LEVEL
-        return RECEIVE_LIMITS_LEVEL if self.bytes_max or self.one_per_group else LEVEL_MIN
-
 
 class DeactivateConsumer(Command[Done], frozen=True, tag=151):
     """If this is the active consumer of a single-active queue, let another take over once no message is leased."""
 
-    traits = management_traits(PRESENCE_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     consumer: str

@@ -7,36 +7,21 @@ import re
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import (
-    LEVEL_MIN,
-    PATTERN_KINDS_LEVEL,
-    REASON_TYPE_LEVEL,
-    RETRY_DEAD_LETTER_LEVEL,
-    TASK_VIEWS_LEVEL,
-)
 from trimaran.storage.limits import FILTER_BYTES_MAX, ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, fixed_cost, leader_traits, management_traits
 from trimaran.storage.records import Redrive, RedriveFilter
 from trimaran.storage.rights import Need, Right
-from trimaran.storage.roles import before_kinds
 from trimaran.storage.settings import QUEUE_NAME, Rate, rate_out_of_range
 
 EVERY_LETTER = RedriveFilter()
 TASK_KEY = re.compile(r'"task"\s*:')
-_REASON_TYPE = re.compile(r'"reason_type"\s*:')
-
-
-def _level_of_filter(selected: RedriveFilter) -> int:
-    if TASK_KEY.search(selected.dead):
-        return TASK_VIEWS_LEVEL
-    return REASON_TYPE_LEVEL if _REASON_TYPE.search(selected.dead) else LEVEL_MIN
 
 
 class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
     """Start a task that moves dead letters of a queue to other queues."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=True)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=True)
 
     queue: str
     to: str = ""
@@ -68,13 +53,6 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
         )
 
     @property
-    def level_required_by_values(self) -> int:
-        return PATTERN_KINDS_LEVEL if any("/" in each for each in self.patterns) else _level_of_filter(self.filter)
-
-    def without_optional_values(self) -> StartRedrive:
-        return msgspec.structs.replace(self, patterns=before_kinds(self.patterns)) if self.undo else self
-
-    @property
     def resource_names(self) -> tuple[str, ...]:
         return distinct(self.queue, self.to)
 
@@ -91,7 +69,7 @@ class StartRedrive(Command["RedriveTask"], frozen=True, tag=23):
 class CancelRedrive(Command["RedriveTask"], frozen=True, tag=24):
     """Stop a task, leaving moved messages where they are. Succeeds if the task has already ended."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     task: int
@@ -104,7 +82,7 @@ class CancelRedrive(Command["RedriveTask"], frozen=True, tag=24):
 class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
     """Move one dead letter back to its source queue, without a task."""
 
-    traits = management_traits(RETRY_DEAD_LETTER_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=True)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=True)
 
     queue: str
     message_id: int
@@ -123,7 +101,7 @@ class RetryDeadLetter(Command["Retried"], frozen=True, tag=117):
 class StepRedrive(Command[Done], frozen=True, tag=25):
     """Move a batch of a task's messages. Proposed by the leader, and ignored unless `step` is the task's next step."""
 
-    traits = leader_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, cost=fixed_cost)
+    traits = leader_traits(Right.ADMINISTER, Scope.ONE_SHARD, cost=fixed_cost)
 
     number: int
     """The queue's number."""
@@ -146,7 +124,7 @@ class StepRedrive(Command[Done], frozen=True, tag=25):
 class GetRedrive(Returns["RedriveTask"], frozen=True, tag=47):
     """Get one task."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     task: int
@@ -155,7 +133,7 @@ class GetRedrive(Returns["RedriveTask"], frozen=True, tag=47):
 class ListRedrives(Returns["RedriveTasks"], frozen=True, tag=48):
     """List the latest tasks of a queue, the newest first."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
 
@@ -163,7 +141,7 @@ class ListRedrives(Returns["RedriveTasks"], frozen=True, tag=48):
 class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
     """Count the messages that a task would move, in one bounded scan."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     to: str = ""
@@ -177,10 +155,6 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
         return Right.SEND
 
     @property
-    def level_required_by_values(self) -> int:
-        return _level_of_filter(self.filter)
-
-    @property
     def resource_names(self) -> tuple[str, ...]:
         return distinct(self.queue, self.to)
 
@@ -188,7 +162,7 @@ class PreviewRedrive(Returns["RedrivePreview"], frozen=True, tag=49):
 class GroupDeadLetters(Returns["DeadLetterGroups"], frozen=True, tag=50):
     """Count dead letters by reason and source queue, in one bounded scan."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     after: int = 0
@@ -201,7 +175,7 @@ class GroupByTask(Returns["DeadLetterGroups"], frozen=True, tag=168):
     The outcome is a `TaskGroups`.
     """
 
-    traits = Traits(TASK_VIEWS_LEVEL, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     after: int = 0

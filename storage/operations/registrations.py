@@ -6,7 +6,6 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import CONSUMER_BYTES_MAX, REGISTRATION_TEXT_BYTES_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
@@ -19,7 +18,7 @@ Kind = Literal["producer", "consumer"]
 class PutRegistration(Command["RegistrationPut"], frozen=True, tag=28):
     """Register a producer or a consumer, or change its name and type."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.REGISTRATION, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.REGISTRATION, adds_data=False)
 
     kind: Kind
     id: str
@@ -40,7 +39,7 @@ class PutRegistration(Command["RegistrationPut"], frozen=True, tag=28):
 class DeleteRegistration(Command[Done], frozen=True, tag=29):
     """Delete the registration of a producer or consumer. Its messages and leases are not affected."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.REGISTRATION, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.REGISTRATION, adds_data=False)
 
     kind: Kind
     id: str
@@ -53,7 +52,7 @@ class DeleteRegistration(Command[Done], frozen=True, tag=29):
 class GetRegistration(Returns["RegistrationList"], frozen=True, tag=54):
     """Get one producer or consumer, as a list of one."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.REGISTRATION)
+    traits = Traits(Right.LOOK, Scope.REGISTRATION)
 
     kind: Kind
     id: str
@@ -62,7 +61,7 @@ class GetRegistration(Returns["RegistrationList"], frozen=True, tag=54):
 class ListRegistrations(Returns["RegistrationList"], frozen=True, tag=55):
     """List producers or consumers by id."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.ALL_SHARDS)
+    traits = Traits(Right.LOOK, Scope.ALL_SHARDS)
 
     kind: Kind
     after: str = ""

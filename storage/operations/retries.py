@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import RETRY_NOW_LEVEL
 from trimaran.storage.limits import CHUNK_MESSAGES_MAX, ENTRY_COST_MAX, ID_END
 from trimaran.storage.operations.command import Command, Returns
 from trimaran.storage.operations.traits import QueueLayout, Scope, Traits, management_traits
@@ -25,7 +24,7 @@ def _cost(operation: RetryNow, layout: QueueLayout) -> int:
 class RetryNow(Command["RetriedNow"], frozen=True, tag=182):
     """End the delay of those listed messages that wait for a retry. Their attempts stay as they are."""
 
-    traits = management_traits(RETRY_NOW_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False, cost=_cost)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False, cost=_cost)
 
     queue: str
     runs: list[tuple[int, int]]
@@ -49,7 +48,7 @@ class RetriedNow(msgspec.Struct, array_like=True, frozen=True, tag=182):
 class FindRetries(Returns["RetriesFound"], frozen=True, tag=183):
     """List the messages that wait for a retry, in one bounded scan."""
 
-    traits = Traits(RETRY_NOW_LEVEL, Right.MANAGE, Scope.QUEUE)
+    traits = Traits(Right.MANAGE, Scope.QUEUE)
 
     queue: str
     failed_by_ms: int

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import ALL_OWNERS_LEVEL, LEVEL_MIN
 from trimaran.storage.limits import ID_END
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.publish import Target
@@ -18,7 +17,7 @@ from trimaran.storage.roles import SCHEDULES, TOPICS
 class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     """Create a schedule, or replace its plan."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.SCHEDULE, adds_data=True)
+    traits = management_traits(Right.MANAGE, Scope.SCHEDULE, adds_data=True)
 
     schedule: str
     plan: Plan
@@ -28,13 +27,6 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
     """True if an application declares this schedule in its code, and False if an operator sets the schedule. The value
     is recorded as the schedule's owner (`storage.records.owners`).
     """
-
-    @property
-    def level_required_by_values(self) -> int:
-        return ALL_OWNERS_LEVEL if self.by_program else LEVEL_MIN
-
-    def without_optional_values(self) -> PutSchedule:
-        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
 
     @property
     def is_valid(self) -> bool:
@@ -53,7 +45,7 @@ class PutSchedule(Command["SchedulePut"], frozen=True, tag=20):
 class DeleteSchedule(Command[Done], frozen=True, tag=21):
     """Delete a schedule. Messages that it has sent are not affected."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.SCHEDULE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.SCHEDULE, adds_data=False)
 
     schedule: str
 
@@ -61,7 +53,7 @@ class DeleteSchedule(Command[Done], frozen=True, tag=21):
 class PauseSchedule(Command["SchedulePut"], frozen=True, tag=31):
     """Pause or resume a schedule."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.SCHEDULE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.SCHEDULE, adds_data=False)
 
     schedule: str
     paused: bool
@@ -74,7 +66,7 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=22):
     even across leader changes.
     """
 
-    traits = leader_traits(LEVEL_MIN, Right.ADMINISTER, Scope.SCHEDULE, cost=fixed_cost, message_count=lambda _: 1)
+    traits = leader_traits(Right.ADMINISTER, Scope.SCHEDULE, cost=fixed_cost, message_count=lambda _: 1)
 
     schedule: str
     version: int
@@ -100,7 +92,7 @@ class FireSchedule(Command["ScheduleFired"], frozen=True, tag=22):
 class GetSchedule(Returns["ScheduleInfo"], frozen=True, tag=44):
     """Get one schedule."""
 
-    traits = Traits(LEVEL_MIN, Right.READ_SCHEDULES, Scope.SCHEDULE)
+    traits = Traits(Right.READ_SCHEDULES, Scope.SCHEDULE)
 
     schedule: str
 
@@ -108,7 +100,7 @@ class GetSchedule(Returns["ScheduleInfo"], frozen=True, tag=44):
 class ListSchedules(Returns["ScheduleList"], frozen=True, tag=45):
     """List schedules by name; fewer than `limit` when their messages are large."""
 
-    traits = Traits(LEVEL_MIN, Right.READ_SCHEDULES, Scope.ALL_SHARDS)
+    traits = Traits(Right.READ_SCHEDULES, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only names after this one."""

@@ -7,15 +7,6 @@ from typing import ClassVar, Literal
 import msgspec
 
 from trimaran.storage.instants import Instant, Since
-from trimaran.storage.levels import (
-    BROWSE_BY_STATE_LEVEL,
-    LEVEL_MIN,
-    LIST_WAITING_LEVEL,
-    LIVE_CONSUMERS_LEVEL,
-    PRESENCE_LEVEL,
-    TASK_LISTS_LEVEL,
-    TASK_VIEWS_LEVEL,
-)
 from trimaran.storage.operations.command import Returns, distinct
 from trimaran.storage.operations.messages import MessageInfo
 from trimaran.storage.operations.settle import Claim
@@ -29,7 +20,7 @@ LAST_NUMBER = 2**32 - 1
 class SearchMessages(Returns["MessagesFound"], frozen=True, tag=80):
     """Find messages by id, by producer-assigned key or by leasing consumer, in a limited number of queues per call."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.ALL_SHARDS)
+    traits = Traits(Right.READ, Scope.ALL_SHARDS)
 
     text: str
     """A key, or the name of a consumer."""
@@ -54,7 +45,7 @@ class SearchMessages(Returns["MessagesFound"], frozen=True, tag=80):
 class SearchContent(Returns["ContentFound"], frozen=True, tag=81):
     """Find messages of a queue whose body, key or attributes contain a text, in one bounded scan."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     text: str
@@ -66,7 +57,7 @@ class SearchContent(Returns["ContentFound"], frozen=True, tag=81):
 class ListHolders(Returns["HolderList"], frozen=True, tag=82):
     """List the consumers that hold leases in a queue."""
 
-    traits = Traits(LEVEL_MIN, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
 
@@ -74,7 +65,7 @@ class ListHolders(Returns["HolderList"], frozen=True, tag=82):
 class ListWaiting(Returns["WaitingList"], frozen=True, tag=131):
     """List the consumers whose receives are waiting for messages of a queue. Only the leader knows them."""
 
-    traits = Traits(LIST_WAITING_LEVEL, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
 
@@ -82,7 +73,7 @@ class ListWaiting(Returns["WaitingList"], frozen=True, tag=131):
 class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     """List summaries of messages in one bounded scan: by id, or by due time and id if they are leased or delayed."""
 
-    traits = Traits(BROWSE_BY_STATE_LEVEL, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     state: Literal["", "ready", "leased", "delayed", "dead"] = ""
@@ -104,12 +95,6 @@ class BrowseByState(Returns["Browsed"], frozen=True, tag=130):
     is_retrying: bool | None = None
     """True selects the messages that wait for a retry, and False selects all others. None does not filter."""
 
-    @property
-    def level_required_by_values(self) -> int:
-        if self.is_retrying is not None or not self.dead_only:
-            return TASK_LISTS_LEVEL
-        return LEVEL_MIN if self.task is None else TASK_VIEWS_LEVEL
-
 
 class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):
     """Return the summaries of the messages with these ids.
@@ -118,7 +103,7 @@ class SummarizeMessages(Returns["Browsed"], frozen=True, tag=230):
     were handled.
     """
 
-    traits = Traits(TASK_LISTS_LEVEL, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
     IDS_MAX: ClassVar[int] = 200
     """The maximum number of ids that one query handles."""
 
@@ -133,7 +118,7 @@ class CountRetries(Returns["RetryCount"], frozen=True, tag=231):
     scan.
     """
 
-    traits = Traits(TASK_LISTS_LEVEL, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     after_ms: int = 0
@@ -156,16 +141,6 @@ class MessageSummary(msgspec.Struct, array_like=True, frozen=True):
     excerpt: str | None
     last_error: str
     """The reason of its latest nack, or "lease expired"; empty if it is dead or has not failed."""
-
-
-class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=130):
-    """Messages in the order of the listing."""
-
-    messages: list[MessageSummary]
-    total: int
-    """The number of the queue's messages in the requested state."""
-    resume: tuple[int, int] | None
-    """The `after_ms` and `after_id` of the next scan; None at the end."""
 
 
 class TaskSummary(msgspec.Struct, array_like=True):
@@ -191,10 +166,16 @@ class TaskSummary(msgspec.Struct, array_like=True):
     """
 
 
-class BrowsedWithTasks(Browsed, frozen=True, tag=230):
-    """The subclass of `Browsed` that is returned from cluster level 12 on. `tasks[i]` describes `messages[i]`."""
+class Browsed(msgspec.Struct, array_like=True, frozen=True, tag=230):
+    """Messages in the order of the listing."""
 
+    messages: list[MessageSummary]
+    total: int
+    """The number of the queue's messages in the requested state."""
+    resume: tuple[int, int] | None
+    """The `after_ms` and `after_id` of the next scan; None at the end."""
     tasks: list[TaskSummary]
+    """The task of each of `messages`."""
     last_id: int
     """The highest message id that the queue has assigned."""
 
@@ -273,7 +254,7 @@ class ListLeases(Returns["LeaseList"], frozen=True, tag=215):
     result has only that message, or is empty if that message is not leased.
     """
 
-    traits = Traits(LIVE_CONSUMERS_LEVEL, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     limit: int
@@ -307,7 +288,7 @@ class LeaseList(msgspec.Struct, array_like=True, frozen=True, tag=215):
 class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=150):
     """List the leases of consumers in one bounded scan. The leader leaves out those that are subscribed."""
 
-    traits = Traits(PRESENCE_LEVEL, Right.ADMINISTER, Scope.QUEUE)
+    traits = Traits(Right.ADMINISTER, Scope.QUEUE)
 
     queue: str
     consumers: list[str]
@@ -315,18 +296,13 @@ class FindAbandonedLeases(Returns["AbandonedLeases"], frozen=True, tag=150):
     """The `AbandonedLeases.resume` of the previous scan."""
 
 
-class AbandonedLeases(msgspec.Struct, array_like=True, frozen=True, tag=150):
+class AbandonedLeases(msgspec.Struct, array_like=True, frozen=True, tag=181):
     """The leases that one scan has found. The consumers in `present` have abandoned none."""
 
     claims: list[Claim]
     resume: bytes | None = None
     """The `start` of the next scan; None at the end."""
     present: list[str] = []
-
-
-class AbandonedLeasesWithExpiries(AbandonedLeases, frozen=True, tag=181):
-    """The leases from level 10 on."""
-
     expiries: list[int] = []
     """For each claim, when its lease ends. These are for `EndLeases`, so they stay in cluster time."""
 
@@ -343,14 +319,5 @@ SearchQuery = (
     | FindAbandonedLeases
 )
 SearchOutcome = (
-    MessagesFound
-    | ContentFound
-    | HolderList
-    | LeaseList
-    | WaitingList
-    | Browsed
-    | BrowsedWithTasks
-    | RetryCount
-    | AbandonedLeases
-    | AbandonedLeasesWithExpiries
+    MessagesFound | ContentFound | HolderList | LeaseList | WaitingList | Browsed | RetryCount | AbandonedLeases
 )

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
-from typing import Self
 
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import LEVEL_MIN, SEND_KEYS_LEVEL, SQS_DEDUP_LEVEL
 from trimaran.storage.limits import ACCESS_KEY_ID_MAX, fits
 from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.traits import QueueLayout, Scope, send_traits
@@ -44,7 +42,7 @@ def _cost_of_send(send: Send, layout: QueueLayout) -> int:
 class Send(Command["Sent"], frozen=True, tag=4):
     """Add messages to a queue atomically. Their bodies are in the item's block."""
 
-    traits = send_traits(LEVEL_MIN, Right.SEND, Scope.QUEUE, cost=_cost_of_send, message_count=lambda send: send.count)
+    traits = send_traits(Right.SEND, Scope.QUEUE, cost=_cost_of_send, message_count=lambda send: send.count)
 
     queue: str
     count: int
@@ -69,13 +67,6 @@ class Send(Command["Sent"], frozen=True, tag=4):
             end = each.first + each.count
         has_valid_runs = not self.runs or all(run.is_valid for run in self.runs)
         return has_valid_runs and 0 <= self.dedup_window_ms <= DAY_MS and (not self.keys or end <= self.count)
-
-    @property
-    def level_required_by_values(self) -> int:
-        return max(SQS_DEDUP_LEVEL if self.dedup_window_ms else LEVEL_MIN, SEND_KEYS_LEVEL if self.keys else LEVEL_MIN)
-
-    def without_optional_values(self) -> Self:
-        return msgspec.structs.replace(self, dedup_window_ms=0) if self.dedup_window_ms else self
 
 
 class SentRun(msgspec.Struct, array_like=True, frozen=True):

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Self
 
 import msgspec
 
-from trimaran.storage.levels import END_LEASES_LEVEL, LEVEL_MIN, TRACEBACKS_LEVEL
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     CHUNK_MESSAGES_MAX,
@@ -68,7 +66,7 @@ def _cost_of_nack(nack: Nack, layout: QueueLayout) -> int:
 class Ack(Command["Settled"], frozen=True, tag=6):
     """Acknowledge processed messages: delete those that are still leased under their claim's token."""
 
-    traits = settlement_traits(LEVEL_MIN, Right.RECEIVE, Scope.QUEUE, cost=_cost_of_claims)
+    traits = settlement_traits(Right.RECEIVE, Scope.QUEUE, cost=_cost_of_claims)
 
     queue: str
     claims: list[Claim]
@@ -85,7 +83,7 @@ class Ack(Command["Settled"], frozen=True, tag=6):
 class Nack(Command["Settled"], frozen=True, tag=7):
     """Return unprocessed messages to the queue, or dead-letter them if this was their last attempt."""
 
-    traits = settlement_traits(LEVEL_MIN, Right.RECEIVE, Scope.QUEUE, cost=_cost_of_nack)
+    traits = settlement_traits(Right.RECEIVE, Scope.QUEUE, cost=_cost_of_nack)
 
     queue: str
     claims: list[Claim]
@@ -107,18 +105,11 @@ class Nack(Command["Settled"], frozen=True, tag=7):
         texts_fit = fits(self.reason, REASON_BYTES_MAX) and fits(self.traceback, TRACEBACK_BYTES_MAX)
         return -1 <= self.delay_ms <= HOLD_MS_MAX and texts_fit and _are_valid(self.claims)
 
-    @property
-    def level_required_by_values(self) -> int:
-        return TRACEBACKS_LEVEL if self.traceback else LEVEL_MIN
-
-    def without_optional_values(self) -> Self:
-        return msgspec.structs.replace(self, traceback="") if self.traceback else self
-
 
 class Extend(Command["Settled"], frozen=True, tag=8):
     """Extend or shorten the leases of messages."""
 
-    traits = settlement_traits(LEVEL_MIN, Right.RECEIVE, Scope.QUEUE, cost=_cost_of_claims)
+    traits = settlement_traits(Right.RECEIVE, Scope.QUEUE, cost=_cost_of_claims)
 
     queue: str
     claims: list[Claim]
@@ -141,7 +132,7 @@ def _cost_of_ending(operation: EndLeases, layout: QueueLayout) -> int:
 class EndLeases(Command["Settled"], frozen=True, tag=181):
     """End leases as if they had expired, unless they have changed since they were found. Those count as stale."""
 
-    traits = settlement_traits(END_LEASES_LEVEL, Right.ADMINISTER, Scope.QUEUE, cost=_cost_of_ending)
+    traits = settlement_traits(Right.ADMINISTER, Scope.QUEUE, cost=_cost_of_ending)
 
     queue: str
     claims: list[Claim]

@@ -5,9 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from trimaran.storage.instants import Instant, Since
-from trimaran.storage.levels import (
-    STUCK_QUERIES_LEVEL,
-)
 from trimaran.storage.operations.command import Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits
 from trimaran.storage.records.queues import Losses
@@ -17,7 +14,7 @@ from trimaran.storage.rights import Right
 class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=115):
     """Look for stuck messages in each of `queues`. Only a bounded sample of each queue is inspected."""
 
-    traits = Traits(STUCK_QUERIES_LEVEL, Right.ADMINISTER, Scope.ALL_SHARDS)
+    traits = Traits(Right.ADMINISTER, Scope.ALL_SHARDS)
 
     queues: list[str]
     blocked_before_ms: int
@@ -31,7 +28,7 @@ class FindStuckMessages(Returns["StuckMessages"], frozen=True, tag=115):
 class FindFailingSchedules(Returns["FailingSchedules"], frozen=True, tag=116):
     """Inspect one page of the list of schedules, and return the schedules whose last run failed."""
 
-    traits = Traits(STUCK_QUERIES_LEVEL, Right.ADMINISTER, Scope.ALL_SHARDS)
+    traits = Traits(Right.ADMINISTER, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only schedules whose names sort after this one."""
@@ -94,15 +91,11 @@ class QueueProgress(msgspec.Struct, array_like=True, frozen=True):
     losses: Losses | None = None
 
 
-class StuckMessagesWithProgress(StuckMessages, frozen=True, tag=223):
-    """The subclass of `StuckMessages` that is returned from cluster level 11 on. `progress` is keyed by queue name."""
+class StuckMessagesWithAges(StuckMessages, frozen=True, tag=240):
+    """The outcome of `FindStuckMessages` if at least one of the inspected queues exists."""
 
     progress: dict[str, QueueProgress]
-
-
-class StuckMessagesWithAges(StuckMessagesWithProgress, frozen=True, tag=240):
-    """The outcome of `FindStuckMessages` from cluster level 12 on. It adds each queue's oldest delivered messages."""
-
+    """By queue name."""
     oldest: dict[str, list[StuckMessage]]
     """Maps a queue's name to at most two messages that have been delivered but not acked.
 
@@ -147,4 +140,4 @@ class FailingSchedules(msgspec.Struct, array_like=True, frozen=True, tag=116):
 
 
 StuckQuery = FindStuckMessages | FindFailingSchedules
-StuckOutcome = StuckMessages | StuckMessagesWithProgress | StuckMessagesWithAges | FailingSchedules
+StuckOutcome = StuckMessages | StuckMessagesWithAges | FailingSchedules

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import CALENDAR_LEVEL, LEVEL_MIN
 from trimaran.storage.limits import TIME_END_MS
 from trimaran.storage.operations.command import Command, Done
 from trimaran.storage.operations.traits import Scope, fixed_cost, leader_traits
@@ -14,7 +13,7 @@ from trimaran.storage.rights import Right
 class RunTimers(Command["TimersRun"], frozen=True, tag=9):
     """Run the timers that are due: end leases and delays, expire messages, and delete obsolete records."""
 
-    traits = leader_traits(LEVEL_MIN, Right.ADMINISTER, Scope.ONE_SHARD, cost=fixed_cost)
+    traits = leader_traits(Right.ADMINISTER, Scope.ONE_SHARD, cost=fixed_cost)
 
     steps_max: int
     """The maximum number of steps."""
@@ -29,7 +28,7 @@ class TimersRun(msgspec.Struct, array_like=True, frozen=True, tag=8):
 class SetCalendar(Command[Done], frozen=True, tag=180):
     """Set how far the calendar is ahead of cluster time from now on (`storage.dates`). No duration changes."""
 
-    traits = leader_traits(CALENDAR_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, cost=fixed_cost)
+    traits = leader_traits(Right.ADMINISTER, Scope.ONE_SHARD, cost=fixed_cost)
 
     offset_ms: int
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Literal, Self
+from typing import Literal
 
 import msgspec
 
 from trimaran.storage.instants import Instant
-from trimaran.storage.levels import GRANTS_LEVEL, LEVEL_MIN, OWNERS_LEVEL, SNS_LEVEL
 from trimaran.storage.limits import FILTER_BYTES_MAX, ROUTING_CHARACTERS_MAX, fits
 from trimaran.storage.operations.command import Command, Done, Returns, distinct
 from trimaran.storage.operations.traits import Scope, Traits, management_traits
@@ -27,7 +26,7 @@ GROUP_SCOPE = "MessageGroup"
 class PutTopic(Command["TopicPut"], frozen=True, tag=15):
     """Create a topic, or change the labels of one."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.TOPIC, adds_data=True)
+    traits = management_traits(Right.MANAGE, Scope.TOPIC, adds_data=True)
 
     topic: str
     fifo: bool = False
@@ -38,7 +37,7 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
     owner: str = ""
     """The access key whose quota a new topic uses; empty if there is none."""
     expected_labels: dict[str, str] = {}
-    """Values that the topic's labels must currently have; an empty value stands for an absent label. Needs level 8."""
+    """Values that the topic's labels must currently have; an empty value stands for an absent label."""
     by_program: bool = False
     """Whether a running program declares it (`storage.records.owners`)."""
 
@@ -46,18 +45,11 @@ class PutTopic(Command["TopicPut"], frozen=True, tag=15):
     def is_valid(self) -> bool:
         return TOPIC_NAME.fullmatch(self.topic) is not None
 
-    @property
-    def level_required_by_values(self) -> int:
-        return OWNERS_LEVEL if self.by_program else SNS_LEVEL if self.expected_labels else LEVEL_MIN
-
-    def without_optional_values(self) -> Self:
-        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
-
 
 class DeleteTopic(Command[Done], frozen=True, tag=16):
     """Delete a topic, its subscriptions and its routing records. Only subscription queues are deleted with it."""
 
-    traits = management_traits(LEVEL_MIN, Right.MANAGE, Scope.TOPIC, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.TOPIC, adds_data=False)
 
     topic: str
 
@@ -65,7 +57,7 @@ class DeleteTopic(Command[Done], frozen=True, tag=16):
 class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
     """Create a subscription, or replace it. See `storage.records.Subscription`."""
 
-    traits = management_traits(LEVEL_MIN, Right.SUBSCRIBE, Scope.TOPIC, adds_data=True)
+    traits = management_traits(Right.SUBSCRIBE, Scope.TOPIC, adds_data=True)
 
     topic: str
     name: str
@@ -94,13 +86,6 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
         )
 
     @property
-    def level_required_by_values(self) -> int:
-        return GRANTS_LEVEL if self.patterns else OWNERS_LEVEL if self.by_program else LEVEL_MIN
-
-    def without_optional_values(self) -> Self:
-        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
-
-    @property
     def resource_names(self) -> tuple[str, ...]:
         return distinct(self.topic, self.queue, self.dead_letter_queue)
 
@@ -113,16 +98,12 @@ class PutSubscription(Command["TopicPut"], frozen=True, tag=17):
 class DeleteSubscription(Command[Done], frozen=True, tag=18):
     """Delete a subscription. Messages that it has routed stay, unless they are in a subscription queue."""
 
-    traits = management_traits(LEVEL_MIN, Right.SUBSCRIBE, Scope.TOPIC, adds_data=False)
+    traits = management_traits(Right.SUBSCRIBE, Scope.TOPIC, adds_data=False)
 
     topic: str
     name: str
     patterns: list[str] = []
     """The subscription's queue must match one of these; if empty, any queue."""
-
-    @property
-    def level_required_by_values(self) -> int:
-        return GRANTS_LEVEL if self.patterns else LEVEL_MIN
 
 
 # --- queries ----------------------------------------------------------------------------------------------------------
@@ -131,7 +112,7 @@ class DeleteSubscription(Command[Done], frozen=True, tag=18):
 class GetTopic(Returns["TopicInfo"], frozen=True, tag=39):
     """Get one topic."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
+    traits = Traits(Right.LOOK, Scope.TOPIC)
 
     topic: str
 
@@ -139,7 +120,7 @@ class GetTopic(Returns["TopicInfo"], frozen=True, tag=39):
 class ListTopics(Returns["TopicList"], frozen=True, tag=40):
     """List topics by name."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.ALL_SHARDS)
+    traits = Traits(Right.LOOK, Scope.ALL_SHARDS)
 
     after: str = ""
     """Only names after this one."""
@@ -151,7 +132,7 @@ class ListTopics(Returns["TopicList"], frozen=True, tag=40):
 class ListSubscriptions(Returns["SubscriptionList"], frozen=True, tag=41):
     """List a topic's subscriptions by name."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
+    traits = Traits(Right.LOOK, Scope.TOPIC)
 
     topic: str
     after: str = ""
@@ -172,7 +153,7 @@ class Sample(msgspec.Struct, array_like=True, frozen=True):
 class PreviewPublish(Returns["Verdicts"], frozen=True, tag=42):
     """Dry-run a publish: report which subscriptions would match the messages, and why the others would not."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
+    traits = Traits(Right.LOOK, Scope.TOPIC)
 
     topic: str
     messages: list[Sample]
@@ -181,7 +162,7 @@ class PreviewPublish(Returns["Verdicts"], frozen=True, tag=42):
 class GetRoutes(Returns["MessageRoutes"], frozen=True, tag=43):
     """Get the queues that a published message was routed to."""
 
-    traits = Traits(LEVEL_MIN, Right.LOOK, Scope.TOPIC)
+    traits = Traits(Right.LOOK, Scope.TOPIC)
 
     topic: str
     message_id: int

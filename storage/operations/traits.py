@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.rights import Right
 from trimaran.storage.roles import KIND_OF
 
@@ -60,8 +61,6 @@ def fixed_cost(operation: object, layout: QueueLayout) -> int:
 class Traits(msgspec.Struct, frozen=True):
     """The traits of a query."""
 
-    level: int
-    """The level that introduced the operation (`storage.levels`)."""
     right: Right
     """The right that an access key needs."""
     scope: Scope
@@ -75,6 +74,8 @@ class Traits(msgspec.Struct, frozen=True):
     """Returns the number of messages in its block, whose checksums the leader verifies. Without this trait, the
     operation is refused if it has a block.
     """
+    level: int = LEVEL_MIN
+    """The level that introduces the operation, if the last release lacks it. A test finds one that is left out."""
 
 
 class CommandTraits(Traits, frozen=True, kw_only=True):

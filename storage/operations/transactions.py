@@ -31,7 +31,6 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
     """
 
     traits = send_traits(
-        LEVEL_MIN,
         Right.SEND,
         Scope.ONE_SHARD,
         cost=_cost_of_steps,

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.levels import SEQUENCE_NUMBERS_LEVEL, read_level
 from trimaran.storage.lookup import find_migration
-from trimaran.storage.operations.aws import AwsState, AwsStateWithSequences, SigningKeyList
+from trimaran.storage.operations.aws import AwsState, SigningKeyList
 
 
 def aws_state(state: State) -> AwsState:
@@ -16,10 +15,8 @@ def aws_state(state: State) -> AwsState:
     key = state.get(keys.SIGNING_KEY)
     upgraded_ms = keys.read_u64(raised) if raised else migration.adopted_ms if migration else 0
     signing_key = None if key is None else records.decode_signing_key(key)
-    if read_level(state) < SEQUENCE_NUMBERS_LEVEL:
-        return AwsState(upgraded_ms, signing_key)
     reached = state.get(keys.SEQUENCE_TIME_KEY)
-    return AwsStateWithSequences(upgraded_ms, signing_key, keys.read_u64(reached) if reached else 0)
+    return AwsState(upgraded_ms, signing_key, keys.read_u64(reached) if reached else 0)
 
 
 def signing_keys(state: State) -> SigningKeyList:

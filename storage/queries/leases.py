@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.levels import END_LEASES_LEVEL, read_level
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.search import AbandonedLeases, AbandonedLeasesWithExpiries, FindAbandonedLeases
+from trimaran.storage.operations.search import AbandonedLeases, FindAbandonedLeases
 from trimaran.storage.operations.settle import Claim
 
 SEGMENTS_LOOKED_AT = 2000
@@ -44,6 +43,4 @@ def answer(state: State, query: FindAbandonedLeases) -> AbandonedLeases | Refuse
                 if segment.consumer in consumers:
                     claims.append(Claim(segment.token, chunk_id + segment.first, segment.count))
                     expiries.append(due_ms)
-    if read_level(state) < END_LEASES_LEVEL:
-        return AbandonedLeases(claims, resume)
-    return AbandonedLeasesWithExpiries(claims, resume, [], expiries)
+    return AbandonedLeases(claims, resume, [], expiries)

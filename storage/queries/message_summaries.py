@@ -8,13 +8,11 @@ import msgspec
 
 from trimaran.storage.base.protocols import State
 from trimaran.storage.block import StoredMessage
-from trimaran.storage.levels import TASK_LISTS_LEVEL, read_level
 from trimaran.storage.limits import ID_END
 from trimaran.storage.lookup import find_message, find_queue, read_messages, state_of
 from trimaran.storage.operations.refusals import QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.search import (
     Browsed,
-    BrowsedWithTasks,
     MessageSummary,
     SummarizeMessages,
     TaskSummary,
@@ -79,7 +77,6 @@ class Page:
     def __init__(self, state: State, queue: Queue) -> None:
         self._state = state
         self._queue = queue
-        self._has_tasks = read_level(state) >= TASK_LISTS_LEVEL
         self._tasks: list[TaskSummary] = []
         self.messages: list[MessageSummary] = []
         self.bytes_left = READ_BYTES_MAX
@@ -97,33 +94,30 @@ class Page:
         """Append the summary of a message."""
         chunk_id, chunk, segment, message_id = message
         error = self._last_error(message)
-        if self._has_tasks:
-            task = TaskSummary(
-                is_retrying=is_retrying(segment, call),
-                is_nacked=is_nacked(segment),
-                is_dead_letter=is_dead_letter(self._queue, segment),
-                sent_ms=chunk.sent_ms,
-                last_ms=segment.last_ms,
-            )
-            if call is not None:
-                self.bytes_left -= SUMMARY_BYTES + FORMAT_FACTOR * min(stored.body_bytes, 2 * READ_CHARACTERS)
-                task.name = call.name
-                task.arguments = format_arguments(call)
-                error = error or ("" if task.is_dead_letter else _error_of_retry(call))
-            self._tasks.append(task)
+        task = TaskSummary(
+            is_retrying=is_retrying(segment, call),
+            is_nacked=is_nacked(segment),
+            is_dead_letter=is_dead_letter(self._queue, segment),
+            sent_ms=chunk.sent_ms,
+            last_ms=segment.last_ms,
+        )
+        if call is not None:
+            self.bytes_left -= SUMMARY_BYTES + FORMAT_FACTOR * min(stored.body_bytes, 2 * READ_CHARACTERS)
+            task.name = call.name
+            task.arguments = format_arguments(call)
+            error = error or ("" if task.is_dead_letter else _error_of_retry(call))
+        self._tasks.append(task)
         info = message_info(chunk_id, chunk, segment, message_id - chunk_id)
         self.messages.append(MessageSummary(info, stored.body_bytes, _excerpt(stored), error))
 
     def outcome(self, total: int, resume: tuple[int, int] | None) -> Browsed:
-        """Return the collected summaries. From cluster level 12 on, the result also describes each message's task."""
-        if not self._has_tasks:
-            return Browsed(self.messages, total, resume)
+        """Return the collected summaries."""
         last_id = self._queue.next_id - 1
-        return BrowsedWithTasks(self.messages, total, resume, self._tasks, last_id)
+        return Browsed(self.messages, total, resume, self._tasks, last_id)
 
     def _last_error(self, message: Located) -> str:
         segment = message.segment
-        if not (segment.attempts or (self._has_tasks and is_nacked(segment))) or segment.due_ms == DEAD:
+        if not (segment.attempts or is_nacked(segment)) or segment.due_ms == DEAD:
             return ""
         known = final_states.history_of(self._state, self._queue, message.message_id, message[:3])
         for event in () if isinstance(known, Refused) else reversed(known.events):

@@ -10,7 +10,6 @@ import msgspec
 
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
-from trimaran.storage.levels import BLOCKED_GROUPS_AGE_LEVEL, read_level
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     FILTER_INDEX_WINDOW_MS,
@@ -172,10 +171,7 @@ def _oldest(state: State, queue: Queue) -> tuple[int, int]:
     """
     prefix = keys.ready_prefix(queue.number)
     start = b""
-    # At level 7, blocked groups are left out, so that all nodes of a cluster with mixed releases report the same age.
-    oldest_ms, read_bytes = (
-        _oldest_by_id(state, queue) if queue.grouped_ready and read_level(state) >= BLOCKED_GROUPS_AGE_LEVEL else (0, 0)
-    )
+    oldest_ms, read_bytes = _oldest_by_id(state, queue) if queue.grouped_ready else (0, 0)
     for _ in range(OLDEST_LOOKED_AT):
         found = state.first(prefix, start)
         if found is None:

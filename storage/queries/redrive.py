@@ -19,7 +19,6 @@ from trimaran.storage.filters.budget import READ_BYTES, Budget
 from trimaran.storage.filters.compiler import compile_filter
 from trimaran.storage.filters.conditions import FilterError
 from trimaran.storage.filters.filter import Filter, FilterScope
-from trimaran.storage.levels import read_level
 from trimaran.storage.limits import BATCH_MESSAGES_MAX, ID_END, REDRIVE_LOOK_BYTES_MAX, REDRIVE_LOOK_SEGMENTS_MAX
 from trimaran.storage.lookup import find_queue, read_messages, segments_after
 from trimaran.storage.operations.entry import Outcome
@@ -82,9 +81,9 @@ def answer(state: State, query: RedriveQuery, budget: Budget | None = None) -> O
 class DeadLetterFilter:
     """A compiled filter for dead letters. Raises `FilterError` if it is invalid."""
 
-    def __init__(self, chosen: RedriveFilter, level: int) -> None:
-        self._dead = _compiled(chosen.dead, "attributes", level)
-        parts = _compiled(chosen.attributes, "attributes", level), _compiled(chosen.body, "body", level)
+    def __init__(self, chosen: RedriveFilter) -> None:
+        self._dead = _compiled(chosen.dead, "attributes")
+        parts = _compiled(chosen.attributes, "attributes"), _compiled(chosen.body, "body")
         self._parts = [each for each in parts if each]
         self._needs_task = TASK_KEY.search(chosen.dead) is not None
         self.reads = self._needs_task or bool(self._parts)
@@ -131,8 +130,8 @@ def dead_fields(dead: DeadLetterInfo) -> dict[str, str | int]:
     }
 
 
-def _compiled(text: str, on: FilterScope, level: int) -> Filter | None:
-    return compile_filter(text, on, level) if text else None
+def _compiled(text: str, on: FilterScope) -> Filter | None:
+    return compile_filter(text, on) if text else None
 
 
 compiled_filter = lru_cache(maxsize=64)(DeadLetterFilter)
@@ -242,7 +241,7 @@ def _chooser(queue: Queue, to: str, patterns: Sequence[str]) -> Callable[[Segmen
 
 def _preview(state: State, queue: Queue, query: PreviewRedrive, budget: Budget) -> Outcome:
     try:
-        wanted = compiled_filter(query.filter, read_level(state))
+        wanted = compiled_filter(query.filter)
     except FilterError:
         return Refused(REDRIVE_FILTER)
     choose = _chooser(queue, query.to, query.patterns)
@@ -273,7 +272,7 @@ def next_step(state: State, now_ms: int, budget: Budget) -> StepRedrive | None:
     if redrive.undoes:
         return _next_undo(state, number, redrive, messages_max, budget)
     try:
-        wanted = compiled_filter(redrive.filter, read_level(state))
+        wanted = compiled_filter(redrive.filter)
     except FilterError:
         # A gateway has accepted this filter, so that gateway must run another release.
         return StepRedrive(number, task, redrive.step, [], redrive.after, cause=REDRIVE_FILTER)
@@ -294,7 +293,7 @@ def _next_undo(state: State, number: int, redrive: Redrive, messages_max: int, b
         return step
     after = max(redrive.after, moved.first_id - 1)
     messages_max = tracebacks.movable(state, queue.number, messages_max)
-    wanted = compiled_filter(RedriveFilter(), read_level(state))
+    wanted = compiled_filter(RedriveFilter())
 
     def choose(segment: Segment) -> str:
         return moved.queue if is_undoable(segment, redrive.undoes) else ""

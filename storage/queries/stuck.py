@@ -16,7 +16,6 @@ from operator import attrgetter
 from trimaran.storage import keys, records
 from trimaran.storage.base.protocols import State
 from trimaran.storage.dates import read_calendar
-from trimaran.storage.levels import MESSAGE_AGE_LEVEL, WORK_WARNINGS_LEVEL, read_level
 from trimaran.storage.limits import LIST_BYTES_MAX, LIST_RECORD_BYTES, SCHEDULE_LATE_MS
 from trimaran.storage.lookup import find_message, find_queue, state_of
 from trimaran.storage.operations.stuck import (
@@ -30,7 +29,6 @@ from trimaran.storage.operations.stuck import (
     StuckMessage,
     StuckMessages,
     StuckMessagesWithAges,
-    StuckMessagesWithProgress,
     StuckOutcome,
     StuckQuery,
     StuckQueue,
@@ -64,7 +62,6 @@ def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
     found = list[StuckQueue]()
     progress: dict[str, QueueProgress] = {}
     oldest: dict[str, list[StuckMessage]] = {}
-    level = read_level(state)
     bytes_left = PAGE_BYTES
     before_ms = read_calendar(state).instant_of(query.blocked_before_ms)
     for name in query.queues:
@@ -77,14 +74,10 @@ def _stuck_messages(state: State, query: FindStuckMessages) -> StuckMessages:
             continue
         sample = _Sample(state, queue)
         found.append(StuckQueue(name, sample.most_failed(), sample.longest_blocking(before_ms)))
-        if level >= WORK_WARNINGS_LEVEL:
-            progress[name] = QueueProgress(*sample.leases(), losses.read(state, queue))
-        if level >= MESSAGE_AGE_LEVEL:
-            oldest[name] = sample.oldest_delivered()
+        progress[name] = QueueProgress(*sample.leases(), losses.read(state, queue))
+        oldest[name] = sample.oldest_delivered()
         bytes_left -= sample.read_bytes
-    if oldest:
-        return StuckMessagesWithAges(found, progress, oldest)
-    return StuckMessagesWithProgress(found, progress) if progress else StuckMessages(found)
+    return StuckMessagesWithAges(found, progress, oldest) if progress else StuckMessages(found)
 
 
 class _Sample:
@@ -292,7 +285,7 @@ def _keeps_skipping(state: State, schedule: Schedule) -> bool:
     count as time in which the message was unfinished.
     """
     queue = find_queue(state, schedule.plan.queue)
-    if read_level(state) < WORK_WARNINGS_LEVEL or queue is None or queue.number != schedule.last_number:
+    if queue is None or queue.number != schedule.last_number:
         return False
     found = find_message(state, queue, schedule.last_id)
     if found is None or queue.settings.paused or (segment := found[2]).due_ms == DEAD:

@@ -35,8 +35,8 @@ def set_calendar(work: UnitOfWork, operation: SetCalendar) -> Done | Refused:
         work.state.put(keys.CALENDAR_KEY, records.encode(calendar.with_step(work.now_ms + 1, operation.offset_ms)))
         work.is_calendar_changed = True
         work.set_timer(work.now_ms, keys.TIMER_DATES, b"")
-    # Plan the schedules again only after a large step back. After a smaller step, they pause instead of repeating a
-    # run.
+    # If the date was set back far, each schedule's next run is computed again from the new date. After a small step
+    # back, a schedule keeps its next run and waits for that date, so that no run is repeated.
     if step_ms < -SCHEDULE_LATE_MS:
         work.set_timer(work.now_ms, keys.TIMER_SCHEDULES, b"")
     return Done()

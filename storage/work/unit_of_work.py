@@ -70,7 +70,7 @@ class UnitOfWork:
         self.takes_left = ENTRY_TAKES_MAX
         """The runs of messages that the entry's remaining receives may lease."""
         self.pieces_left = PIECES_MAX
-        """The chunks that the entry's remaining operations may split off. Splits for edits do not count."""
+        """How many more new chunks this entry may create by splitting chunks. A split that edits a message is free."""
         self.eviction_steps_left = EVICTION_STEPS_MAX
         """The steps that the entry's remaining sends may spend on evicting messages from full queues."""
         self.forgets_left = NOTES_FORGET_MAX

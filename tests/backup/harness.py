@@ -71,9 +71,8 @@ class BackedUpCluster(DiskCluster):
         reports = [replica.report() for replica in self.replicas.values()]
         leader = next((report.node for report in reports if report.serving), None)
         healthy = [report.node for report in reports if report.not_ready_reason is None and report.has_quorum]
-        outdated = [report.node for report in reports if report.level_max < 8]
-        sources = sorted(set(healthy) - set(outdated), key=lambda name: (name == leader, name))
-        return View("c", leader, sources, outdated, "the cluster has no leader")
+        sources = sorted(healthy, key=lambda name: (name == leader, name))
+        return View("c", leader, sources, "the cluster has no leader")
 
     def send(self, node: str, request: BackupRequest) -> None:
         def respond(response: BackupResponse) -> None:

@@ -217,16 +217,6 @@ def test_encryption_hides_the_bodies(single, tmp_path, key):
     assert restored_bodies(tmp_path, Catalog(single.catalog.destination, Codec(key), "c"), point) == sent
 
 
-def test_backup_of_an_older_release_fails_with_a_remedy(tmp_path):
-    with closing(BackedUpCluster(tmp_path, "a")) as cluster:
-        cluster.level_max["a"] = 7
-        cluster.start()
-        cluster.run(1.0)
-        with pytest.raises(PermanentError, match="the release on a cannot serve backups: upgrade every node"):
-            cluster.writer(BackupPlan(60_000)).run()
-        assert cluster.asked == []
-
-
 @pytest.mark.extended
 def test_scheduled_backup_outlasts_a_cluster_without_a_leader(single, monkeypatch):
     monkeypatch.setattr(shard_reader, "LEADER_TIMEOUT_S", 0.2)

@@ -90,7 +90,7 @@ def back_up(kept: tuple, true_ms: int, now_ms: int, downtime_ms: int, calendar: 
     """Add a point to the pairs of a true time and a point, and return those that `--keep` leaves."""
     previous = kept[-1][1] if kept else None
     leader = BackupLogResponse(0, "", [], 0, True, now_ms + calendar.offset_ms, [], False, calendar, False, downtime_ms)
-    running_ms, downtime_ms = point_times.split_cluster_time(leader, previous)
+    running_ms, downtime_ms = point_times.split_cluster_time(leader)
     if previous and (kept[-1][0], previous.at_ms, previous.running_ms) == (true_ms, leader.clock_ms, running_ms):
         return kept
     number = previous.number + 1 if previous else 1

@@ -39,7 +39,7 @@ MISSING_RULES = {
     ),
     "running time": (
         *("pruned", 1, False, ["minutes pass", "off", "clock a year ahead", "start"]),
-        (point_times, "split_cluster_time", lambda leader, _: (leader.calendar.instant_of(leader.clock_ms), 0)),
+        (point_times, "split_cluster_time", lambda leader: (leader.calendar.instant_of(leader.clock_ms), 0)),
     ),
     "past runs": (
         *("repeated", 1, False, ["minutes pass", "clock hours behind", "a day passes"]),

@@ -288,7 +288,7 @@ FROZEN = (
 
 def check_released(level: int) -> None:
     """Raises `AssertionError` if today's code lacks or has changed anything of a released level."""
-    breaks = Comparison(read(level), Description().schema).breaks
+    breaks = [each for each in Comparison(read(level), Description().schema).breaks if each not in symbols.UNSENT]
     assert not breaks, "\n".join([*breaks, FROZEN.format(level=level)])
 
 

@@ -72,6 +72,14 @@ RENAMED = {
 REMOVED = {"chunk_timer_key"}
 """Key functions that were removed because another function builds the same keys."""
 
+UNSENT = {
+    *(f"outcome no longer takes tag {tag}" for tag in (111, 130, 150, 223)),
+    *(f"LocalReadResponse.outcome no longer takes tag {tag}" for tag in (111, 130, 150, 223)),
+    "Report.unused no longer takes a struct",
+    "Report.release had the default ['0.1.0'], has ['']",
+}
+"""Differences from released schemas in what is never stored, and is not sent at a served level. Never reuse a tag."""
+
 CORRECTED_QUERIES: dict[int, str] = {}
 """Tags of queries whose recorded answers were wrong, each with the reason. Answers are not replicated state."""
 

@@ -6,7 +6,6 @@ import pytest
 
 from tests.simulation.manual_cluster import ManualCluster
 from trimaran.storage.block import encode_block
-from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.search import FindAbandonedLeases
@@ -59,8 +58,8 @@ class Scene(ManualCluster):
 
 
 @pytest.fixture
-def scene(request):
-    scene = Scene(1, getattr(request, "param", LEVEL_MAX))
+def scene():
+    scene = Scene(1)
     with scene.world.installed():
         yield scene
     assert not scene.violations
@@ -90,21 +89,6 @@ def test_quiet_gateway_keeps_its_place_in_the_line(scene):
     scene.run_for(10.0)
     scene.send("n3")
     assert list(map(attempts, asked)) == [[1], [], []]
-    assert not [line for line in scene.said if "gateway is not responding" in line]
-
-
-@pytest.mark.parametrize("scene", [8], indirect=True)
-def test_older_release_is_not_pinged_and_its_receives_have_no_new_limits(scene):
-    scene.start()
-    waiting = []
-
-    async def receive(client):
-        waiting.append((await client.submit(Receive("q", 5, 0, 1, WAIT_MS, bytes_max=1), timeout_ms=1000)).outcome)
-
-    scene.world.spawn(scene.world.through(scene.first, receive))
-    scene.run_for(5.0)
-    scene.send(scene.second, 3)
-    assert [delivery.count for delivery in waiting[0].deliveries] == [3]
     assert not [line for line in scene.said if "gateway is not responding" in line]
 
 

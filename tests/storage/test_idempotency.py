@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from tests.storage.harness import identifiers_of
 from tests.storage.test_machine import Shard, claim, shard
 from trimaran.storage.block import encode_block
-from trimaran.storage.levels import SEND_KEYS_LEVEL
 from trimaran.storage.limits import (
     ACCESS_KEY_ID_MAX,
     KEY_LATE_MS,
@@ -19,7 +18,6 @@ from trimaran.storage.limits import (
 )
 from trimaran.storage.operations import refusals
 from trimaran.storage.operations.backup import MarkRestored
-from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.entry import Keyed, encode_item
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.refusals import Refused
@@ -207,12 +205,6 @@ def test_combined_send_is_refused_inside_another_operation(shard: Shard) -> None
     operation = Send("q", 1, keys=[key_at(0, 1)])
     for outer in (Transaction([operation], [len(BLOCK)]), replace(send(1), operation=operation)):
         assert shard.do(outer, BLOCK) == Refused(refusals.MALFORMED)
-
-
-def test_combined_send_keeps_its_keys_at_a_lower_level() -> None:
-    """It must be refused there: without its keys, a retry would send the messages again."""
-    operation = Send("q", 1, dedup_window_ms=1000, keys=[key_at(0, 1)]).without_optional_values()
-    assert (operation.keys, level_of(operation)) == ([key_at(0, 1)], SEND_KEYS_LEVEL)
 
 
 def test_combined_send_counts_its_keys_towards_the_cost_of_an_entry() -> None:

@@ -33,7 +33,7 @@ from trimaran.cluster.client.errors import ClusterError
 from trimaran.storage.operations.messages import CancelMessage, ChangeMessage
 from trimaran.storage.operations.redrive import RetryDeadLetter
 from trimaran.storage.operations.retries import RetryNow
-from trimaran.storage.operations.search import BrowsedWithTasks, TaskSummary
+from trimaran.storage.operations.search import TaskSummary
 from trimaran.storage.rights import Right
 
 MATCHES_MAX = 1000
@@ -111,7 +111,6 @@ async def _change_matching(request: web.Request, action: _Action) -> web.Respons
                 break
             scan = replace(wanted, oldest_first=True, after_ms=resume[0], after_id=resume[1], limit=LIMIT_MAX)
             page = (await submit(request, scan, is_counted=number > 0 or not params.dry_run)).outcome
-            assert isinstance(page, BrowsedWithTasks)
             last_id = page.last_id if last_id is None else last_id
             resume = page.resume
             if resume is not None and not resume[0] and resume[1] >= last_id:

@@ -15,7 +15,6 @@ from trimaran.cluster.runtime.time_slices import time_slice
 from trimaran.storage.block import StoredMessage
 from trimaran.storage.operations.search import (
     Browsed,
-    BrowsedWithTasks,
     CountRetries,
     MessageSummary,
     RetryCount,
@@ -39,7 +38,6 @@ Summary = tuple[MessageSummary, TaskSummary]
 
 def summaries_in(page: Browsed) -> Iterator[Summary]:
     """Yield each message of a listing with its `TaskSummary`."""
-    assert isinstance(page, BrowsedWithTasks)
     return zip(page.messages, page.tasks, strict=True)
 
 

@@ -34,7 +34,6 @@ from trimaran.storage.operations.stuck import (
     QueueProgress,
     StuckMessage,
     StuckMessagesWithAges,
-    StuckMessagesWithProgress,
     StuckQueue,
 )
 from trimaran.storage.records.queues import Losses
@@ -288,7 +287,7 @@ async def _inspect(
         page = (await continue_local_read(request, query)).outcome
         if isinstance(page, Refused):
             return
-        progress = page.progress if isinstance(page, StuckMessagesWithProgress) else {}
+        progress = page.progress if isinstance(page, StuckMessagesWithAges) else {}
         oldest = page.oldest if isinstance(page, StuckMessagesWithAges) else {}
         for queue, found in zip(batch, page.queues, strict=False):
             name = queue.queue

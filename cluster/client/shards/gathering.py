@@ -29,7 +29,6 @@ from trimaran.storage.operations.stuck import (
     FindStuckMessages,
     StuckMessages,
     StuckMessagesWithAges,
-    StuckMessagesWithProgress,
     StuckQueue,
 )
 from trimaran.storage.operations.topics import ListTopics, TopicList
@@ -190,11 +189,9 @@ class Gathering(NamedTuple):
             results.update(zip(names, found, strict=False))
         count = next((at for at, name in enumerate(query.queues) if name not in results), len(query.queues))
         merged = StuckMessagesWithAges([results[name] for name in query.queues[:count]], progress={}, oldest={})
-        # A shard at an older feature level returns an older type of page, which lacks `progress` or `oldest`.
         for page in pages:
-            if isinstance(page, StuckMessagesWithProgress):
-                merged.progress.update(page.progress)
             if isinstance(page, StuckMessagesWithAges):
+                merged.progress.update(page.progress)
                 merged.oldest.update(page.oldest)
         return merged
 

@@ -6,7 +6,6 @@ from typing import Literal
 
 import msgspec
 
-from trimaran.storage.levels import ALL_OWNERS_LEVEL, PUSH_LEVEL
 from trimaran.storage.limits import (
     FILTER_BYTES_MAX,
     PUSH_CONCURRENCY_MAX,
@@ -37,7 +36,7 @@ def _are_valid(settings: PushSettings) -> bool:
 class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
     """Create or replace a queue's push target. A full disk allows this, because a target drains its queue."""
 
-    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
     settings: PushSettings
@@ -51,13 +50,6 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
     """
 
     @property
-    def level_required_by_values(self) -> int:
-        return ALL_OWNERS_LEVEL if self.by_program else PUSH_LEVEL
-
-    def without_optional_values(self) -> PutPushTarget:
-        return msgspec.structs.replace(self, by_program=False) if self.by_program else self
-
-    @property
     def is_valid(self) -> bool:
         return _are_valid(self.settings)
 
@@ -65,7 +57,7 @@ class PutPushTarget(Command["PushTargetPut"], frozen=True, tag=170):
 class DeletePushTarget(Command[Done], frozen=True, tag=171):
     """Delete a queue's push target. Its messages stay."""
 
-    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
 
@@ -73,7 +65,7 @@ class DeletePushTarget(Command[Done], frozen=True, tag=171):
 class ResumePushTarget(Command["PushTargetPut"], frozen=True, tag=172):
     """Make a target active again, whatever its health."""
 
-    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False)
 
     queue: str
 
@@ -81,7 +73,7 @@ class ResumePushTarget(Command["PushTargetPut"], frozen=True, tag=172):
 class ReportPushHealth(Command[Done], frozen=True, tag=173):
     """Store the health of a target, unless the target has changed or is disabled. Pushers submit this."""
 
-    traits = management_traits(PUSH_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     version: int
@@ -98,7 +90,7 @@ class ReportPushHealth(Command[Done], frozen=True, tag=173):
 class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
     """Create or change a subscription, its queue and that queue's target. A new one is pending."""
 
-    traits = management_traits(PUSH_LEVEL, Right.MANAGE, Scope.TOPIC, adds_data=True)
+    traits = management_traits(Right.MANAGE, Scope.TOPIC, adds_data=True)
 
     topic: str
     name: str
@@ -151,7 +143,7 @@ class PutHttpSubscription(Command["PushTargetPut"], frozen=True, tag=174):
 class ConfirmHttpSubscription(Command[Done], frozen=True, tag=175):
     """Start routing messages to a pending subscription. A gateway submits this after it has verified the token."""
 
-    traits = management_traits(PUSH_LEVEL, Right.ADMINISTER, Scope.QUEUE, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.QUEUE, adds_data=False)
 
     queue: str
     version: int

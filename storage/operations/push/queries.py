@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import ORIGINS_LEVEL, PUSH_LEVEL
 from trimaran.storage.limits import BATCH_MESSAGES_MAX
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.traits import Scope, Traits
@@ -17,7 +16,7 @@ from trimaran.storage.settings import Backoff
 class GetPushTarget(Returns["PushTargetInfo"], frozen=True, tag=176):
     """Get a queue's target."""
 
-    traits = Traits(PUSH_LEVEL, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
 
@@ -25,7 +24,7 @@ class GetPushTarget(Returns["PushTargetInfo"], frozen=True, tag=176):
 class ListPushTargets(Returns["PushTargetList"], frozen=True, tag=177):
     """List targets by the name of their queue. A page has fewer than `limit` if their records are large."""
 
-    traits = Traits(PUSH_LEVEL, Right.LOOK, Scope.ALL_SHARDS)
+    traits = Traits(Right.LOOK, Scope.ALL_SHARDS)
 
     after: str = ""
     limit: int = 250
@@ -36,7 +35,7 @@ class ListPushTargets(Returns["PushTargetList"], frozen=True, tag=177):
 class ListHttpSubscriptions(Returns["PushTargetList"], frozen=True, tag=178):
     """List the targets of a topic's subscriptions, like `ListPushTargets`."""
 
-    traits = Traits(PUSH_LEVEL, Right.LOOK, Scope.TOPIC)
+    traits = Traits(Right.LOOK, Scope.TOPIC)
 
     topic: str
     after: str = ""
@@ -47,13 +46,13 @@ class ListHttpSubscriptions(Returns["PushTargetList"], frozen=True, tag=178):
 class GetPushVersion(Returns["PushVersion"], frozen=True, tag=179):
     """Get a number that changes whenever a target of the shard is deleted or gets a new version."""
 
-    traits = Traits(PUSH_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
 
 class ListOrigins(Returns["OriginList"], frozen=True, tag=185):
     """List the origins of messages by id, including removed ones that have a history. The last page is empty."""
 
-    traits = Traits(ORIGINS_LEVEL, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     after: int = 0

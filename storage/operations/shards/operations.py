@@ -10,7 +10,6 @@ from typing import Any, Literal
 
 import msgspec
 
-from trimaran.storage.levels import SHARDS_LEVEL
 from trimaran.storage.operations.command import Command, Done, Returns, level_of
 from trimaran.storage.operations.owners import ListOwners
 from trimaran.storage.operations.push.queries import ListPushTargets
@@ -28,7 +27,7 @@ from trimaran.storage.rights import Right
 class PutShardMap(Command[Done], frozen=True, tag=140):
     """Replace the shard map, if the new version directly follows the stored one."""
 
-    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     shard_map: ShardMap
 
@@ -36,7 +35,7 @@ class PutShardMap(Command[Done], frozen=True, tag=140):
 class BeginSplit(Command["ShardPlacement"], frozen=True, tag=141):
     """Record that the names matching `patterns` are to leave. From now on, a link across them is a conflict."""
 
-    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     change: int
     steps: tuple[Step, ...]
@@ -52,7 +51,7 @@ class BeginSplit(Command["ShardPlacement"], frozen=True, tag=141):
 class Fence(Command["ShardPlacement"], frozen=True, tag=142):
     """Stop serving the names that are to leave, unless there is a conflict."""
 
-    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     change: int
 
@@ -63,7 +62,7 @@ class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
     For a cancelled split, these are the same steps as before.
     """
 
-    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     change: int
     shard: int
@@ -73,13 +72,13 @@ class EndSplit(Command["ShardPlacement"], frozen=True, tag=143):
 class CleanUpSplit(Command["ShardPlacement"], frozen=True, tag=144):
     """Delete the next few queues, topics and schedules that belong to another shard."""
 
-    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
 
 class CopyQuotas(Command[Done], frozen=True, tag=145):
     """Give a data shard the quotas of shard 0, and the usage of each in all other data shards."""
 
-    traits = management_traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
+    traits = management_traits(Right.ADMINISTER, Scope.ONE_SHARD, adds_data=False)
 
     version: int
     """The index of the entry in shard 0 that last changed a quota. An older version than the stored one is ignored."""
@@ -94,19 +93,19 @@ class CopyQuotas(Command[Done], frozen=True, tag=145):
 class GetShardMap(Returns["CurrentShardMap"], frozen=True, tag=146):
     """Read the shard map from shard 0."""
 
-    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
 
 class GetPlacement(Returns["ShardPlacement"], frozen=True, tag=147):
     """Read a shard's placement."""
 
-    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
 
 class ListNames(Returns["NamePage"], frozen=True, tag=148):
     """List a shard's queues, topics and schedules, and the links between them. Families are computed from these."""
 
-    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
     after: bytes = b""
     """`NamePage.after` of the previous page."""
@@ -119,7 +118,7 @@ Listing = ListQueues | ListTopics | ListSchedules | SearchMessages | FindFailing
 class ListPart(Returns[Any], frozen=True, tag=149):
     """Answer a listing for this shard's names, unless names may have left it that the gateway still expects here."""
 
-    traits = Traits(SHARDS_LEVEL, Right.ADMINISTER, Scope.ONE_SHARD)
+    traits = Traits(Right.ADMINISTER, Scope.ONE_SHARD)
 
     steps: int
     """The number of steps in the gateway's map."""

@@ -6,7 +6,6 @@ import re
 
 import msgspec
 
-from trimaran.storage.levels import WORKFLOWS_LEVEL
 from trimaran.storage.limits import (
     BATCH_MESSAGES_MAX,
     HOLD_MS_MAX,
@@ -67,7 +66,6 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
     """
 
     traits = CommandTraits(
-        WORKFLOWS_LEVEL,
         Right.SEND,
         Scope.QUEUE,
         adds_data=True,
@@ -118,7 +116,6 @@ class CompleteStep(Command[Done], frozen=True, tag=161):
     """Ack a message. If it is a step, it succeeds with the result in the item's block. A stale receipt is refused."""
 
     traits = send_traits(
-        WORKFLOWS_LEVEL,
         Right.RECEIVE,
         Scope.QUEUE,
         cost=_cost_of_progress,
@@ -149,7 +146,7 @@ class CompleteStep(Command[Done], frozen=True, tag=161):
 class CancelWorkflow(Command[Done], frozen=True, tag=162):
     """Enqueue no more steps of a workflow, and remove those that are enqueued. `queue` is any of its queues."""
 
-    traits = management_traits(WORKFLOWS_LEVEL, Right.MANAGE, Scope.QUEUE, adds_data=False, cost=_cost_of_progress)
+    traits = management_traits(Right.MANAGE, Scope.QUEUE, adds_data=False, cost=_cost_of_progress)
 
     queue: str
     workflow: str

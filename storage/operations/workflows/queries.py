@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN, TASK_VIEWS_LEVEL, WORKFLOW_STRUCTURE_LEVEL, WORKFLOWS_LEVEL
 from trimaran.storage.operations.command import Returns
 from trimaran.storage.operations.traits import Scope, Traits
 from trimaran.storage.records.workflows import Node, Status, Workflow
@@ -14,7 +13,7 @@ from trimaran.storage.rights import Right
 class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
     """Wait up to `wait_ms` until a workflow has ended or failed, and return it. `queue` is any of its queues."""
 
-    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE, waits=True)
+    traits = Traits(Right.LOOK, Scope.QUEUE, waits=True)
 
     queue: str
     workflow: str
@@ -27,7 +26,7 @@ class GetWorkflow(Returns["WorkflowInfo"], frozen=True, tag=163):
 class ListWorkflows(Returns["WorkflowList"], frozen=True, tag=164):
     """List the workflows that belong to a queue, newest first, from the number `start` down."""
 
-    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     limit: int
@@ -38,7 +37,7 @@ class ListWorkflows(Returns["WorkflowList"], frozen=True, tag=164):
 class ReadWorkflowResult(Returns["ResultPage"], frozen=True, tag=165):
     """Read the result of a workflow that has succeeded, from the node `start` on."""
 
-    traits = Traits(WORKFLOWS_LEVEL, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     workflow: str
@@ -48,7 +47,7 @@ class ReadWorkflowResult(Returns["ResultPage"], frozen=True, tag=165):
 class ReadStepInput(Returns["ResultPage"], frozen=True, tag=166):
     """Check that a message is a step that may run, and read the result of its predecessor from the node `start` on."""
 
-    traits = Traits(WORKFLOWS_LEVEL, Right.READ, Scope.QUEUE)
+    traits = Traits(Right.READ, Scope.QUEUE)
 
     queue: str
     message_id: int
@@ -62,7 +61,7 @@ class ListSteps(Returns["StepPage"], frozen=True, tag=167):
     A workflow is a tree of numbered nodes. One page covers a limited number of nodes, beginning with node `start`.
     """
 
-    traits = Traits(TASK_VIEWS_LEVEL, Right.LOOK, Scope.QUEUE)
+    traits = Traits(Right.LOOK, Scope.QUEUE)
 
     queue: str
     workflow: str
@@ -71,10 +70,6 @@ class ListSteps(Returns["StepPage"], frozen=True, tag=167):
     """Whether to also list the container nodes (chains and groups of steps). The result then includes the containers on
     this page, and all containers that enclose the page's first node.
     """
-
-    @property
-    def level_required_by_values(self) -> int:
-        return WORKFLOW_STRUCTURE_LEVEL if self.with_containers else LEVEL_MIN
 
 
 class StepPage(msgspec.Struct, array_like=True, frozen=True, tag=167):

@@ -21,7 +21,7 @@ from trimaran.storage.operations.entry import ITEM_HEADER, Forget, Item, Keyed, 
 from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.queues import GetQueue, PurgeQueue
 from trimaran.storage.operations.receive import Delivery, Receive, Received
-from trimaran.storage.operations.refusals import DAMAGED, UPGRADE_NOT_FINISHED, Refused
+from trimaran.storage.operations.refusals import UPGRADE_NOT_FINISHED, Refused
 from trimaran.storage.operations.settle import Claim, Nack
 from trimaran.storage.operations.transactions import Transaction
 
@@ -203,29 +203,6 @@ async def test_late_lease_is_released_unless_it_has_an_idempotency_key(
     await client.submit(PurgeQueue("q"), timeout_ms=60_000)  # by now the client has handled the late outcome
     given_back = [operation for operation in settled if isinstance(operation, Nack)]
     assert given_back == ([] if is_keyed else [Nack("q", [Claim(7, 4, 1)], 0, given_back[0].reason, unseen=True)])
-
-
-async def test_late_lease_of_a_first_copy_is_released_after_a_clock_refusal_of_the_second(shard, client) -> None:
-    """A leader of release 0.3.0 refuses requests in this way while it waits for the wall clocks."""
-    refusal, lease = Refused(DAMAGED, detail="the clocks are ahead"), Received(7, 1, [Delivery(4, 1, 1, 0)])
-    released = asyncio.get_running_loop().create_future()
-
-    def respond(connection: Connection, item: Item) -> None:
-        if isinstance(item.operation, Nack):
-            released.set_result(item.operation.claims)
-            shard.done(connection, item)
-        elif len(shard.seen) == 1:
-            shard.term += 1
-            shard.report(connection)
-        else:
-            for outcome in map(encode_outcome, (refusal, lease)):
-                connection.send(OUTCOMES, ITEM_HEADER.pack(item.session, item.seq, len(outcome), 0), outcome)
-
-    shard.on_operation = respond
-    with pytest.raises(ClusterError, match="the clocks are ahead") as raised:
-        await client.submit(Receive("q", 1, 1000, 7), timeout_ms=30_000)
-    assert raised.value.outcome == "unknown"
-    assert await asyncio.wait_for(released, 10) == [Claim(7, 4, 1)]
 
 
 async def test_lease_is_released_if_the_consumer_leaves_as_it_arrives(shard: FakeShard, client: ShardClient) -> None:

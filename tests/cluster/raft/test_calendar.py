@@ -11,9 +11,7 @@ from trimaran.cluster.raft.messages import AppendResponse
 from trimaran.cluster.replica.timekeeping import IDLE_ENTRY_MS
 from trimaran.storage.block import encode_block
 from trimaran.storage.dates import Calendar, read_calendar
-from trimaran.storage.levels import CALENDAR_LEVEL, PAST_RUNS_LEVEL
 from trimaran.storage.operations.backup import MarkRestored, ResumeCluster
-from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.messages import GetMessage
 from trimaran.storage.operations.queues import GetQueue, PutQueue
 from trimaran.storage.operations.receive import Receive
@@ -34,9 +32,8 @@ def short_waits(monkeypatch):
     monkeypatch.setattr(wall_clocks, "LASTING_S", 1.0)
 
 
-def started(names="abc", level=CALENDAR_LEVEL):
+def started(names="abc"):
     cluster = MemoryCluster(names)
-    cluster.level_max = dict.fromkeys(names, level)
     cluster.start()
     cluster.run(1.5)
     cluster.do(PutQueue("q", QueueSettings()))
@@ -92,10 +89,10 @@ def calendar_error_ms(cluster, name="a"):
 @pytest.mark.parametrize(
     "step_ms", [each if each == max(STEPS_MS) else pytest.param(each, marks=pytest.mark.extended) for each in STEPS_MS]
 )
-@pytest.mark.parametrize(("names", "level"), [("a", 10), ("abc", 10), ("abc", 9)])
+@pytest.mark.parametrize("names", ["a", "abc"])
 @pytest.mark.parametrize("restart_after_s", [0.2, WAIT_S + 1])
-def test_clock_step_and_reboot_end_nothing_early(names, level, step_ms, restart_after_s):
-    cluster = started(names, level)
+def test_clock_step_and_reboot_end_nothing_early(names, step_ms, restart_after_s):
+    cluster = started(names)
     cluster.synchronized = set(names if step_ms < 0 else ())  # otherwise the downtime may be a correction
     step(cluster, step_ms)
     start_periods(cluster, 12_000)
@@ -172,14 +169,13 @@ def test_one_wrong_clock_is_reported_and_has_no_effect(running, is_leader, step_
     assert cluster.replicas[cluster.leader].report().clock_skews_s == {}
 
 
-@pytest.mark.parametrize(("level", "reported"), [(CALENDAR_LEVEL, set()), (CALENDAR_LEVEL - 1, set("abc"))])
-def test_short_pause_of_the_nodes_is_reported_only_if_the_calendar_does_not_catch_up(level, reported):
-    cluster, seen = started(level=level), set()
+def test_short_pause_of_the_nodes_is_not_reported_because_the_calendar_catches_up():
+    cluster, seen = started(), set()
     step(cluster, 2500)
     for _ in range(20):
         cluster.run(0.25)
         seen |= cluster.replicas[cluster.leader].report().clock_skews_s.keys()
-    assert seen == reported
+    assert not seen
 
 
 def test_wrong_clock_is_not_counted_again_for_a_copy_on_the_same_machine():
@@ -333,18 +329,6 @@ def test_schedule_repeats_no_run_after_a_small_step_back_nor_a_daily_one(every_m
     assert (schedule.sent, schedule.next_ms) == (1, schedule.last_ms + every_ms)
 
 
-def test_calendar_waits_for_the_end_of_an_upgrade_and_the_difference_is_reported():
-    cluster = started(level=CALENDAR_LEVEL - 1)
-    cluster.level_max = dict.fromkeys("abc", CALENDAR_LEVEL)
-    restart(cluster)
-    step(cluster, HOUR_MS)
-    cluster.run(WAIT_S + 1)
-    assert cluster.replicas[cluster.leader].report().clock_skews_s == dict.fromkeys("abc", 3600)
-    cluster.do(RaiseLevel(CALENDAR_LEVEL))
-    cluster.run(0.5)
-    assert abs(calendar_error_ms(cluster)) < 100
-
-
 def test_scrub_after_a_step_back_begins_later_than_the_one_before_and_ends_at_the_corrected_date():
     cluster, reports = started(), []
     for step_ms in (0, -HOUR_MS):
@@ -383,10 +367,9 @@ def test_estimate_of_a_node_that_missed_the_last_start_does_not_count():
     assert counts(cluster) == RUNNING
 
 
-@pytest.mark.parametrize("level", [CALENDAR_LEVEL, PAST_RUNS_LEVEL])
 @pytest.mark.parametrize("catch_up", ["one", "all"])
-def test_clock_that_is_behind_for_a_moment_repeats_no_run(level, catch_up):
-    cluster = started("a", level)
+def test_clock_that_is_behind_for_a_moment_repeats_no_run(catch_up):
+    cluster = started("a")
     cluster.do(PutSchedule("s", Plan("q", b"", every_ms=DAY_MS, catch_up=catch_up)))
     cluster.now_s += DAY_MS / 1000
     for step_ms in (0, -30 * DAY_MS, 30 * DAY_MS):

@@ -38,6 +38,7 @@ from trimaran.storage.base.disk import UnusableError
 from trimaran.storage.base.protocols import DamageError, StorageFailure
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.database.store_repair import StoreRepair
+from trimaran.storage.levels import LEVEL_SERVED
 from trimaran.storage.operations.entry import encode_entry, encode_item
 from trimaran.storage.operations.shards.operations import EndSplit, Fence, PutShardMap
 from trimaran.storage.records.key_record import NO_RECORD, KeyPolicy
@@ -132,7 +133,19 @@ def test_layout_writes_are_retried_and_never_go_back(tmp_path, monkeypatch, cloc
         place.record_layout(
             Fake(Replica, parts=SimpleNamespace(shard_map=ShardMap(version)), engine=engine, key_record=NO_RECORD)
         )
-    assert [call.args[1] for call in write.mock_calls[1:]] == [Layout("id", NODES, ShardMap(each)) for each in written]
+    assert [call.args[1] for call in write.mock_calls[1:]] == [
+        Layout("id", NODES, ShardMap(each), level_served=LEVEL_SERVED) for each in written
+    ]
+
+
+@pytest.mark.parametrize("leader", [None, "b"])
+def test_data_replica_learns_whether_its_node_has_joined_the_cluster(tmp_path, leader):
+    shard_0, data_replica = assigned(tmp_path, COPYING, ""), assigned(tmp_path, COPYING, NAME)
+    engine = follower(Membership("id", NODES))
+    for engine.core.leader in (leader, None):
+        parts = SimpleNamespace(shard_map=COPYING.shard_map)
+        shard_0.record_layout(Fake(Replica, parts=parts, engine=engine, key_record=NO_RECORD))
+        assert data_replica.has_node_joined() == (leader is not None)
 
 
 @table("entries, is_lost", at_the_fence=(1, False), before_it=(0, False), after_it=(2, False), lost_data=(1, True))

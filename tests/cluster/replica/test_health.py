@@ -168,18 +168,15 @@ LOST = INELIGIBLE | {"is_lost": True, "last_index": 1}
     far_behind=({"applied_index": 8}, "catching up$", "behind"),
     behind_a_former_leader=({"applied_index": 8, "leader": None}, "^no leader", "intact"),
     never_caught_up=({"stale_s": 2.5}, "catching up$", "behind"),
-    migrating=({"is_migrating": True}, "was migrated", "intact"),
 )
 def test_readiness_names_the_most_important_obstacle(changes, reason, state):
     staleness = Staleness()
     staleness.committed(8, 10)
     staleness.applied(8, 10 + changes.get("stale_s", 2))
     staleness.committed(9 + BACKLOG_ENTRIES, 20)
-    engine_changes = {
-        name: value for name, value in changes.items() if name not in ("damage", "stale_s", "is_migrating")
-    }
+    engine_changes = {name: value for name, value in changes.items() if name not in ("damage", "stale_s")}
     arguments = follower(**engine_changes), changes.get("damage"), staleness
-    assert re.search(reason, str(not_ready_reason(*arguments, is_migrating="is_migrating" in changes)))
+    assert re.search(reason, str(not_ready_reason(*arguments)))
     assert store_state(*arguments) == state
 
 

@@ -8,14 +8,16 @@ from tests.cluster.replica.fakes import ABC, ALONE, Fake, calls, follower, open_
 from trimaran.cluster.leader.wall_clocks import WallClocks
 from trimaran.cluster.raft.clock import DOWNTIME_MS_MAX, ClusterClock
 from trimaran.cluster.raft.membership import configured
+from trimaran.cluster.raft.tuning import Tuning
 from trimaran.cluster.replica import timekeeping
+from trimaran.cluster.replica.host import ReplicaSettings
 from trimaran.cluster.replica.levels import Levels
 from trimaran.cluster.replica.timekeeping import IDLE_ENTRY_MS, Timekeeper
 from trimaran.cluster.replica.upgrades import Upgrades
 from trimaran.storage import keys
 from trimaran.storage.database.memory_store import MemoryStore
 from trimaran.storage.dates import Calendar
-from trimaran.storage.levels import CALENDAR_LEVEL
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 from trimaran.storage.limits import KEY_WINDOW_MS
 from trimaran.storage.operations.entry import decode_entry
 from trimaran.storage.operations.key_record import RequireEncryption
@@ -28,33 +30,38 @@ def proposed(engine):
     return [[item.operation for item in decode_entry(payload)[1]] for (payload,) in calls(engine, "propose")]
 
 
+AUTO_FINISH = ReplicaSettings(tuning=Tuning(), disk_reserve_bytes=0, auto_finish_upgrade=True)
+
+
 @table(
-    "name, last_index, level, is_encrypted, requires",
-    encrypted_founders=("a", 1, 10, True, True),
-    plain=("a", 1, 10, False, False),
-    old=("a", 1, 9, True, False),
-    existing_cluster=("a", 2, 10, True, False),
-    data_shard=("a.1.1", 1, 10, True, False),
+    "name, last_index, is_encrypted, requires",
+    encrypted_founders=("a", 1, True, True),
+    plain=("a", 1, False, False),
+    existing_cluster=("a", 2, True, False),
+    data_shard=("a.1.1", 1, True, False),
 )
-def test_level_raise_of_encrypted_founders_requires_encryption(name, last_index, level, is_encrypted, requires):
+def test_level_raise_of_encrypted_founders_requires_encryption(name, last_index, is_encrypted, requires):
     engine = follower(configured([name]), name=name, propose=10)
     store = Fake(MemoryStore, last_index=last_index, applied=(1, 0), is_encrypted=is_encrypted)
-    upgrades = Upgrades(
-        store, engine, set(), Levels(name, store, engine.memberships, set(), level_max=level, auto_finish=True)
-    )
-    assert upgrades.holds_requests is (last_index == 1)
+    upgrades = Upgrades(store, engine, set(), Levels(name, store, engine.memberships, set(), AUTO_FINISH, lambda: True))
+    assert upgrades.holds_requests
     progress = (False, 9, 0), (True, 9, 1), (True, 9, 1), (True, 10, 2)
     for engine.has_applied_own_term, engine.log.applied_index, times in progress:
         upgrades.propose(1, 1)
-        assert proposed(engine) == ([[RaiseLevel(level)]] + [[RequireEncryption(True)]] * requires) * times
+        assert proposed(engine) == ([[RaiseLevel(LEVEL_MAX)]] + [[RequireEncryption(True)]] * requires) * times
 
 
-@table("supported, connected, due", ready=(8, {"b"}, RaiseLevel(8)), old=(7, {"b"}, None), absent=(8, set(), None))
+@table(
+    "supported, connected, due",
+    ready=(LEVEL_MAX, {"b"}, LEVEL_MAX),
+    old=(LEVEL_SERVED, {"b"}, LEVEL_SERVED),
+    absent=(LEVEL_MAX, set(), LEVEL_SERVED),
+)
 def test_auto_finish_needs_every_member_connected_and_upgraded(supported, connected, due):
     store = Fake(MemoryStore, last_index=9)
-    levels = Levels("a", store, follower(configured("ab")).memberships, connected, level_max=10, auto_finish=True)
+    levels = Levels("a", store, follower(configured("ab")).memberships, connected, AUTO_FINISH, lambda: True)
     levels.announced("b", supported)
-    assert levels.due() == due
+    assert levels.due() == RaiseLevel(due)
 
 
 def agreement_of(adopted, members=ABC, **announced):
@@ -84,10 +91,10 @@ def test_migration_adopts_the_most_advanced_member_that_arrives_in_time(adopted,
 class Machine(Timekeeper):
     """A leader's timekeeper. The calendar is 500 ms ahead of cluster time, and the last entry is from 2000 ms."""
 
-    def __init__(self, level=CALENDAR_LEVEL):
+    def __init__(self):
         self.uptime_s, self.wall_ms = 10, 5500
         self.clock = ClusterClock(lambda: self.uptime_s, boot_id="boot")
-        self.store = open_state({keys.LEVEL_KEY: level, keys.CALENDAR_KEY: Calendar(((0, 500),))})
+        self.store = open_state({keys.CALENDAR_KEY: Calendar(((0, 500),))})
         self.engine = follower(is_leader=True, clock_ms=2000, propose=10)
         super().__init__("a", self.clock, self.engine, self.store, lambda: self.wall_ms)
 
@@ -96,7 +103,6 @@ class Machine(Timekeeper):
     "reported, expected_ms",
     running_clock=((4000, 3000, 2500), 4000),
     estimate=((0, 3000, 2500), 3000),
-    wall_clock=((0, 0, 2500), 2500),
     ahead=((9000, 0, 0), 5000),
     before_the_log=((1000, 0, 0), 2000),
 )
@@ -144,14 +150,13 @@ def test_clock_reference_is_rewritten_at_once_only_if_it_could_mislead(passed_s,
 @table(
     "obstacle, idle_ms, entries",
     none=("", 0, [[SetCalendar(3500)]]),
-    old_level=("level", IDLE_ENTRY_MS - 1, []),
     new_leader=("term", 0, []),
     idle=("term", IDLE_ENTRY_MS, [[]]),
     paused=("pause", IDLE_ENTRY_MS, []),
 )
 def test_calendar_step_or_idle_entry_is_proposed_once(monkeypatch, obstacle, idle_ms, entries):
     monkeypatch.setattr(timekeeping, "is_cluster_paused", lambda store: obstacle == "pause")
-    machine = Machine(CALENDAR_LEVEL - (obstacle == "level"))
+    machine = Machine()
     machine.wall_clocks, machine.engine.has_applied_own_term = Fake(WallClocks, compare=3000), obstacle != "term"
     machine.clock.set(2000 + idle_ms)
     machine.on_response("b", SimpleNamespace(wall_ms=9, clock_ms=8))

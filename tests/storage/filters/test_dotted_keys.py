@@ -1,4 +1,4 @@
-"""Keys with dots: their limits, and stored filters across the raise of the level."""
+"""Keys with dots: their limits, and their meaning in each kind of stored filter."""
 
 import json
 
@@ -10,9 +10,7 @@ from trimaran.cluster.leader.topic_routing import Router
 from trimaran.storage.block import encode_block
 from trimaran.storage.filters.budget import run_to_completion
 from trimaran.storage.filters.compiler import compile_filter
-from trimaran.storage.levels import DOTTED_KEYS_LEVEL
 from trimaran.storage.limits import FILTER_NESTING_MAX, FILTER_STEPS_MAX
-from trimaran.storage.operations.levels import RaiseLevel
 from trimaran.storage.operations.publish import Publish
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.redrive import PreviewRedrive
@@ -24,39 +22,32 @@ from trimaran.storage.records import RedriveFilter
 
 DOTTED = '{"ship.port": ["Oslo"]}'
 BODIES = [(b'{"ship.port": "Oslo"}', b""), (b'{"ship": {"port": "Oslo"}}', b"")]
-MATCHES_BY_LEVEL = ((DOTTED_KEYS_LEVEL - 1, 1), (DOTTED_KEYS_LEVEL, 2))
 
 
-def test_dotted_key_of_a_cached_subscription_follows_the_level():
+def test_dotted_key_of_a_subscription_matches_both_spellings():
     shard = Shard()
     shard.do(PutTopic("t"))
     shard.do(PutSubscription("t", "s", "q", filter=DOTTED, filter_on="body"))
     router = Router(shard.store, Matching(lambda: 0.0))
-    for level, count in MATCHES_BY_LEVEL:
-        shard.do(RaiseLevel(level))
-        routed = run_to_completion(router.with_targets(Publish("t", 2), memoryview(encode_block(BODIES))))
-        assert [target.wanted for target in routed.targets] == [[(0, count)]]
+    routed = run_to_completion(router.with_targets(Publish("t", 2), memoryview(encode_block(BODIES))))
+    assert [target.wanted for target in routed.targets] == [[(0, 2)]]
 
 
-def test_dotted_key_of_a_filter_index_follows_the_level():
+def test_dotted_key_of_a_filter_index_matches_both_spellings():
     shard, receive = Shard(), Receive("q", 10, 0, 1, filter=DOTTED, filter_on="body")
     shard.do(receive)
-    for level, count in MATCHES_BY_LEVEL:
-        shard.do(RaiseLevel(level))
-        shard.do(Send("q", 2), BODIES)
-        shard.index_messages()
-        assert sum(each.count for each in shard.do(receive).deliveries) == count
+    shard.do(Send("q", 2), BODIES)
+    shard.index_messages()
+    assert sum(each.count for each in shard.do(receive).deliveries) == 2
 
 
-def test_dotted_key_of_a_redrive_follows_the_level():
+def test_dotted_key_of_a_redrive_matches_both_spellings():
     shard = Shard()
     shard.do(Send("q", 2), BODIES)
     shard.do(Receive("q", 2, 0, 1))
     shard.do(Nack("q", [Claim(1, 1, 2)], give_up=True))
-    for level, count in MATCHES_BY_LEVEL:
-        shard.do(RaiseLevel(level))
-        preview, _ = answer(shard.store, PreviewRedrive("q", filter=RedriveFilter(body=DOTTED)))
-        assert preview.destinations == {"q": count}
+    preview, _ = answer(shard.store, PreviewRedrive("q", filter=RedriveFilter(body=DOTTED)))
+    assert preview.destinations == {"q": 2}
 
 
 @pytest.mark.parametrize("key", [".", "a.", ".a", "a..b", "a.$or", "$or.a", "." * 1024])

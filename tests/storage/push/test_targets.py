@@ -5,18 +5,13 @@ import pytest
 from tests.storage.push.harness import SETTINGS, listed, name, subscribe
 from tests.storage.shards.harness import Splittable
 from tests.storage.test_machine import Shard
-from trimaran.storage.levels import PUSH_LEVEL
 from trimaran.storage.limits import LIST_BYTES_MAX, PUSH_ENDPOINT_BYTES_MAX
 from trimaran.storage.lookup import find_queue
-from trimaran.storage.operations.command import level_of
 from trimaran.storage.operations.push import commands
 from trimaran.storage.operations.push.commands import DeletePushTarget, PutPushTarget
 from trimaran.storage.operations.push.queries import ListHttpSubscriptions, ListPushTargets
 from trimaran.storage.operations.queues import DeleteQueue, PutQueue
-from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.refusals import MALFORMED, QUEUE_NOT_FOUND, Refused
-from trimaran.storage.operations.send import Send
-from trimaran.storage.operations.shards.operations import ListPart
 from trimaran.storage.operations.topics import PutTopic
 from trimaran.storage.records.push import PushSettings
 from trimaran.storage.settings import MINUTE_MS, QueueSettings
@@ -42,21 +37,7 @@ def test_push_operation_is_refused_at_level_8_as_by_releases_of_that_level(opera
     shard = Shard(level=8)
     shard.do(PutQueue("q", QueueSettings()))
     shard.do(PutTopic("t"))
-    assert level_of(operation) == PUSH_LEVEL
     assert shard.do(operation) == Refused(code)
-
-
-@pytest.mark.parametrize(
-    "operation",
-    [
-        Receive("q", 1, 0, 1, push_version=1),
-        Receive("q", 1, 0, 1, only_wait=True),
-        Send(QUEUE, 1),
-        ListPart(1, ListPushTargets()),
-    ],
-)
-def test_push_values_raise_the_level_of_an_older_operation(operation):
-    assert level_of(operation) == PUSH_LEVEL
 
 
 def test_push_targets_are_listed_in_pages_by_pattern_and_by_topic():
