@@ -43,7 +43,7 @@ def read_admin_key(environment: Mapping[str, str], file: Path | None) -> AdminKe
         name = secret_file_name(file)
         raise ValueError(f"the admin key file {name} cannot be read: {error.strerror}. {remedy}") from None
     except ValueError:
-        text = ""
+        raise ValueError(f"the admin key file {file} must hold ID:SECRET, saved as UTF-8") from None
     return _parse(text, f"the admin key file {file}")
 
 

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from yarl import URL
 
 from trimaran.api.input.secret_values import secret_file_name
+from trimaran.api.input.text import decode_text
 
 
 class Proxy(NamedTuple):
@@ -40,10 +41,12 @@ def read_proxy(text: str, credentials: Path | None) -> Proxy | None:
     if credentials is None:
         return Proxy(url, {})
     try:
-        line = credentials.read_bytes().removeprefix(b"\xef\xbb\xbf").rstrip(b"\r\n")
+        line = decode_text(credentials.read_bytes()).rstrip("\r\n").encode()
     except OSError as error:
         name = secret_file_name(credentials)
         raise ValueError(f"--push-proxy-credentials {name}: cannot read it: {error.strerror}") from None
+    except ValueError:
+        raise ValueError(f"--push-proxy-credentials {credentials} is not text: save it as UTF-8") from None
     if b":" not in line or any(byte < 32 for byte in line):
-        raise ValueError(f"--push-proxy-credentials {credentials}: expected one line of UTF-8, USER:PASSWORD")
+        raise ValueError(f"--push-proxy-credentials {credentials}: expected one line, USER:PASSWORD")
     return Proxy(url, {"proxy-authorization": f"Basic {base64.b64encode(line).decode()}"})

@@ -7,8 +7,7 @@ from collections.abc import Iterable, Iterator
 from trimaran.cluster.diagnosis.problems import Finding, finding
 from trimaran.cluster.network.wire import Report
 from trimaran.cluster.raft.names import node_of
-
-_UNITS = (("days", 86_400), ("hours", 3600), ("minutes", 60))
+from trimaran.storage.base.wording import in_large_unit
 
 
 def find_clock_problems(leaders: Iterable[Report | None]) -> Iterator[Finding]:
@@ -24,5 +23,5 @@ def find_clock_problems(leaders: Iterable[Report | None]) -> Iterator[Finding]:
 
 
 def _distance(ahead_s: int) -> str:
-    size = next((f"{abs(ahead_s) / unit_s:.1f} {unit}" for unit, unit_s in _UNITS if abs(ahead_s) >= 2 * unit_s), None)
-    return f"{size or f'{abs(ahead_s)} s'} {'ahead of' if ahead_s > 0 else 'behind'}"
+    amount, unit = in_large_unit(abs(ahead_s))
+    return f"{round(amount, 1)} {unit} {'ahead of' if ahead_s > 0 else 'behind'}"

@@ -9,7 +9,6 @@ import pytest
 
 from tests.api.validated_requests import ask
 from tests.cli.test_input import bodies, node, queue, trimaran
-from trimaran.api.input.text import decode_text
 from trimaran.cli.messages import send
 from trimaran.cli.terminal import file_sender
 from trimaran.cli.terminal.client import Client
@@ -107,21 +106,14 @@ async def test_send_file_counts_duplicates_and_refuses_one_id_for_several_lines(
     assert (await trimaran(*SEND, "--dedup-id", "x", stdin=b"e\n"))[1] == "sent message 3 to q\n"
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
-async def test_send_file_reads_other_scripts_without_a_byte_order_mark(node, trimaran, encoding):
-    texts = ["Привет\r\nмир\r\n", "你好\n晚上好\n", "一个\n", "上海\n", "ਪੰਜਾਬ\nਪੰਜਾਬ", "Привет"]
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+async def test_send_file_without_a_byte_order_mark_needs_its_encoding_named(node, trimaran, encoding):
+    texts = ["one\n", "Привет\r\nмир\r\n", "你好\n晚上好\n", "一个\n", "가다\n"]
     for text in texts:
-        await trimaran(*SEND, stdin=text.encode(encoding))
+        code, _, error = await trimaran(*SEND, stdin=text.encode(encoding))
+        assert (code, "--encoding" in error) == (2, True)
+        await trimaran(*SEND, "--encoding", encoding, stdin=text.encode(encoding))
     assert await bodies(node) == " ".join(texts).split()
-
-
-@pytest.mark.parametrize("line", ["one\n", "four\n", "one\r\n", "four\r\n", "Käse\n"])
-async def test_send_file_in_mixed_encodings_sends_nothing(node, trimaran, line):
-    for data in (line.encode() + line.encode("utf-16-le"), line.encode("utf-16") + line.encode()):
-        code, _, error = await trimaran(*SEND, stdin=data)
-        assert (code, "line 2 " in error) == (2, True), error
-    assert await bodies(node) == []
 
 
 async def test_send_file_trusts_a_byte_order_mark_and_warns_of_probable_mistakes(node, trimaran):
@@ -165,7 +157,3 @@ async def test_transaction_file_that_is_wrong_names_the_cause(node, trimaran, da
     assert code
     assert cause in error
     assert await bodies(node) == []
-
-
-def test_file_with_control_codes_as_field_separators_is_not_taken_for_utf_16():
-    assert decode_text(b"1\x012\x02") == "1\x012\x02"

@@ -28,14 +28,14 @@ SAVED_AS = {
     "bom": lambda text: text.encode("utf-8-sig"),
     "powershell": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "utf-16-be": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
-    "utf-16-without-bom": lambda text: text.encode("utf-16-le"),
     "utf-32": lambda text: text.encode("utf-32"),
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "blank-lines": lambda text: ("\n" + text.replace("\n", "\n \t\n\n")).encode(),
     "no-final-newline": lambda text: text.rstrip("\n").encode(),
 }
-saved_in_any_way = pytest.mark.parametrize("save", SAVED_AS.values(), ids=SAVED_AS)
+STRUCTURED_AS = SAVED_AS | {"utf-16-without-bom": lambda text: text.encode("utf-16-le")}
+saved_in_any_way = pytest.mark.parametrize("save", STRUCTURED_AS.values(), ids=STRUCTURED_AS)
 LINES = ['{"name": "Jörg"}', " indented \u2028 and separated ", "⛵"]
 
 
@@ -49,7 +49,7 @@ async def queue(node):
     await ask(node, "PUT", "/v1/queues/q", {})
 
 
-@saved_in_any_way
+@pytest.mark.parametrize("save", SAVED_AS.values(), ids=SAVED_AS)
 async def test_send_file_gives_the_same_messages(node, queue, trimaran, tmp_path, save):
     (tmp_path / "f").write_bytes(save("\n".join(LINES) + "\n"))
     assert (await trimaran("send", "q", "--file", str(tmp_path / "f")))[0] == 0
@@ -164,6 +164,12 @@ def test_configuration_and_key_files_are_read_in_any_form(tmp_path, monkeypatch,
     key_file().parent.mkdir()
     key_file().write_bytes(save("ID:secret\n"))
     assert saved_key() == "ID:secret"
+
+
+def test_configuration_in_a_code_page_is_refused_with_its_line_and_the_remedy(tmp_path):
+    (tmp_path / "node.toml").write_text('node = "n7"\n# Jörg\n', "cp1252")
+    with pytest.raises(ConfigError, match="line 2 .* as UTF-8"):
+        load({}, file=tmp_path / "node.toml")
 
 
 @pytest.mark.parametrize(

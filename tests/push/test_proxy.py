@@ -123,7 +123,8 @@ async def test_failures_of_the_proxy_are_named_and_count_as_no_connection(hook):
         ("proxy:3128", None, "expected http"),
         ("http://proxy/path", None, "expected http"),
         ("", b"a:hush", "needs --push-proxy"),
-        *(("http://proxy", each, "one line") for each in (b"", b"hush", b"a:hush\nb", "a:hush".encode("utf-16"))),
+        *(("http://proxy", each, "one line") for each in (b"", b"hush", b"a:hush\nb")),
+        ("http://proxy", "ä:hush".encode("cp1252"), "save it as UTF-8"),
     ],
 )
 def test_invalid_proxy_setting_is_refused_without_quoting_a_secret(credentials, url, content, error):

@@ -36,7 +36,7 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str] | None = None,
     check_variables(environment)
     given: dict[str, tuple[Any, str]] = {}
     if file is not None:
-        given |= {name: (value, f"{name} in {file}") for name, value in _read(file).items()}
+        given |= {name: (value, f"{name} in {file}") for name, value in read_settings(file).items()}
     variables = own_variables(environment)
     given |= {name: (variables[each], each) for name in FIELDS if (each := variable_of(name)) in variables}
     given |= {name: (value, flag(name)) for name, value in flags.items()}
@@ -66,13 +66,16 @@ def _build(given: Mapping[str, tuple[Any, str]], environment: Mapping[str, str])
     return config
 
 
-def _read(file: Path) -> dict[str, Any]:
+def read_settings(file: Path) -> dict[str, Any]:
+    """Return the settings in a TOML file, with their values unchecked. Raises `ConfigError`."""
     try:
         values = tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))
     except OSError as error:
         raise ConfigError(f"--config {file} cannot be read: {error.strerror}") from error
-    except ValueError as error:
+    except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"--config {file} is not valid TOML: {error}") from error
+    except ValueError as error:
+        raise ConfigError(f"--config {file}: {error}. Save it as UTF-8") from error
     for kind in ("tls", "https"):
         if isinstance(table := values.get(kind), dict):
             del values[kind]

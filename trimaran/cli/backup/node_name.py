@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import os
 import socket
-import tomllib
 from contextlib import suppress
 from pathlib import Path
 
 from trimaran.api.input.addresses import Address
-from trimaran.api.input.text import decode_text, split_lines
 from trimaran.cli.terminal.output import UsageError
 from trimaran.node.config import Config
+from trimaran.node.config_loading import read_settings
 from trimaran.node.variables import variable_of
 
 
@@ -45,7 +44,7 @@ def _is_given(setting: str, flag: str | None, file: Path | None) -> bool:
     """Whether a flag, an environment variable or `file` gives the setting. `file` is known to be valid TOML."""
     if flag or os.environ.get(variable_of(setting)):
         return True
-    return file is not None and setting in tomllib.loads("\n".join(split_lines(decode_text(file.read_bytes()))))
+    return file is not None and setting in read_settings(file)
 
 
 def _is_local(host: str) -> bool:

@@ -53,9 +53,9 @@ class BodyFile:
     def _decode(self, encoding: str) -> None:
         """Convert the data to UTF-8 with LF or CRLF."""
         try:
-            data = decode_text(self._data, encoding).encode()
+            data = decode_text(self._data, encoding or "utf-8").encode()
         except ValueError as error:
-            remedy = "Save it as UTF-8, or add --encoding cp1252 (or another), or --encoding binary"
+            remedy = "Save it as UTF-8, or add --encoding cp1252 (or utf-16-le, or another), or --encoding binary"
             raise UsageError(f"{self.name}: {error}. Nothing was sent. {remedy}") from None
         # The file was converted from a code page. Warn if that looks like a mistake.
         if encoding and b"\0" not in self._data and not self._data.endswith(data):

@@ -32,12 +32,12 @@ def read_file(file: Path) -> bytes:
         raise UsageError(f"{file_name(file)} cannot be read: {error.strerror}") from error
 
 
-def read_text(file: Path, encoding: str = "", remedy: str = "Save it as UTF-8") -> str:
+def read_text(file: Path) -> str:
     """Read a text file, or standard input for -. Raises `UsageError`."""
     try:
-        return decode_text(read_file(file), encoding)
+        return decode_text(read_file(file))
     except ValueError as error:
-        raise UsageError(f"{file_name(file)}: {error}. {remedy}") from None
+        raise UsageError(f"{file_name(file)}: {error}. Save it as UTF-8") from None
 
 
 def file_name(file: Path) -> str:

@@ -48,8 +48,10 @@ def saved_key() -> str | None:
             text = decode_text(key_file().read_bytes()).strip()
         except FileNotFoundError:
             return None
-        except (OSError, ValueError) as error:
+        except OSError as error:
             raise UsageError(f"the access key in {source} cannot be read: {error}") from error
+        except ValueError as error:
+            raise UsageError(f"{source}: {error}. Save it as UTF-8") from error
     key_id, colon, secret = text.partition(":")
     if not (key_id and colon and secret and text.isascii() and text.isprintable()):
         raise UsageError(f"{source} is not an access key: expected ID:SECRET, as `trimaran keys create` prints it")

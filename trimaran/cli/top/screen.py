@@ -12,6 +12,7 @@ from rich.text import Text
 from trimaran.api.responses import ProblemsOut, ShardStatus, Status
 from trimaran.cli.terminal.output import printable
 from trimaran.cli.top.readings import Readings, Row, age_s
+from trimaran.storage.base.wording import in_large_unit
 
 Order = Literal["ready", "leased", "dead", "sent", "acked", "oldest", "name"]
 """Sort orders. Each begins with a different letter, which is its key."""
@@ -147,7 +148,5 @@ def _duration(seconds: float | None) -> str:
         return "-"
     if seconds == inf:
         return "never"
-    for unit, size in (("d", 86_400), ("h", 3600), ("m", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f}{unit}"
-    return f"{seconds:.0f}s"
+    amount, unit = in_large_unit(seconds)
+    return f"{amount:.0f}{unit[0]}"
