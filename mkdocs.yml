@@ -128,8 +128,6 @@ nav:
           - reference/input.md
       - Releases:
           - reference/compatibility.md
-          - reference/upgrade-notes.md
-          - reference/older-releases.md
   - Internals:
       - Cluster:
           - internals/architecture.md

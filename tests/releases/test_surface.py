@@ -38,8 +38,8 @@ def test_frozen_names_and_clients_are_those_of_the_last_release():
 EARLIER = [
     ("trimaran/cli/messages.py", r'alias="-a"', 'alias="-Z"', ["trimaran send --attribute"]),
     ("trimaran/cli/terminal/output.py", r"RECEIVED = 3", "RECEIVED = 9", ["trimaran receive"]),
-    ("trimaran/node/config.py", r'= "info"', '= "error"', ["trimaran serve --log-level"]),
-    ("trimaran/node/config.py", r"le=64\b", "le=65", ["trimaran serve --gateways"]),
+    ("cluster/node_settings.py", r'= "info"', '= "error"', ["trimaran serve --log-level"]),
+    ("cluster/node_settings.py", r"ge=1, le=64\)", "ge=1, le=65)", ["trimaran serve --gateways"]),
     ("trimaran/client/blocking.py", r"def purge\(", "def clear(", ["trimaran.Queue.clear"]),
     ("trimaran/taskiq.py", r'queue: str = "taskiq"', 'queue: str = "x"', ["trimaran.taskiq.TrimaranBroker(queue=)"]),
     ("storage/settings.py", r"14 \* DAY_MS$", "13 * DAY_MS", ["Settings.retention_ms"]),
@@ -50,6 +50,12 @@ EARLIER = [
     # Of each pair, the manual shows only the first.
     ("pyproject.toml", r"^taskiq = ", "shown = []\nhidden = []\ntaskiq = ", []),
     ("docs/operate/install.md", r"`server` \|", "`server`, `shown` |", ["trimaran[shown]"]),
+    (
+        "trimaran/cli/upgrade.py",
+        r'return {"level"',
+        'return {"shown": 1, "not_shown": 1, "level"',
+        ["trimaran cluster upgrade --json .shown"],
+    ),
     ("trimaran/django.py", r"\Z", 'def shown(): "TRIMARAN_SHOWN"\ndef hidden(): "TRIMARAN_HIDDEN"\n', []),
     (
         "README.md",

@@ -18,11 +18,9 @@ from tests.releases.surface import openapi, outputs, python, reference
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
-PROBLEM_SOURCES = ["api/**/*.py", "cluster/diagnosis/*.py", "trimaran/node/*.py"]
 LITERALS = [
     # The form of the name, the string literals that qualify, their files, and the heading that shows them
     ("{}", r"TRIMARAN_[A-Z_]+", ["api/**/*.py", "trimaran/**/*.py"], None),
-    ("problem {}", r"[a-z]+(-\w+)+|certificate", PROBLEM_SOURCES, "Problem codes|Stuck work"),
     ("transport option {}", r"[a-z]+(_[a-z]+)+|key", ["trimaran/**/kombu*.py"], "Transport options"),
     ('OPTIONS["{}"]', r"(?!TASKS|OPTIONS)[A-Z_]+", ["trimaran/**/django*.py"], "Options"),
 ]
@@ -57,7 +55,7 @@ def _shown_words(heading):
     pages = [ROOT / "README.md", *(page for page in ROOT.glob("docs/**/*.md") if page.parent.name != "internals")]
     text = "\n".join(page.read_text() for page in pages)
     if heading:
-        text = "\n".join(re.findall(rf"^##? (?:{heading})\n(.*?)(?=^##? |\Z)", text, re.MULTILINE | re.DOTALL))
+        text = "\n".join(re.findall(rf"^##? {heading}\n(.*?)(?=^##? |\Z)", text, re.MULTILINE | re.DOTALL))
         assert text, f"the manual has no heading {heading!r}: correct it in {__file__}"
     code = " ".join(re.findall(r"```(?s:.*?)```|`[^`]+`|^#+ .*", text, re.MULTILINE))
     imports = re.findall(r"from (trimaran[\w.]*) import (.*)", code)

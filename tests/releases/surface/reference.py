@@ -1,4 +1,4 @@
-"""The commands, node settings, error types and metrics in the reference, which is generated afresh from the code."""
+"""The commands, node settings, error types, problem codes and metrics in the reference, generated afresh."""
 
 import re
 
@@ -33,6 +33,8 @@ def names():
     for row in rows(render("errors.md")):
         if "Status" in row:
             yield f"urn:trimaran:{codes(row['Type'])[0]}", {"status": row["Status"]}
+    for row in rows(render("problems.md")):
+        yield f"problem {codes(row[0])[0]}", {}
     for row in rows(render("metrics.md")):
         yield codes(row["Metric"])[0], {"type": row["Type"], "provides": codes(row["Labels"])}
 
