@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from pathlib import Path
 
 import msgspec
 import structlog
@@ -13,6 +14,7 @@ from trimaran.cluster.network.tls import TlsError
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.cluster.replica_process.failures import exit_code, remedy_for
 from trimaran.cluster.replica_process.process import ReplicaProcess
+from trimaran.cluster.replica_process.unmigrated_peers import check_peers
 from trimaran.cluster.runtime import garbage_collection
 from trimaran.cluster.runtime.process import (
     EXIT_INVALID_SETTINGS,
@@ -26,6 +28,7 @@ from trimaran.cluster.runtime.process import (
 from trimaran.cluster.runtime.watchdog import watchdog
 from trimaran.storage.base.disk import UnusableError, WrongSettingError
 from trimaran.storage.base.protocols import StorageFailure
+from trimaran.storage.database.migration import needs_migration
 
 DESCRIPTORS = 65_536
 """The limit on open file descriptors that this process asks for.
@@ -51,6 +54,8 @@ def main() -> None:
     die_with_parent(config.parent)
     configure_logging(config.log_format, config.log_level, node=config.node, process=f"shard-{config.shard}")
     try:
+        if needs_migration(Path(config.directory)):
+            uvloop.run(check_peers(config))
         shard = ReplicaProcess(config, held_files_max=raise_descriptor_limit(DESCRIPTORS) // 2)
         garbage_collection.configure_collector()
         reuse_memory()

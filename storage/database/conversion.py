@@ -40,7 +40,6 @@ from trimaran.storage.log.log import DiskLog
 from trimaran.storage.log.rebuild import LogBuilder, live_bytes
 from trimaran.storage.log.tolerance import Tolerance
 
-UPGRADE_FIRST = "the upgrade was not finished: run trimaran cluster upgrade finish"
 REPAIR_FIRST = "run trimaran scrub, and wait until the replica is repaired"
 _MAP_MARGIN_BYTES = 64 << 20
 
@@ -104,7 +103,7 @@ def _build(
             raise ConversionError("it had to recover from a crash or from damage first: wait until the node is ready")
         # A store without entries has no level yet. It belongs to a node that was refused for lack of a key.
         if key is None and log.last_index > 1 and decode_level(state.get(LEVEL_KEY)) < ENCRYPTION_LEVEL:
-            raise ConversionError(UPGRADE_FIRST)
+            raise ConversionError("it was written by a release without encryption: wait until the node is ready")
         _Copy(state, log, tolerance, on_progress).write(directory / CONVERTING, keys[0], segment_bytes)
     return True
 

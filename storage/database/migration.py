@@ -82,6 +82,11 @@ Progress = Callable[[int, int], None]
 """Called periodically with the bytes copied so far and the total to copy."""
 
 
+def needs_migration(directory: Path) -> bool:
+    """Whether `directory` has a store of format 2, which its own release could still open."""
+    return (directory / FILE).exists()
+
+
 def migrate(
     directory: Path,
     identity: str,
@@ -97,7 +102,7 @@ def migrate(
     old = directory / FILE
     building = directory / MIGRATING
     store = directory / STORE
-    if old.exists():
+    if needs_migration(directory):
         if store.exists() or (building / FILE).exists():
             raise UnusableError(
                 f"an older release was started in {directory} after the migration and created a new store: move "

@@ -138,7 +138,7 @@ def test_conversion_does_not_begin_without_space(directory, monkeypatch):
 
 def test_store_stays_plain_until_the_upgrade_is_finished(directory):
     create(directory, [], level=8)
-    with pytest.raises(ConversionError, match="upgrade finish"):
+    with pytest.raises(ConversionError, match="without encryption"):
         convert(directory)
     assert read_key_id(directory / "store") == ""
 
