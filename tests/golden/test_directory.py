@@ -38,6 +38,7 @@ async def test_golden_directory_delivers_every_message_once(level, tmp_path):
     expected = json.loads((tmp_path / "expected.json").read_text())
     delivered = {name: [] for name in expected}
     async with cluster:
+        assert (await cluster.ok("n1", "GET", "/v1/cluster"))["level"] == symbols.LEVEL_SERVED
 
         async def drained():
             for name, bodies in delivered.items():

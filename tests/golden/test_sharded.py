@@ -5,22 +5,19 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import signal
 
 import pytest
 
-from tests.backup.sharded import open_replica
 from tests.backup.test_processes import trimaran
 from tests.golden import archive, sharded
 from tests.golden.directory import OPTIONS
-from tests.releases.checkout import RELEASES, WORKING_TREE
+from tests.releases.checkout import WORKING_TREE
 from tests.releases.data import upgrade
 from tests.releases.data.session import Session
 from tests.releases.test_stored_data import losses
 from tests.shards.cluster import ShardedCluster
 from tests.waiting import eventually
-from trimaran.cluster.replica.shards.layout import stored_replicas
-from trimaran.storage.levels import LEVEL_MAX, read_level
+from trimaran.storage.levels import LEVEL_SERVED
 
 pytestmark = pytest.mark.parametrize("release", sharded.WITH_SHARDS)
 
@@ -40,17 +37,11 @@ async def test_golden_cluster_with_data_shards_opens_whole_and_finishes_its_upgr
         await cluster.healthy()
         api = Session(cluster, "n2")
         assert {str(shard): nodes for shard, nodes in (await cluster.placement()).items()} == expected["placement"]
-        assert (await api("GET /v1/cluster"))["level"] == RELEASES[release].level
+        assert (await api("GET /v1/cluster"))["level"] == LEVEL_SERVED
         assert losses(expected["messages"], await sharded.read_messages(api)) == []
         await trimaran("scrub", "--url", cluster.nodes["n1"].url)
-        await upgrade.finish(api)
         await check_delivery(api, expected)
-        await upgrade.check_replicas(cluster)
-        await upgrade.stop(cluster, signal.SIGTERM, *cluster.nodes)
-    for name, node in cluster.nodes.items():
-        for replica in (name, *stored_replicas(node.directory, name)):
-            with open_replica(node.directory, replica) as store:
-                assert read_level(store) == LEVEL_MAX, replica
+        await upgrade.check_raises(api)
 
 
 @pytest.mark.extended
@@ -69,11 +60,11 @@ async def test_golden_backup_with_data_shards_restores_whole(release, tmp_path):
         await cluster.healthy()
         api = Session(cluster, "n1")
         assert await cluster.placement() == {1: ["n1"], 2: ["n1"]}
-        assert (await api("GET /v1/cluster"))["level"] == RELEASES[release].level
+        assert (await api("GET /v1/cluster"))["level"] == LEVEL_SERVED
         assert losses(expected["messages"], await sharded.read_messages(api)) == []
         await trimaran("cluster", "resume", "--yes", "--url", node.url)
         await check_delivery(api, expected)
-        await upgrade.check_replicas(cluster)
+        await upgrade.check_raises(api)
 
 
 def content(message):

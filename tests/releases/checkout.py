@@ -19,12 +19,14 @@ import tomllib
 import zlib
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 import pytest
 
 from tests import programs
 from tests.processes.nodes import Node
 
+T = TypeVar("T")
 HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parents[1]
 CACHE = Path(sys.prefix) / "releases"
@@ -46,13 +48,15 @@ class Release:
 RELEASES = {name: Release(name, **entry) for name, entry in tomllib.loads((HERE / "releases.toml").read_text()).items()}
 LAST_RELEASE = list(RELEASES.values())[-1]
 """The only release whose nodes can run in one cluster with nodes of the working tree."""
+OUTDATED = list(RELEASES)[:-1]
+"""The releases from which an upgrade must stop all nodes."""
 TESTS_EVERY_RELEASE = os.environ.get("TEST_EVERY_RELEASE") == "1"
 """Set by `make test-upgrades`. Otherwise the costly tests take a sample, so that a release does not lengthen CI."""
 
 
-def sample(names: list[str], *positions: int) -> list[str]:
-    """Return the names at these positions, or all of them in `make test-upgrades`."""
-    return names if TESTS_EVERY_RELEASE else [names[position] for position in positions]
+def sample(cases: list[T], *positions: int) -> list[T]:
+    """Return the cases at these positions, or all of them in `make test-upgrades`."""
+    return cases if TESTS_EVERY_RELEASE else [cases[position] for position in positions]
 
 
 @dataclass(frozen=True)
@@ -78,16 +82,21 @@ class Checkout:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether an upgrade from it must stop all nodes."""
-        return self.name in RELEASES and self.name != LAST_RELEASE.name
+        return self.name in OUTDATED
 
-    def install(self, *nodes: Node) -> None:
-        """Make the nodes run this code from their next start on."""
+    def install(self, *nodes: Node, patch: str = "") -> None:
+        """Make the nodes run this code from their next start on. Each of their processes first runs `patch`."""
         for node in nodes:
             node.argv[: node.argv.index("serve")] = self.command
             for name in ("PYTHONPATH", "PYTHONSAFEPATH"):
                 node.environment.pop(name, None)
             node.environment |= self.environment
+            if patch:
+                (folder := node.log.with_suffix(".patch")).mkdir(exist_ok=True)
+                trees = [] if self.tree == REPOSITORY else [str(self.tree)]
+                guards = "".join(f"import runpy; runpy.run_path({tree!r} + '/sitecustomize.py')\n" for tree in trees)
+                (folder / "sitecustomize.py").write_text(guards + patch)
+                node.environment["PYTHONPATH"] = os.pathsep.join([str(folder), *trees])
 
 
 WORKING_TREE = Checkout("the working tree", REPOSITORY, "trimaran.cli.main")

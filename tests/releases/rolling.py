@@ -1,6 +1,7 @@
 """A cluster under load whose nodes change their release one at a time, through the real commands."""
 
 import asyncio
+import os
 import re
 import signal
 from typing import NamedTuple
@@ -34,6 +35,8 @@ class RollingCluster(ShardedCluster):
         self.running = list(self.nodes)
         """The nodes that a load balancer would use: ready, and not told to stop."""
         self.failures = []
+        self.workstation = WORKING_TREE
+        """The release whose command asks whether a node may stop."""
 
     async def call(self, name, method, path, document=None, **headers):
         status, response = await super().call(name, method, path, document, **headers)
@@ -41,10 +44,11 @@ class RollingCluster(ShardedCluster):
             self.failures.append((name, path, status, response))
         return status, response
 
-    async def command(self, asked, *arguments):
-        """Run the working tree's `trimaran` command against the node `asked`."""
+    async def command(self, asked, *arguments, release=WORKING_TREE):
+        """Run a release's `trimaran` command against the node `asked`."""
         process = await asyncio.create_subprocess_exec(
-            *(*WORKING_TREE.command, *arguments, "--url", self.nodes[asked].url),
+            *(*release.command, *arguments, "--url", self.nodes[asked].url),
+            env=os.environ | release.environment,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
@@ -53,14 +57,14 @@ class RollingCluster(ShardedCluster):
         return Result(process.returncode, output.decode())
 
     async def take_out(self, name):
-        """Ask the node itself, whichever release it runs, whether it may stop. Then stop it."""
-        result = await self.command(name, "cluster", "may-stop", name, "--wait", "30s")
+        """Ask the node itself whether it may stop. Then stop it."""
+        result = await self.command(name, "cluster", "may-stop", name, "--wait", "30s", release=self.workstation)
         assert result.code == 0, result.output
         self.running.remove(name)
         await stop(self, signal.SIGTERM, name)
 
-    def start(self, name, release):
-        release.install(self.nodes[name])
+    def start(self, name, release, patch=""):
+        release.install(self.nodes[name], patch=patch)
         self.nodes[name].start()
 
     async def take_in(self, name):

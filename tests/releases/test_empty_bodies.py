@@ -34,12 +34,6 @@ async def store_empty_bodies(api):
     await upgrade.stop(api.cluster, signal.SIGKILL, *sorted(api.cluster.nodes, key=lambda name: name == leader))
 
 
-def start(cluster, release):
-    checkout(release).install(*cluster.nodes.values())
-    for node in cluster.nodes.values():
-        node.start()
-
-
 async def scrub(api):
     """Run a scrub pass, and return each node's results."""
     asked_ms = (await api("POST /v1/cluster/scrub"))["asked_ms"]
@@ -64,7 +58,7 @@ async def test_store_that_0_2_0_migrated_and_took_for_damaged_serves_again(tmp_p
     async with cluster:
         api = Session(cluster, "n1")
         await store_empty_bodies(api)
-        start(cluster, "f8d3623c")
+        upgrade.start(cluster, checkout("f8d3623c"))
 
         async def all_report_damage():
             await api.attempt("POST /v1/cluster/scrub")

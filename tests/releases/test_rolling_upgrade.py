@@ -1,7 +1,6 @@
-"""Real nodes go from a release to the working tree one at a time, under load, and the upgrade is finished."""
+"""Real nodes go from the last release to the working tree one at a time, under load, and the upgrade is finished."""
 
 import asyncio
-import hashlib
 import json
 import os
 import signal
@@ -14,13 +13,13 @@ import pytest
 from tests.chaos.fleet import forbidden_events
 from tests.chaos.load import Load, LoadProfile
 from tests.cli.test_local import first_port
-from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, sample
-from tests.releases.data.upgrade import check_replicas, stop
+from tests.releases.checkout import LAST_RELEASE, OUTDATED, WORKING_TREE, checkout, sample
+from tests.releases.data.session import Session
+from tests.releases.data.upgrade import check_raises, check_replicas, stop, stored_bytes
 from tests.releases.rolling import BALLAST, RollingCluster, force_snapshot
 from tests.waiting import WAIT_TIMEOUT_S, eventually
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 
-ROLLING = [name for name, release in RELEASES.items() if release.level][-1:]
 pytestmark = [pytest.mark.extended, pytest.mark.processes]
 
 HABITS = LoadProfile(producers=2, consumers=2, queues=("q", "f"), fifo_queues=("f",), pause_s=0.05, work_s=0.02)
@@ -31,14 +30,13 @@ from trimaran.storage.database.snapshot_install import DiskSnapshotInstaller
 checked = DiskSnapshotInstaller.checked.fget
 DiskSnapshotInstaller.checked = property(lambda install: not os.path.exists({flag!r}) and checked(install))
 """
-"""A `sitecustomize` module that keeps a node from installing a snapshot while a file exists."""
+"""A patch that keeps a node from installing a snapshot while a file exists."""
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("release", sample(ROLLING, 0, -1))
-async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(release, tmp_path):
+async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(tmp_path):
     """A release with today's level has no upgrade to finish, and its nodes can always come back."""
-    old, level = checkout(release), RELEASES[release].level
+    old, level = checkout(LAST_RELEASE.name), LAST_RELEASE.level
     raises_level = level < LEVEL_MAX
     async with RollingCluster(tmp_path, old) as cluster:
         last = await cluster.leader()
@@ -82,19 +80,52 @@ async def test_rolling_upgrade_under_load_fails_no_request_and_loses_no_message(
             await check_empty_old_node_is_refused(cluster, follower, old)
 
 
-async def upgrade_by_snapshot(cluster, name, folder):
+@pytest.mark.alone
+async def test_rolling_upgrade_through_the_last_release_works_with_data_at_a_lower_level(tmp_path):
+    last = checkout(LAST_RELEASE.name)
+    async with RollingCluster(tmp_path, checkout(OUTDATED[-1])) as cluster:
+        cluster.workstation = last
+        for queue in HABITS.queues:
+            await cluster.ok("n1", "PUT", f"/v1/queues/{queue}", {"fifo": queue in HABITS.fifo_queues})
+        await cluster.change("enable")
+        await cluster.healthy()
+        load = Load(cluster, cluster.running, HABITS)
+        load.start()
+        for name in cluster.nodes:
+            await cluster.switch(name, last)
+            await cluster.healthy()
+        leader = await cluster.leader()
+        first, second = (name for name in cluster.nodes if name != leader)
+        await cluster.take_out(first)
+        cluster.start(first, WORKING_TREE)
+
+        async def asks_for_finish():
+            status, health = await cluster.call(first, "GET", "/readyz?verbose=1")
+            return status == 503 and "cluster upgrade finish" in str(health)
+
+        await eventually(asks_for_finish, f"{first} says how to go on")
+        assert (await cluster.status(leader))["level"] < LEVEL_SERVED
+        result = await cluster.command(leader, "cluster", "upgrade", "finish", "--yes")
+        assert result == (0, f"level {LEVEL_SERVED}\n")
+        await cluster.take_in(first)
+        for name in (second, leader):
+            await cluster.healthy()
+            await cluster.switch(name, WORKING_TREE)
+        await cluster.healthy()
+        await load.finish()
+        assert cluster.failures == []
+        await check_raises(Session(cluster, first))
+
+
+async def upgrade_by_snapshot(cluster, name, flag):
     """Keep a node down until the old leader has dropped the log that it needs, and start it on the working tree."""
     leader = await cluster.leader()
     [other] = {*cluster.nodes} - {leader, name}
     await cluster.take_out(name)
     await force_snapshot(cluster, leader, "ballast")
 
-    folder.mkdir()
-    (flag := folder / "flag").touch()
-    (folder / "sitecustomize.py").write_text(HOLD_SNAPSHOT.format(flag=str(flag)))
-    WORKING_TREE.install(node := cluster.nodes[name])
-    node.environment["PYTHONPATH"] = str(folder)
-    node.start()
+    flag.touch()
+    cluster.start(name, WORKING_TREE, HOLD_SNAPSHOT.format(flag=str(flag)))
 
     def takes_snapshot(status):
         return any(each["name"] == name and "from a snapshot" in (each["trouble"] or "") for each in status["nodes"])
@@ -112,8 +143,7 @@ async def upgrade_by_snapshot(cluster, name, folder):
         assert f"must not stop now: {name} is not ready (this replica is catching up from a snapshot)" in result.output
     flag.unlink()
     await cluster.take_in(name)
-    log = node.log.read_text()
-    assert "snapshot installed" in log or "state was installed" in log  # the wording of release 0.1.0
+    assert "snapshot installed" in cluster.nodes[name].log.read_text()
 
 
 async def check_finish_is_refused(cluster, asked, old_nodes):
@@ -121,10 +151,8 @@ async def check_finish_is_refused(cluster, asked, old_nodes):
     names = ", ".join(sorted(old_nodes))
     finish = ("cluster", "upgrade", "finish", "--yes")
     by_new, by_old = await asyncio.gather(cluster.command(asked, *finish), cluster.command(old_nodes[0], *finish))
-    assert (by_new.code, by_old.code) == (1, 1)
-    assert f"Upgrade {names} next" in by_new.output
-    knows_releases = "level" in await cluster.status(old_nodes[0])  # release 0.1.0 reports none
-    assert (f"Upgrade {names} next" if knows_releases else "upgrade every node first") in by_old.output
+    for result in (by_new, by_old):
+        assert (result.code, f"Upgrade {names} next" in result.output) == (1, True), result.output
     # The command decides by the status. The route must refuse by itself.
     status, problem = await cluster.call(asked, "PUT", "/v1/cluster/level", {"level": LEVEL_MAX})
     assert (status, problem["type"]) == (409, "urn:trimaran:members-not-ready")
@@ -151,17 +179,6 @@ async def check_old_release_refuses_the_store(cluster, name, old):
     cluster.start(name, WORKING_TREE)
     await cluster.ready(name)
     await cluster.same_digest()
-
-
-def stored_bytes(directory):
-    """A digest of each file of the store."""
-    files = [path for path in directory.glob("shard-*/**/*") if path.is_file() and "lock" not in path.name]
-    assert files
-    digests = {}
-    for path in files:
-        with path.open("rb") as file:
-            digests[path] = hashlib.file_digest(file, "sha1").hexdigest()
-    return digests
 
 
 async def check_empty_old_node_is_refused(cluster, name, old):
@@ -203,7 +220,7 @@ async def local_cluster(code, directory, port):
         await asyncio.to_thread(process.wait, WAIT_TIMEOUT_S)
 
 
-@pytest.mark.parametrize("release", sample(ROLLING, 0))
+@pytest.mark.parametrize("release", sample([*OUTDATED[1:], LAST_RELEASE.name], 0))
 async def test_local_cluster_finishes_an_upgrade_by_itself(release, tmp_path):
     async with local_cluster(checkout(release), tmp_path, port := first_port(3)) as request:
         request("PUT", "/v1/queues/q", {})

@@ -1,20 +1,16 @@
 """A cluster with data shards goes from the last release to the working tree one node at a time, under load."""
 
-import signal
-
 import pytest
 
-from tests.backup.sharded import open_replica
 from tests.chaos.fleet import forbidden_events
 from tests.chaos.load import Load
 from tests.golden.directory import OPTIONS
 from tests.releases.checkout import LAST_RELEASE, WORKING_TREE, checkout
-from tests.releases.data.upgrade import check_replicas, stop
+from tests.releases.data.upgrade import check_replicas, check_stored_levels
 from tests.releases.rolling import RollingCluster
 from tests.releases.test_rolling_upgrade import HABITS
 from tests.waiting import eventually
-from trimaran.cluster.replica.shards.layout import stored_replicas
-from trimaran.storage.levels import LEVEL_MAX, read_level
+from trimaran.storage.levels import LEVEL_MAX
 
 pytestmark = [pytest.mark.processes, pytest.mark.extended, pytest.mark.alone]
 
@@ -54,9 +50,4 @@ async def test_rolling_upgrade_with_data_shards_fails_no_request_and_raises_them
         assert {answer.split()[0] for answer in load.history.answers} == {"send", "receive", "ack"}
         await check_replicas(cluster)
         assert [defect for node in cluster.nodes.values() for defect in forbidden_events(node.log.read_text())] == []
-        await stop(cluster, signal.SIGTERM, *cluster.nodes)
-    for node in holders:
-        data = cluster.nodes[node].directory
-        for replica in stored_replicas(data, node):
-            with open_replica(data, replica) as store:
-                assert read_level(store) == LEVEL_MAX, replica
+        await check_stored_levels(cluster, LEVEL_MAX)

@@ -1,25 +1,20 @@
 """Data that three nodes of a release have stored opens whole in the working tree, with one state on every replica."""
 
+import re
 import signal
 
 import pytest
 
+from tests.backup.test_processes import trimaran
 from tests.processes.nodes import Cluster
-from tests.releases.checkout import RELEASES, checkout, sample
+from tests.releases.checkout import RELEASES, WORKING_TREE, checkout, sample
 from tests.releases.data import access, messages, routing, upgrade
 from tests.releases.data.aws import Aws
 from tests.releases.data.session import Session
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_SERVED
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("git")]
 QUEUES = (*messages.QUEUES, *routing.QUEUES, *access.QUEUES)
-RAISED = [name for name, release in RELEASES.items() if release.level and release.level < LEVEL_MAX]
-UPGRADES = [
-    *(pytest.param(name, False, id=name) for name in RELEASES if name not in RAISED),
-    *(pytest.param(name, False, id=name) for name in sample(RAISED, -1)),
-    *(pytest.param(name, True, id=f"{name}-finished") for name in RAISED),
-]
-"""All data is compared at its own level and after the raise. The oldest and the newest level are also used unraised."""
 
 
 def cluster_of(release, directory):
@@ -50,8 +45,8 @@ def losses(before, after, place=""):
     return [] if before == after else [f"{place}: was {before!r:.200}, is {after!r:.200}"]
 
 
-@pytest.mark.parametrize(("release", "finish"), UPGRADES)
-async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, finish, tmp_path):
+@pytest.mark.parametrize("release", RELEASES)
+async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, tmp_path):
     async with cluster_of(release, tmp_path) as cluster:
         api = Session(cluster, "n1")
         await messages.create_queues(api)
@@ -66,11 +61,9 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, "n1", "n2")
 
         await upgrade.start_working_tree(cluster)
-        if level := RELEASES[release].level:  # After a migration from format 2, the cluster raises its level itself.
-            assert (await api("GET /v1/cluster"))["level"] == level
-        if finish:
-            assert losses(before, await read_everything(api, aws)) == []
-            await upgrade.finish(api)
+        assert (await api("GET /v1/cluster"))["level"] == LEVEL_SERVED
+        assert losses(before, await read_everything(api, aws)) == []
+        await upgrade.finish(api)
         assert losses(before, await read_everything(api, aws)) == []
         await upgrade.check_load(api, acknowledged)
         await routing.check_and_stop_the_running_schedule(api)
@@ -84,6 +77,28 @@ async def test_stored_data_of_a_release_opens_whole_and_stays_usable(release, fi
         await routing.resume(api)
         await access.resume(api, kept)
         await upgrade.check_replicas(cluster)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("release", sample([*RELEASES], 0))
+async def test_copy_of_a_killed_node_of_a_release_is_recovered_whole(release, tmp_path):
+    """Such a copy is the only backup that the two oldest releases have."""
+    async with cluster_of(release, tmp_path) as cluster:
+        api = Session(cluster, await cluster.leader())
+        acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, *cluster.nodes)
+        for lost in {*cluster.nodes} - {api.node}:
+            cluster.nodes.pop(lost).wipe()
+        data = cluster.nodes[api.node].directory
+        if RELEASES[release].store_format == 2:  # only a node converts that format
+            cluster.nodes[api.node].log.write_text("")
+            upgrade.start(cluster, WORKING_TREE)
+            await api.until("GET /healthz", lambda _: "shard started" in cluster.nodes[api.node].log.read_text())
+            await upgrade.stop(cluster, signal.SIGTERM, api.node)
+        [cluster_id] = re.findall(r"cluster +(\w+)", await trimaran("recover", "--data", data))
+        await trimaran("recover", "--data", data, "--force", "--confirm", cluster_id)
+        await upgrade.start_working_tree(cluster)
+        await upgrade.check_load(api, acknowledged)
+        await upgrade.check_raises(api)
 
 
 @pytest.mark.extended

@@ -1,13 +1,16 @@
 """The steps of an upgrade with all nodes stopped, and what must hold afterwards."""
 
 import asyncio
+import hashlib
 import itertools
 import signal
 
+from tests.backup.sharded import open_replica
 from tests.releases.checkout import WORKING_TREE
 from tests.releases.data.session import HOUR_MS
 from tests.waiting import POLL_S, WAIT_TIMEOUT_S, eventually
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.cluster.replica.shards.layout import stored_replicas
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED, read_level
 
 CONTENT_FIFO = {"fifo": True, "dedup_by": "content", "dedup_window_ms": HOUR_MS}
 SENDERS = 4
@@ -50,10 +53,15 @@ async def stop_under_load(api, number, *names):
     return acknowledged
 
 
+def start(cluster, release, *names, patch=""):
+    """Start the given nodes, or all, on a release."""
+    for name in names or cluster.nodes:
+        release.install(cluster.nodes[name], patch=patch)
+        cluster.nodes[name].start()
+
+
 async def start_working_tree(cluster):
-    WORKING_TREE.install(*cluster.nodes.values())
-    for node in cluster.nodes.values():
-        node.start()
+    start(cluster, WORKING_TREE)
     await cluster.connected()
 
 
@@ -67,6 +75,47 @@ async def finish(api):
 
     await eventually(is_accepted, "the level is raised")
     await api.until("GET /v1/cluster", lambda status: status["level"] == LEVEL_MAX)
+
+
+async def check_stored_levels(cluster, level):
+    """Stop all nodes, and read the level from the store of every replica."""
+    await stop(cluster, signal.SIGTERM, *cluster.nodes)
+    for name, node in cluster.nodes.items():
+        for replica in (name, *stored_replicas(node.directory, name)):
+            with open_replica(node.directory, replica) as store:
+                assert read_level(store) == level, replica
+
+
+async def check_raises(api):
+    """Every replica has reached the served level by itself, and then `finish` takes it to the newest one."""
+    cluster = api.cluster
+
+    async def are_all_raised():
+        return all(
+            node.log.read_text().count(f'"to_level": {LEVEL_MAX}') > len(stored_replicas(node.directory, name))
+            for name, node in cluster.nodes.items()
+        )
+
+    await check_replicas(cluster)
+    await check_stored_levels(cluster, LEVEL_SERVED)
+    for node in cluster.nodes.values():
+        node.start()
+    await cluster.connected()
+    await finish(api)
+    await eventually(are_all_raised, "every replica has applied the raise")
+    await check_replicas(cluster)
+    await check_stored_levels(cluster, LEVEL_MAX)
+
+
+def stored_bytes(directory):
+    """A digest of each file of a node's stores."""
+    files = [path for path in directory.glob("shard-*/**/*") if path.is_file() and "lock" not in path.name]
+    assert files
+    digests = {}
+    for path in files:
+        with path.open("rb") as file:
+            digests[path] = hashlib.file_digest(file, "sha1").hexdigest()
+    return digests
 
 
 async def check_load(api, acknowledged):
