@@ -158,7 +158,7 @@ def test_adapter_payloads_arrive_intact(client, data):
     assert from_note(queue.wait_for(message_id).get("note", "")) == data
 
 
-def test_dramatiq_json_messages_stay_text_for_earlier_releases(broker):
+def test_dramatiq_json_messages_are_sent_as_text(broker):
     message = broker.get_actor("greet").send("Jörg")
     assert broker.queue("default").peek()[0]["body"] == message.encode().decode()
 

@@ -270,7 +270,7 @@ def test_unannotated_value_arrives_intact(value):
     assert repr(as_argument(Any, value)) == repr(value)
 
 
-def test_plain_call_keeps_the_format_of_earlier_releases():
+def test_plain_call_keeps_the_format_of_stored_jobs():
     def ship(mail: Mail, *boxes: int, note=None): ...
 
     signature = Signature(ship, "ship")

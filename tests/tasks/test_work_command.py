@@ -348,14 +348,16 @@ async def test_max_tasks_replaces_the_process_and_metrics_cover_all_processes(wo
             async with http.get("/metrics") as response:
                 families = text_string_to_metric_families(await response.text())
             found = {
-                "_".join([each.name.removeprefix("trimaran_worker_"), *each.labels.values()]): each.value
+                "_".join(
+                    [each.name.removeprefix("trimaran_worker_"), *map(each.labels.get, sorted(each.labels))]
+                ): each.value
                 for family in families
                 for each in family.samples
             }
             return expected.items() <= found.items()
 
-        counts = {"attempts_total_quick_done": 4, "attempt_seconds_count_quick": 4, "restarts_total_max_tasks": 1}
-        counts |= {"attempts_total_quick_failed": 0, "attempts_total_waits_done": 0}
+        counts = {"attempts_total_done_quick": 4, "attempt_seconds_count_quick": 4, "restarts_total_max_tasks": 1}
+        counts |= {"attempts_total_failed_quick": 0, "attempts_total_done_waits": 0}
         await eventually(lambda: has_metrics(running_tasks=1, processes=1, **counts), "the metrics are summed")
         for route in ("/healthz", "/readyz"):
             async with http.get(route) as response:

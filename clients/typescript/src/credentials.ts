@@ -30,14 +30,10 @@ export function credentialsOf(key: Key, nodes: Caller, urls: string[]): Credenti
   return { current: () => authorization, discard: () => false };
 }
 
-/**
- * Decode a token file. The file is usually UTF-8, but Windows PowerShell writes UTF-16. A token has only ASCII
- * characters, so in UTF-16 every second byte is zero. The position of the first zero byte shows the byte order.
- */
+/** Decode a token file. It is UTF-8, unless it has the byte order mark of UTF-16 that Windows PowerShell writes. */
 function decode(content: Buffer): string {
-  const zero = content.indexOf(0);
-  if (zero < 0 || content.length % 2) return content.toString();
-  return (zero % 2 ? content : content.swap16()).toString("utf16le");
+  const encoding = content[0] === 0xff ? "utf-16le" : content[0] === 0xfe ? "utf-16be" : "utf-8";
+  return new TextDecoder(encoding).decode(content);
 }
 
 function basic(key: unknown): string {
