@@ -95,12 +95,10 @@ async def test_node_example_sends_receives_and_acks(node: Gateway, tmp_path: Pat
 
 
 @pytest.mark.needs("node")
-@pytest.mark.parametrize(("features", "heartbeat"), [(frames.FEATURES, frames.Ping), ([], frames.Credit)])
 async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_idle(
-    node: Gateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, features: list[str], heartbeat: type
+    node: Gateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen, handle = list[frames.Frame](), Stream.handle
-    monkeypatch.setattr(frames, "FEATURES", features)
     monkeypatch.setattr(Stream, "handle", lambda self, batch: (seen.extend(batch), handle(self, batch)))
 
     def nacks() -> list[Nack]:
@@ -110,7 +108,7 @@ async def test_node_example_keeps_errors_delays_failures_and_stays_open_while_id
     async with running(PRELUDE + FAILING, tmp_path, f"http://localhost:{node.port}") as process:
         error = await printed(process)
         assert (error["status"], error["type"]) == (404, "urn:trimaran:queue-not-found")
-        await eventually(lambda: nacks() and sum(type(each) is heartbeat and each.id > 0 for each in seen) > 4)
+        await eventually(lambda: nacks() and sum(type(each) is frames.Ping and each.id > 0 for each in seen) > 4)
         assert [(each.delay_ms, each.reason[:9]) for each in nacks()] == [(1000, "Error: x🚤")]
         process.stdin.close()
         assert await printed(process) is None

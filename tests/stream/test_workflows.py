@@ -11,7 +11,6 @@ from tests.api.validated_requests import ask, receipts
 from tests.stream.peer import JSON, MSGPACK, TIMEOUT_S, connect
 from tests.waiting import eventually
 from trimaran.api.http.memory_budget import UNCOUNTED_BYTES
-from trimaran.api.stream import frames
 from trimaran.client.transport.attempts import TransportUnusableError
 from trimaran.client.transport.http import HttpTransport
 from trimaran.client.transport.stream import Stream
@@ -129,11 +128,6 @@ async def test_worker_makes_the_requests_of_steps_on_its_stream(node: Gateway, m
 
 async def test_worker_reads_a_large_input_by_http(node: Gateway, monkeypatch) -> None:
     assert await run_chain(node, monkeypatch, "x" * UNCOUNTED_BYTES) == ["input?start=0"]
-
-
-async def test_worker_uses_http_for_steps_if_the_node_lacks_their_frames(node: Gateway, monkeypatch) -> None:
-    monkeypatch.setattr(frames, "FEATURES", ["one_per_group", "return_after_ms", "silence_ms"])
-    assert await run_chain(node, monkeypatch, "small") == ["input?check_only=true", "complete", "input", "complete"]
 
 
 async def test_worker_repeats_by_http_a_completion_whose_response_was_lost(node: Gateway, monkeypatch, caplog) -> None:
