@@ -12,6 +12,8 @@ from trimaran.cli.terminal.client import Client, Unavailable
 
 pytestmark = pytest.mark.slow
 
+NO_SEAL_KEY = {"keys": [], "nodes": []}
+
 
 def member(name, **fields):
     healthy = {"reachable": True, "role": "voter", "held_index": 100, "copy_percent": None, "trouble": None}
@@ -37,7 +39,7 @@ class Script:
             self.writes.append((method, path, content))
             return content
         if path != "/v1/cluster":
-            return {"key_id": None, "nodes": [], "problems": []}
+            return {"key_id": None, "nodes": [], "seal": NO_SEAL_KEY, "problems": []}
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         if isinstance(answer, Exception):
             raise answer
@@ -85,7 +87,7 @@ def test_may_stop_decides_after_a_new_check_of_the_key_files(script, monkeypatch
         checks = int(script.now_s // check_s)
         state = "key-missing" if checks >= 2 else "current"  # the first check had read the file before its loss
         node = {"node": "n2", "state": state, "check_number": 7 + checks, "next_step": "lost"}
-        keys = {"key_id": "key", "nodes": [node], "problems": []}
+        keys = {"key_id": "key", "nodes": [node], "seal": NO_SEAL_KEY, "problems": []}
         return three(reachable=script.now_s < n3_fails_s) if path == "/v1/cluster" else keys
 
     monkeypatch.setattr(Client, "request", staticmethod(request))

@@ -127,7 +127,7 @@ def _wait_for_key_check(client: Client, node: str) -> None:
     first = 0
     while True:
         found = client.request("GET", encryption.PATH, returns=EncryptionOut)
-        has_keys = found["key_id"] or ("seal" in found and found["seal"]["keys"])
+        has_keys = found["key_id"] or found["seal"]["keys"]
         # The count of the node's checks is missing until its first report arrives.
         numbers = [each.get("check_number", 0) for each in found["nodes"] if each["node"] == node]
         if not (has_keys and numbers):
@@ -147,12 +147,10 @@ def _missing_keys(client: Client, node: str) -> list[str]:
         problems = client.request("GET", "/v1/problems", returns=ProblemsOut)["problems"]
     except Unavailable:
         return ["its keys could not be checked"]
-    storage_nodes = found["nodes"]
-    seal_nodes = found["seal"]["nodes"] if "seal" in found else []
     reasons = []
     for nodes, last_resort in (
-        (storage_nodes, "To give it a new key and an empty disk, add --ignore-missing-key"),
-        (seal_nodes, "If every copy is lost, see trimaran keys reset --help"),
+        (found["nodes"], "To give it a new key and an empty disk, add --ignore-missing-key"),
+        (found["seal"]["nodes"], "If every copy is lost, see trimaran keys reset --help"),
     ):
         for each in nodes:
             if each["node"] == node and each["state"] == "key-missing":

@@ -142,11 +142,11 @@ def _print_status(found: EncryptionOut) -> None:
         print_line("If you have no key yet, create one: trimaran encryption new-key storage.key")
     else:
         _print_storage_keys(found, found["key_id"])
-    if since := found.get("required_since"):
+    if since := found["required_since"]:
         print_line(f"Encryption is required since {printable(since)}.")
-    elif found["state"] == "complete" and "required_since" in found:
+    elif found["state"] == "complete":
         print_line("Encryption is not required. To refuse nodes without a key, run: trimaran encryption require")
-    if (seal := found.get("seal")) and seal["key_id"] is not None:
+    if (seal := found["seal"])["key_id"] is not None:
         print_line("")
         print_table(("node", "state", "seal key file"), [(n["node"], n["state"], _ids(n)) for n in seal["nodes"]])
         _print_progress(seal, "seal", seal["keys"])
@@ -158,7 +158,7 @@ def _print_storage_keys(found: EncryptionOut, key_id: str) -> None:
         used = list(node["stores"].values())
         rows.append((node["node"], node["state"], f"{used.count(key_id)} of {len(used)}" if used else "-", _ids(node)))
     print_table(("node", "state", "converted stores", "key file"), rows)
-    _print_progress(found, "storage", found.get("keys", []))
+    _print_progress(found, "storage", found["keys"])
     if names := ", ".join(node["node"] for node in found["nodes"] if node.get("key_beside_data")):
         print_line(printable(f"On {names}, the key is on the same disk as the data: a thief would get both."))
 
@@ -223,8 +223,8 @@ def remove_old_keys(connect: Connect, file: File, /, *, wait: Wait = 0) -> Resul
     key_id, *older = before.ids
 
     def is_in_use(found: EncryptionOut) -> bool:
-        use = found if before.kind == "storage" else found.get("seal")
-        return use is not None and (use["state"], use["key_id"]) == ("complete", key_id)
+        use = found if before.kind == "storage" else found["seal"]
+        return (use["state"], use["key_id"]) == ("complete", key_id)
 
     client = connect()
     if not is_in_use(_fetch(client, wait, is_in_use)):
