@@ -96,8 +96,13 @@ def test_outbox_django_status_names_the_other_databases_with_rows(billing):
 async def test_outbox_django_reports_the_lag_of_a_database_without_a_relay(billing, client, tmp_path, command):
     (port,), path = free_ports(1), tmp_path / "log"
     arguments = (*TRIMARAN, *command.split(), "--http", f"127.0.0.1:{port}")
+
+    def lag_s():
+        found = re.search(r"\ntrimaran_outbox_lag_seconds (\S+)", get(port, "/metrics"))
+        return float(found[1]) if found else 0
+
     with path.open("w") as log, started(*arguments, env=billing, stderr=log) as process:
-        await until(lambda: re.search(r"outbox_lag_seconds \d{9}", get(port, "/metrics")), "the lag is reported")
+        await until(lambda: lag_s() > 1e8, "the lag is reported")
         process.terminate()
         assert await asyncio.to_thread(process.wait, 60) == 0
     assert (re.findall(r"database '(\w+)' has lag", path.read_text()), await bodies(client)) == (["billing"], [])
