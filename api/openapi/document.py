@@ -68,7 +68,7 @@ def document(routes: Sequence[DocumentedRoute], prefix: str = "") -> dict[str, A
     for route in routes:
         operation: dict[str, Any] = {
             "operationId": route.name,
-            "tags": [route.section.value],
+            "tags": [route.path.split("/")[2] if route.path.startswith("/v1/") else "node"],
             "summary": route.summary,
             "parameters": [*_in_path(route.path), *route.parameters],
             "responses": _responses(route, schema_of),

@@ -26,7 +26,7 @@ Parameter = dict[str, Any]
 
 
 class Section(StrEnum):
-    """A section of the HTTP reference, which is also the OpenAPI tag of its routes. The reference uses this order."""
+    """A section of the HTTP reference. The reference uses this order."""
 
     MESSAGES = "Messages"
     QUEUES = "Queues"

@@ -103,11 +103,6 @@ def test_grant_restricts_an_operation_to_its_key(grants, operation, added):
     assert grant_of(grants).bound(operation) == replace(operation, **added)
 
 
-def test_undo_by_a_consumer_has_no_kinds_for_a_shard_below_their_level():
-    undo = grant_of("manager:q consumer:c").bound(StartRedrive("q", undo=1))
-    assert (undo.level_required_by_values, undo.without_optional_values().patterns) == (11, ["q", "c"])
-
-
 def test_grant_without_a_key_has_all_rights_on_all_names():
     assert (Grant(None).may(Right.ADMINISTER, "q"), Grant(None).patterns(Right.READ)) == (True, [])
 

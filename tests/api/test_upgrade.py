@@ -43,8 +43,9 @@ async def test_level_is_raised_through_the_leader(node):
 
 async def test_level_request_raises_the_available_data_shards_before_it_responds():
     async with sharded_gateway() as (node, router):
-        for state in router.states.values():
+        for shard, state in router.states.items():
             at_level(state.store, OLD)
+            router.report_all(shard, level=OLD)
         router.lose_majority(2, REPLICAS[2][0])
         answer = await ask(node, "PUT", "/v1/cluster/level", {"level": NEW})
         assert (answer.status, answer.document) == (200, {"level": NEW})
