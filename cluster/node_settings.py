@@ -36,7 +36,7 @@ def setting(group: Group, description: str, **bounds: Any) -> msgspec.Meta:
     return msgspec.Meta(description=description, extra={"group": group}, **bounds)
 
 
-class ReplicaSettings(msgspec.Struct, frozen=True, kw_only=True):
+class ReplicaProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The node settings that a replica's process reads."""
 
     store_bytes_max: Annotated[
@@ -99,6 +99,6 @@ class ReplicaSettings(msgspec.Struct, frozen=True, kw_only=True):
         Literal["debug", "info", "warning", "error"], setting(Group.LOGGING, "Minimum level to log.")
     ] = "info"
 
-    def values_of(self, layer: type[ReplicaSettings]) -> dict[str, Any]:
+    def values_of(self, layer: type[ReplicaProcessSettings]) -> dict[str, Any]:
         """Return the settings that the base class `layer` has, to pass them to another of its subclasses."""
         return {name: getattr(self, name) for name in layer.__struct_fields__}

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from trimaran.cluster.network.tls import TlsFiles
-from trimaran.cluster.node_settings import ReplicaSettings
+from trimaran.cluster.node_settings import ReplicaProcessSettings
 
 
-class ReplicaConfig(ReplicaSettings, frozen=True, kw_only=True):
+class ReplicaConfig(ReplicaProcessSettings, frozen=True, kw_only=True):
     """The configuration of a replica's process.
 
     `socket` is the Unix socket for this node's gateways, and `listen` is the Raft address, or empty if there is none.

@@ -6,10 +6,10 @@ from typing import Annotated
 
 from trimaran.api.input.issuers import IssuerSettings
 from trimaran.api.input.values import KIB, MIB
-from trimaran.cluster.node_settings import Group, ReplicaSettings, setting
+from trimaran.cluster.node_settings import Group, ReplicaProcessSettings, setting
 
 
-class GatewaySettings(ReplicaSettings, frozen=True, kw_only=True):
+class GatewaySettings(ReplicaProcessSettings, frozen=True, kw_only=True):
     """The node settings that a gateway's HTTP server reads, in addition to those of the layer below."""
 
     request_timeout_ms: Annotated[

@@ -19,7 +19,7 @@ from trimaran.api.input.addresses import Address
 from trimaran.api.input.container import with_container_advice
 from trimaran.cluster.network.sockets import ALL_INTERFACES, listening_hosts
 from trimaran.cluster.network.tls import Tls, TlsError, TlsFiles, warn_if_world_readable
-from trimaran.cluster.node_settings import ReplicaSettings
+from trimaran.cluster.node_settings import ReplicaProcessSettings
 from trimaran.cluster.raft.names import shard_of
 from trimaran.cluster.replica.identity import Identity, IdentityError, claim_directory
 from trimaran.cluster.replica.shards.layout import read_layout
@@ -227,7 +227,7 @@ def _check_free(flag: str, address: Address) -> None:
 
 def _shard_config(config: Config, identity: Identity, unsealed: bool) -> ReplicaConfig:
     return ReplicaConfig(
-        **config.values_of(ReplicaSettings),
+        **config.values_of(ReplicaProcessSettings),
         parent=os.getpid(),
         node=config.node,
         cluster=identity.cluster,
