@@ -19,7 +19,7 @@ AREAS = {
     "raft": ("cluster/raft",),
     "replicas": ("cluster/replica",),
     "access": ("api/access", "api/gateway/submitter.py", "storage/rights.py", "storage/roles.py"),
-    "client": ("trimaran/client",),
+    "client": ("trimaran/client", "trimaran/common/threads.py"),
 }
 CATALOGUES = sorted(Path(__file__).parent.glob("*.toml"))
 _PAIRS = (
