@@ -135,6 +135,8 @@ def test_may_stop_refuses_without_a_leader(script):
     [
         (three(release="0.6.0", level_max=12), "Upgrade n3 next"),
         (three(reachable=False, release=None, level_max=None), "Start n3"),
+        (cluster(member("n1", level_max=11), level=11), "Stop all nodes"),
+        (cluster(member("n1", level_max=13), member("n2", reachable=False, level_max=11), level=11), "Stop all nodes"),
     ],
 )
 def test_upgrade_names_the_next_step_and_does_not_finish_before_it(script, capsys, answer, advice):

@@ -9,6 +9,7 @@ from typing import Annotated, TypedDict
 
 from cyclopts import App, Parameter
 
+from trimaran import __version__
 from trimaran.api.responses import EncryptionOut, LevelOut, NodeStatus, ProblemsOut, Status
 from trimaran.cli.setup import encryption
 from trimaran.cli.terminal.client import Client, Unavailable
@@ -25,7 +26,7 @@ from trimaran.cli.terminal.polling import PROGRESS_S, REMINDER_S, Poller
 from trimaran.cli.terminal.prompt import Yes, confirm
 from trimaran.cli.terminal.replicas import in_shard, is_ready, leader_of, replicas_by_shard
 from trimaran.cli.terminal.runner import Result, runner
-from trimaran.storage.levels import LEVEL_SERVED
+from trimaran.storage.levels import LAST_RELEASE, LEVEL_SERVED
 
 REPORT_LAG_MS = 1000
 """The minimum time that `may-stop` waits. Under load, followers lag by a few entries in any single report."""
@@ -280,8 +281,14 @@ def _read_upgrade(client: Client) -> _Upgrade:
 
 
 def _obstacle(found: _Upgrade) -> str | None:
-    """Return what prevents finishing an upgrade that has begun, with the remedy, or None."""
+    """Return what prevents an upgrade from going on or finishing, with the remedy, or None."""
     nodes = found["nodes"]
+    outdated = [node["name"] for node in nodes if (node["level_max"] or LEVEL_SERVED) < LEVEL_SERVED]
+    if outdated and found["level"] < LEVEL_SERVED:
+        return (
+            f"The release on {', '.join(outdated)} is too old for a rolling upgrade to {__version__}. Stop all nodes "
+            f"and start them on {__version__}, or to avoid an outage, upgrade every node to {LAST_RELEASE} first"
+        )
     highest = max(node["level_max"] or 0 for node in nodes)
     if highest <= found["level"]:
         return None
