@@ -119,7 +119,7 @@ test-extended: test-setup ## Run the costly tests, and those that need other pro
 	$(BIN)/python -m pytest --quiet -m alone $(ALONE) && exit $$status
 
 test-upgrades: $(VENV)/ready ## Upgrade real clusters from every release; CI takes a sample
-	TEST_EVERY_RELEASE=1 $(BIN)/python -m pytest --quiet -m processes tests/releases
+	TEST_EVERY_RELEASE=1 $(BIN)/python -m pytest --quiet -m processes tests/releases tests/golden
 
 test-seeds: test-simulation test-lifetime ## Run both fixed samples below
 

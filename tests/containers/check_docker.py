@@ -160,6 +160,9 @@ def test_compose_upgrade_encryption_backup_and_restore(terminal):
     (terminal.folder.parent / "bodies.txt").write_text("\n".join(bodies))
     terminal.type("trimaran queues create orders; trimaran send orders --file ../bodies.txt")
 
+    terminal.type(block(PAGE, "Upgrade from an older release"))
+    assert "readable message" in terminal.type("grep -rhoa 'readable message' ~/trimaran-n3")
+
     terminal.check_out()
     assert f"level {LEVEL_MAX}" in terminal.type(
         "export COMPOSE_FILE=deploy/compose/compose.yaml\n" + block(PAGE, "Upgrade")

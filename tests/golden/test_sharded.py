@@ -11,7 +11,7 @@ import pytest
 from tests.backup.test_processes import trimaran
 from tests.golden import archive, sharded
 from tests.golden.directory import OPTIONS
-from tests.releases.checkout import WORKING_TREE
+from tests.releases.checkout import WORKING_TREE, sample
 from tests.releases.data import upgrade
 from tests.releases.data.session import Session
 from tests.releases.test_stored_data import losses
@@ -19,15 +19,15 @@ from tests.shards.cluster import ShardedCluster
 from tests.waiting import eventually
 from trimaran.storage.levels import LEVEL_SERVED
 
-pytestmark = pytest.mark.parametrize("release", sharded.WITH_SHARDS)
 
-
+@pytest.mark.parametrize("release", sharded.WITH_SHARDS)
 def test_golden_cluster_exists_for_every_release_with_shards(release):
     assert sharded.path_of(release).exists(), f"Record it: python -m tests.golden.sharded {release}"
 
 
 @pytest.mark.processes
 @pytest.mark.extended
+@pytest.mark.parametrize("release", sample(sharded.WITH_SHARDS, 0, -1))
 async def test_golden_cluster_with_data_shards_opens_whole_and_finishes_its_upgrade(release, tmp_path):
     clock = archive.extract(sharded.path_of(release), tmp_path)
     expected, cluster = json.loads((tmp_path / "expected.json").read_text()), sharded.cluster_of(release, tmp_path)
@@ -46,6 +46,7 @@ async def test_golden_cluster_with_data_shards_opens_whole_and_finishes_its_upgr
 
 @pytest.mark.extended
 @pytest.mark.processes
+@pytest.mark.parametrize("release", sample(sharded.WITH_SHARDS, 0, -2))
 async def test_golden_backup_with_data_shards_restores_whole(release, tmp_path):
     clock = archive.extract(sharded.path_of(release), tmp_path)
     expected = json.loads((tmp_path / "expected.json").read_text())

@@ -98,12 +98,13 @@ async def test_raise_needs_only_a_majority_and_an_old_node_is_refused_until_its_
         await upgrade.check_load(api, acknowledged)
 
         upgrade.start(cluster, checkout(release), "n3")
-        remedy = "install the release of the other nodes on n3" if RELEASES[release].level else "incompatible releases"
+        # The oldest release has no TLS here, so it cannot read a refusal.
+        refusal = "install the release of the other nodes on n3" if RELEASES[release].level else "connections refused"
 
         async def is_refused():
-            return remedy in cluster.nodes["n3"].log.read_text()
+            return refusal in cluster.nodes["n3"].log.read_text()
 
-        await eventually(is_refused, "n3 is told to upgrade")
+        await eventually(is_refused, "n3 is refused")
         assert (await cluster.call("n3", "GET", "/readyz"))[0] == 503
         await api.send("load.fifo", {"body": "without n3", "group": "g"})
         await upgrade.stop(cluster, signal.SIGTERM, "n3")

@@ -7,7 +7,7 @@ from tests.chaos.network import HTTP_PORT, HUB
 from tests.lifetime.machine import MIB, Machine, Size
 from tests.lifetime.manual import commands
 from tests.lifetime.site import Site
-from tests.releases.checkout import RELEASES, Checkout
+from tests.releases.checkout import LAST_RELEASE, RELEASES, Checkout, checkout
 
 PAGE = "deploy.md"
 CREATE_FILES = commands(PAGE, "2. Create and copy the nodes' files")
@@ -118,7 +118,9 @@ async def deploy(site: Site, release: Checkout | None, *, configures_key: bool =
         await start_nodes(site, *site.members)
         await site.ready(*site.members)
         first = site.members[0]
-        first.install(site.release, is_under_test=True)  # the manual describes the commands of today
+        if site.is_outdated:  # the last release has the manual's commands, and they still work with such nodes
+            for computer in (site.workstation, first):
+                computer.install(checkout(LAST_RELEASE.name), is_under_test=False)
         site.use_key(created_key(await site.run(CREATE_KEY, on=first)))
         first.install(release or site.release, is_under_test=not release)
     await site.run(SHOW_CLUSTER, {"ID:SECRET": site.key}, codes=(0, 1) if release else (0,))

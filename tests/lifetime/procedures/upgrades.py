@@ -48,6 +48,7 @@ async def upgrade_with_outage(life: Life) -> None:
     async with life.traffic.paused():
         await site.stop(*site.members)
         site.pass_days(life.rng.choice((0, 0, 5)), is_confirmed=life.rng.random() < 0.5)
+        site.workstation.install(site.release, is_under_test=True)
         for machine in site.members:
             install(site, machine)
             if not site.has_https:
