@@ -102,10 +102,11 @@ async def test_raise_needs_only_a_majority_and_an_old_node_is_refused_until_its_
         refusal = "install the release of the other nodes on n3" if RELEASES[release].level else "connections refused"
 
         async def is_refused():
-            return refusal in cluster.nodes["n3"].log.read_text()
+            status, _ = await cluster.call("n3", "GET", "/readyz")
+            assert status in (0, 503)
+            return status and refusal in cluster.nodes["n3"].log.read_text()
 
         await eventually(is_refused, "n3 is refused")
-        assert (await cluster.call("n3", "GET", "/readyz"))[0] == 503
         await api.send("load.fifo", {"body": "without n3", "group": "g"})
         await upgrade.stop(cluster, signal.SIGTERM, "n3")
         upgrade.start(cluster, WORKING_TREE, "n3")
