@@ -133,8 +133,9 @@ async def test_old_store_that_missed_the_raise_catches_up_from_a_snapshot(releas
         await upgrade.check_raises(api)
 
 
-@pytest.mark.parametrize("release", sample(OUTDATED, -1))
+@pytest.mark.parametrize("release", sample(OUTDATED[1:], -1))
 async def test_single_node_raises_itself_and_the_old_release_then_leaves_its_store_unchanged(release, tmp_path):
+    """The oldest release does not see a migrated store, and creates an empty one beside it."""
     async with cluster_of(release, tmp_path, count=1) as cluster:
         api, node = Session(cluster, "n1"), cluster.nodes["n1"]
         acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, "n1")
