@@ -46,7 +46,7 @@ KILLS = [
     (OUTDATED[-1], 1, "first", "checkpointed"),
     (OUTDATED[-1], 0, "first", "applied"),
     (OUTDATED[-1], 0, "all", "checkpointed"),
-    (OUTDATED[0], 0, "first", "applied"),
+    (OUTDATED[0], 0, "all", "applied"),
     (OUTDATED[0], 0, "all", "checkpointed"),
 ]
 
@@ -93,9 +93,10 @@ async def test_raise_needs_only_a_majority_and_an_old_node_is_refused_until_its_
         await upgrade.stop(cluster, signal.SIGKILL, "n3")
         acknowledged = await upgrade.stop_under_load(api, signal.SIGKILL, "n1", "n2")
         upgrade.start(cluster, WORKING_TREE, "n1", "n2")
-        await cluster.ready("n1", "n2")
-        assert (await api("GET /v1/cluster"))["level"] == LEVEL_SERVED
         await upgrade.check_load(api, acknowledged)
+        await api.until("GET /v1/cluster", lambda status: status["level"] == LEVEL_SERVED)
+        if RELEASES[release].level:  # a migrated state that was not adopted is replaced only once n3 is back
+            await cluster.ready("n1", "n2")
 
         upgrade.start(cluster, checkout(release), "n3")
         # The oldest release has no TLS here, so it cannot read a refusal.
