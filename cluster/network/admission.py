@@ -129,15 +129,15 @@ def outdated_release(hello: Hello, node: str, level: int) -> str | None:
         return _too_old(hello.name, hello.level_max, level)
     return (
         f"{node_of(hello.name)} runs a release before {LAST_RELEASE}, which cannot work with that of {node_of(node)}: "
-        f"stop all nodes and start them on the new release, or to avoid an outage, upgrade every node to "
-        f"{LAST_RELEASE} first"
+        "stop all nodes, copy their data to keep a way back, and start them on the new release. To avoid an outage, "
+        f"upgrade every node to {LAST_RELEASE} first"
     )
 
 
 def _too_old(name: str, level_max: int, level: int) -> str:
     return (
-        f"the cluster is at level {level}, and the release of {name} supports levels up to {level_max}: install the "
-        f"release of the other nodes on {name}"
+        f"the cluster is at level {level}, and the release of {node_of(name)} supports levels up to {level_max}: install the "
+        f"release of the other nodes on {node_of(name)}"
     )
 
 

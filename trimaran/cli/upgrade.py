@@ -286,8 +286,9 @@ def _obstacle(found: _Upgrade) -> str | None:
     outdated = [node["name"] for node in nodes if (node["level_max"] or LEVEL_SERVED) < LEVEL_SERVED]
     if outdated and found["level"] < LEVEL_SERVED:
         return (
-            f"The release on {', '.join(outdated)} is too old for a rolling upgrade to {__version__}. Stop all nodes "
-            f"and start them on {__version__}, or to avoid an outage, upgrade every node to {LAST_RELEASE} first"
+            f"The release on {', '.join(outdated)} is too old for a rolling upgrade to {__version__}. Stop all nodes, "
+            f"copy their data to keep a way back, and start them on {__version__}. To avoid an outage, upgrade every "
+            f"node to {LAST_RELEASE} first"
         )
     highest = max(node["level_max"] or 0 for node in nodes)
     if highest <= found["level"]:
