@@ -135,9 +135,10 @@ def outdated_release(hello: Hello, node: str, level: int) -> str | None:
 
 
 def _too_old(name: str, level_max: int, level: int) -> str:
+    node = node_of(name)
     return (
-        f"the cluster is at level {level}, and the release of {node_of(name)} supports levels up to {level_max}: install the "
-        f"release of the other nodes on {node_of(name)}"
+        f"the cluster is at level {level}, and the release of {node} supports levels up to {level_max}: install the "
+        f"release of the other nodes on {node}"
     )
 
 
