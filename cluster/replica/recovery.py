@@ -47,6 +47,7 @@ from trimaran.storage.base.store_key import store_folder
 from trimaran.storage.database.disk_store import DiskStore
 from trimaran.storage.database.lmdb_tables import FILE
 from trimaran.storage.database.lmdb_verification import verify_file
+from trimaran.storage.database.migration import needs_migration
 from trimaran.storage.database.store_directory import store_codec
 from trimaran.storage.dates import read_calendar
 from trimaran.storage.operations.entry import ENTRY_KIND, decode_entry
@@ -242,6 +243,8 @@ def _open(
 ) -> SurvivorShard:
     directory = directory_of(data, name)
     number = shard_of(name)
+    if needs_migration(directory):
+        raise NotRecoverableError("its store has format 2: start the node once, which migrates it, and stop it again")
     if not store_folder(directory).exists():
         raise NotRecoverableError("it has no store")
     if (state_damage := _verify_state(directory, keys)) is not None:

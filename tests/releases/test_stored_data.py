@@ -90,6 +90,7 @@ async def test_copy_of_a_killed_node_of_a_release_is_recovered_whole(release, tm
             cluster.nodes.pop(lost).wipe()
         data = cluster.nodes[api.node].directory
         if RELEASES[release].store_format == 2:  # only a node converts that format
+            assert "start the node once" in await trimaran("recover", "--data", data, code=1)
             cluster.nodes[api.node].log.write_text("")
             upgrade.start(cluster, WORKING_TREE)
             await api.until("GET /healthz", lambda _: "shard started" in cluster.nodes[api.node].log.read_text())
