@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_MIN, LEVEL_SERVED
 from trimaran.storage.operations import command
 from trimaran.storage.operations.entry import Keyed, Operation
 from trimaran.storage.operations.levels import RaiseLevel
@@ -30,7 +30,7 @@ class LevelChecks:
         self._raised_at = {LEVEL_MIN: 0}
         """The index of the entry that raised the cluster to each level."""
         self.at_next_raise: list[Callable[[], object]] = []
-        """Functions that are called once, when a leader next proposes a raise."""
+        """Functions that are called once, when a leader next proposes a raise above `LEVEL_SERVED`."""
 
     @property
     def level(self) -> int:
@@ -64,6 +64,8 @@ class LevelChecks:
 
     def proposed(self, leader: str, level: int, supported: Mapping[str, int]) -> None:
         """Check a proposed raise. `supported` has the highest level of each member, or 0 if it is disconnected."""
+        if level <= LEVEL_SERVED:  # it needs only a majority, and is no upgrade here: every simulated release has it
+            return
         if behind := sorted(name for name, level_max in supported.items() if level_max < level):
             self._violate("all members support a raise", f"{leader} proposes level {level} without {behind}")
         due, self.at_next_raise = self.at_next_raise, []
