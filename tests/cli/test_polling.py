@@ -6,7 +6,7 @@ from tests.cli.test_shards import CLUSTER, DOWN, Node
 from trimaran.cli.terminal import polling
 from trimaran.cli.terminal.client import Client
 
-TASK = {"queue": "dead", "task": 1, "state": "running", "moved": 0, "looked": 0, "messages": 2}
+TASK = {"queue": "dead", "task": 1, "state": "running", "moved": 0, "looked": 0, "held": 0, "messages": 2}
 SHOW = "GET /v1/queues/dead/redrive/1"
 
 
@@ -20,8 +20,12 @@ def node(monkeypatch, capsys):
 
 def cluster(repairs):
     scrub = {"passes": 1, "bytes": 10, "began_ms": 5, "damages": 0, "repairs": repairs, "ailing": {}}
-    nodes = [{"name": name, "reachable": True, "trouble": None, "scrub": scrub} for name in ("n1", "n2")]
-    return {"nodes": nodes, "shards": [{"leader": "n1"}]}
+    scrub |= {"damaged_messages": 0, "known_finding": None, "disagreement": None}
+    nodes = [
+        {"name": name, "reachable": True, "trouble": None, "copy_percent": None, "scrub": scrub}
+        for name in ("n1", "n2")
+    ]
+    return {"nodes": nodes, "shards": [{"shard": 0, "term": 1, "leader": "n1"}]}
 
 
 def test_redrive_wait_survives_failed_polls(node):

@@ -31,7 +31,11 @@ MISSING_RULES = {
     "time service": ("early", 1, True, STOPPED_CLOCK, (ClockReference, "after", forget_time_service)),
     "latest epoch": (
         *("early", 3, False, STOPPED_CLOCK),
-        (timekeeping, "_Estimate", lambda ahead_ms, is_running, _: _Estimate(ahead_ms, is_running, None)),
+        (
+            timekeeping,
+            "_Estimate",
+            lambda ahead_ms, is_running, _: _Estimate(ahead_ms, is_running, timekeeping.NO_EPOCH),
+        ),
     ),
     "running replica": (
         *("early", 3, False, ["off", "off", "clock a year ahead", "start"]),
