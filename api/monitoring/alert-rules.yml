@@ -157,6 +157,7 @@ groups:
     expr: max by (job, namespace) (trimaran_problems{code="queue-full"}) > 0
     for: 5m
     summary: "Full queues that refuse messages: {{ $value }}"
+    queue: QUEUE
     hint: "The queues are:{{ range printf `topk(10, group by (queue) (trimaran_problem_seconds{job=%q,namespace=%q,code=%q}))` $labels.job $labels.namespace `queue-full` | query }} {{ .Labels.queue }}{{ end }}"
   - alert: TrimaranGivenUp
     # Adds the label `target` if the queue has a dead-letter queue. `topk` guards the join while that setting changes.
@@ -188,6 +189,7 @@ groups:
     expr: max by (job, namespace, queue) (trimaran_queue_message_failures) > 0
     for: 5m
     summary: "A message of {{ $labels.queue }} has failed {{ $value }} times"
+    hint: "To limit the retries, set attempts_max on the queue."
   - alert: TrimaranScheduleFailing
     expr: max by (job, namespace, schedule) (trimaran_schedule_failing) > 0
     for: 5m

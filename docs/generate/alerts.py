@@ -23,16 +23,19 @@ def render() -> str:
     return re.sub(r"  - alert: (\w+)\n(?:    .*\n)+", lambda rule: _complete(rule[1], rule[0]), source)
 
 
-def _codes_of(alert: str) -> list[str]:
+def _codes_of(alert: str, rule: str = "") -> list[str]:
     """Return the problems that an alert reports."""
-    if alert == _OTHER_PROBLEMS:
-        return [code for code, entry in CATALOGUE.items() if not entry.alerts and entry.severity != "note"]
+    if alert == _OTHER_PROBLEMS:  # it also stands in for a problem's own alert while that is silent
+        excluded = "|".join(["Trimaran.*", *re.findall(r'code!~"(.*?)"', rule)])
+        return [
+            code for code, entry in CATALOGUE.items() if entry.severity != "note" and not re.fullmatch(excluded, code)
+        ]
     return [code for code, entry in CATALOGUE.items() if alert in entry.alerts]
 
 
 def _complete(alert: str, text: str) -> str:
     rule = dict(_FACT.findall(text))
-    codes = _codes_of(alert)
+    codes = _codes_of(alert, text)
     first = CATALOGUE[codes[0]]
     action = _join(alert, {code: _action(code, alert, _LABELS | rule) for code in codes})
     doctor = "" if alert in codes else "trimaran doctor has the details."

@@ -6,8 +6,10 @@ import shlex
 from contextlib import suppress
 
 import pytest
+import yaml
 from cyclopts import MissingArgumentError
 
+from docs.generate import alerts
 from tests.docs.test_links import ROOT, exists
 from tests.manual.test_mentioned_commands import mistakes
 from tests.test_layout import SOURCES, name_of, tree_of
@@ -98,3 +100,11 @@ def test_source_reports_every_entry_and_no_other_problem():
     computed = {"definitions-pending", "encryption-behind", "seal-key-behind", "storage-key-missing"}
     assert reported | computed == {code for code, entry in CATALOGUE.items() if code not in entry.alerts}
     assert not [path for path, (code, *_), _ in calls_of("Finding", "Notice") if isinstance(code, ast.Constant)]
+
+
+@pytest.mark.parametrize("code", ["no-leader", "slow-disk", "shard-2-unavailable", "release-too-old"])
+def test_alert_for_any_problem_has_texts_also_if_the_problem_has_its_own_alert(code):
+    (group,) = yaml.safe_load(alerts.render())["groups"]
+    (texts,) = [rule["annotations"] for rule in group["rules"] if rule.get("alert") == "TrimaranProblem"]
+    for text in (texts["description"], texts["action"]):
+        assert sum(bool(re.match(pattern, code)) for pattern in re.findall("match `(.*?)`", text)) == 1
