@@ -7,14 +7,10 @@ node could not return to that release either.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 
-import msgspec
-
-from trimaran.cluster.network.connection import Connection
-from trimaran.cluster.network.sockets import dial
+from trimaran.cluster.network.first_frame import first_frame
 from trimaran.cluster.network.tls import Tls
-from trimaran.cluster.network.wire import HELLO, HELLO_TIMEOUT_S, REFUSED, VERSION, Hello
+from trimaran.cluster.network.wire import REFUSED, VERSION, Hello
 from trimaran.cluster.replica_config import ReplicaConfig
 from trimaran.storage.base.disk import UnusableError
 
@@ -28,28 +24,11 @@ async def check_peers(config: ReplicaConfig) -> None:
     ways = [None] if config.tls is None else [None, Tls(config.tls, config.node)]
     hello = Hello(VERSION, "", 0, "gateway", config.node, is_backup=True)
     asked = [(name, tls) for name in config.peers if name != config.node for tls in ways]
-    refusals = await asyncio.gather(*(_refusal(name, config.peers[name], hello, tls) for name, tls in asked))
+    refusals = await asyncio.gather(
+        *(first_frame(REFUSED, name, config.peers[name], hello, tls) for name, tls in asked)
+    )
     if names := [name for (name, _), refusal in zip(asked, refusals, strict=True) if refusal.startswith(_REFUSAL)]:
         raise UnusableError(
             f"the store has format 2, and the release that wrote it still runs on {', '.join(names)}: stop all nodes, "
             "and then start them on the new release. The data is unchanged"
         )
-
-
-async def _refusal(name: str, address: str, hello: Hello, tls: Tls | None) -> bytes:
-    """Return the text with which a peer refuses the hello. It is empty if the peer is unreachable or accepts."""
-    refusal = b""
-    done = asyncio.Event()
-
-    def on_frame(connection: Connection, kind: int, payload: memoryview) -> None:
-        nonlocal refusal
-        refusal = bytes(payload) if kind == REFUSED else b""
-        connection.close()
-
-    connection = Connection(on_frame, lambda connection: done.set())
-    with suppress(ConnectionError, TimeoutError):
-        await dial(connection, address, name, tls)
-        connection.send(HELLO, msgspec.json.encode(hello))
-        await asyncio.wait_for(done.wait(), HELLO_TIMEOUT_S)
-    connection.close()
-    return refusal

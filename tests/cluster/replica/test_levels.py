@@ -272,3 +272,13 @@ def test_data_shard_keeps_its_level_until_its_node_has_joined_the_cluster():
     assert levels(cluster) == {OLD - 1}
     cluster.has_node_joined = True
     assert levels(cluster) == {OLD}
+
+
+def test_leader_in_an_unfinished_upgrade_of_the_last_release_raises_the_level_itself():
+    cluster = started_on_old_release(level=OLD - 1)
+    install(cluster, OLD, *cluster.names)
+    upgraded = follower(cluster)
+    install(cluster, NEW, upgraded)
+    assert levels(cluster) == {OLD - 1}
+    cluster.lead_again(upgraded)
+    assert levels(cluster) == {OLD}
