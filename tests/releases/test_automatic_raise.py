@@ -163,9 +163,12 @@ async def test_kill_during_the_raise_loses_nothing(release, shard, victims, step
             patch = KILL_AT_RAISE.format(shard=shard, target=STEPS[step], marker=str(marker))
             upgrade.start(cluster, WORKING_TREE, name, patch=patch)
 
+        # The last node may have no majority. After a migration, the other two may both need the leader's state.
+        dying = 2 if victims == "all" and RELEASES[release].level else 1
+
         async def killed():
             dead = [name for name, node in cluster.nodes.items() if node.process.poll() == -signal.SIGKILL]
-            return len(dead) >= (2 if victims == "all" else 1) and dead  # the last node may have no majority
+            return len(dead) >= dying and dead
 
         dead = await eventually(killed, "the nodes are killed at the raise")
         if victims == "all":
