@@ -1,6 +1,6 @@
 """Compare two checkouts: the CPU time to start commands, a script and a local cluster, and that cluster's memory.
 
-    python -m benchmarks.start --against ../trimaran-0.4.0
+    python -m benchmarks.start --against ../trimaran-0.6.0
 
 The two checkouts take turns, and each ratio is the median of those pairs.
 """
@@ -99,7 +99,9 @@ def main() -> None:
     sides = [common | {"PYTHONPATH": str(root.resolve())} for root in (options.against, ROOT)]
     figures: dict[str, list[float]] = defaultdict(list)
     # These first runs are not measured, because they compile the sources to bytecode.
-    program_ms(("import trimaran.cluster.replica_process.main, trimaran.node.gateway, trimaran.node.pusher",), sides[0])
+    program_ms(
+        ("import trimaran.cluster.replica_process.process, trimaran.node.gateway, trimaran.node.pusher",), sides[0]
+    )
     with local(options.http_port, sides[1]):
         program_ms((COMMAND, "queues", "create", "q"), sides[1])
         for name, arguments in PROGRAMS.items():
