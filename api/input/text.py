@@ -28,6 +28,8 @@ def decode_text(data: bytes, encoding: str = "") -> str:
     # UTF-16 without a byte order mark is often valid UTF-8, in which each line end or space has a NUL beside it.
     if (position := text.find("\0")) >= 0:
         raise ValueError(f"line {_line_after(text[:position])} has a NUL byte, as in UTF-16 or binary data")
+    if data.endswith(b"\n") and not text.endswith("\n"):
+        raise ValueError(f"line {_line_after(text)} may be UTF-8 that was appended to UTF-16; if not, add a line break")
     return text
 
 
