@@ -62,10 +62,11 @@ def describe_unknown(environment: Mapping[str, str]) -> str:
     from trimaran.node.config import FIELDS
 
     known = {*OTHER_VARIABLES, *map(variable_of, FIELDS)}
-    endings = [name.removeprefix(PREFIX) for name in known]
+    unprefixed = [name.removeprefix(PREFIX) for name in known]
     described = []
     for name in names:
         if name not in known:
-            similar = get_close_matches(name.removeprefix(PREFIX).upper(), endings, 1)
+            similar = get_close_matches(name.removeprefix(PREFIX).upper(), unprefixed, 1)
             described.append(f"{name} (did you mean {PREFIX}{similar[0]}?)" if similar else name)
-    return f"unknown environment variable{'s' * (len(described) > 1)} {', '.join(described)}" if described else ""
+    noun = "variable" if len(described) == 1 else "variables"
+    return f"unknown environment {noun} {', '.join(described)}" if described else ""

@@ -18,6 +18,7 @@ SHOWN_BYTES = 4096
 DEPTH_MAX = 100
 LINES_MAX = 5000
 """JSON beyond these limits of depth and size is shown as text, because indenting it could produce megabytes."""
+_DEPTH_CHANGES = {"[": 1, "{": 1, "]": -1, "}": -1}
 _TOKEN = re.compile(r'("(?:[^"\\]|\\.)*")(:?)|[-+.\w]+')
 """In valid JSON, a string with the colon that makes it a name, or a number, `true`, `false` or `null`."""
 
@@ -59,7 +60,8 @@ def _pretty(text: str) -> Markup | None:
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
     marks = _TOKEN.sub("", compact)  # each bracket and each comma ends at most one line
-    if len(marks) > LINES_MAX or max(accumulate((mark in "[{") - (mark in "]}") for mark in marks)) > DEPTH_MAX:
+    depths = accumulate(_DEPTH_CHANGES.get(mark, 0) for mark in marks)
+    if len(marks) > LINES_MAX or max(depths) > DEPTH_MAX:
         return None
     return Markup(_TOKEN.sub(_coloured, msgspec.json.format(compact, indent=2)))
 
