@@ -53,31 +53,16 @@ async def test_workflow_result_waits_for_the_relay(shop, client, handle, monkeyp
 
 async def test_workflow_cancel_waits_for_the_relay(shop, client, handle, monkeypatch):
     monkeypatch.setattr(jobs, "CANCEL_WAIT_S", 60)
-    monkeypatch.setattr(jobs, "RESULT_WAIT_S", 0)  # It waits even if the history is short.
     await (await relay_during(handle.cancel(), shop, client, monkeypatch))
     assert await handle.status() == "cancelled"
 
 
-@pytest.mark.parametrize(("history_s", "age_s"), [(None, 0), (0, 100), (3600, 3599), (200_000, 100_000)])
-async def test_workflow_cancel_raises_if_no_relay_sends_it(client, handle, monkeypatch, history_s, age_s):
-    if history_s is not None:
-        await client.queue("tasks").create(history=history_s)
+@pytest.mark.parametrize("age_s", [0, 100_000])
+async def test_workflow_cancel_raises_if_no_relay_sends_it(client, handle, monkeypatch, age_s):
     monkeypatch.setattr(jobs, "CANCEL_WAIT_S", 0)
     monkeypatch.setattr(jobs, "outbox_age_s", lambda _: age_s)
     with pytest.raises(NotFound, match="It was not cancelled"):
         await handle.cancel()
-
-
-@pytest.mark.parametrize(("history_s", "age_s", "wait_s"), [(None, 100_000, 600), (3600, 3600, 600), (5, 6, 0)])
-async def test_workflow_cancel_returns_if_it_may_have_finished(
-    client, handle, monkeypatch, caplog, history_s, age_s, wait_s
-):
-    if history_s is not None:
-        await client.queue("tasks").create(history=history_s)
-    monkeypatch.setattr(jobs, "CANCEL_WAIT_S", wait_s)
-    monkeypatch.setattr(jobs, "outbox_age_s", lambda _: age_s)
-    await asyncio.wait_for(handle.cancel(), 20)
-    assert caplog.text.count(f"workflow {handle.id} was not cancelled: unless it has finished") == 1
 
 
 async def test_workflow_that_may_have_been_forgotten_is_not_awaited(client, handle, monkeypatch):

@@ -10,7 +10,8 @@ from trimaran.tasks.workflows import upload
 def without_record(monkeypatch):
     """Reject uploads as for a key that may not send to every queue, so that the fallback engine runs the workflows."""
 
-    async def reject(*arguments):
+    async def reject(app, *arguments):
+        monkeypatch.setattr(app, "workflow_fallback", True)
         raise AccessDenied(403, {"type": "urn:trimaran:forbidden"})
 
     monkeypatch.setattr(upload, "_upload_part", reject)

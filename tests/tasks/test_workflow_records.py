@@ -13,7 +13,7 @@ from tests.waiting import eventually
 from trimaran import AccessDenied, APIError, Full, NotFound
 from trimaran.client.nodes import Nodes
 from trimaran.tasks import PREVIOUS, TaskFailed, Worker
-from trimaran.tasks.workflows import plan, upload
+from trimaran.tasks.workflows import plan
 from trimaran.testing import InMemoryCluster
 
 
@@ -191,17 +191,13 @@ async def test_workflow_above_its_quota_leaves_no_part_behind():
 
 
 @pytest.mark.extended
-async def test_workflow_that_needs_a_record_names_the_remedy(without_record, caplog):
+async def test_workflow_that_needs_a_record_names_the_remedy(without_record):
     app, t = shop()
-    upload._warn_once.cache_clear()
     async with InMemoryCluster(app, worker=False) as client:
         for workflow in (app.group([], allow_failures=True), app.group([t.same.bind("x" * 600_000)] * 2)):
             with pytest.raises(AccessDenied, match="allow this access key"):
                 await workflow.aenqueue()
         assert await client.queue("tasks").peek() == []
-        for _ in range(2):
-            await app.group([]).aenqueue()
-    assert caplog.text.count("without a record") == 1
 
 
 RELEASED_PROGRAM = """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from datetime import date
 from types import SimpleNamespace
@@ -369,7 +369,7 @@ class Boat:
     launched: date
 
 
-async def test_workflow_continues_and_keeps_its_results_after_a_task_is_renamed(has_record):
+async def test_workflow_waits_for_the_renamed_task_whose_type_decodes_a_result(has_record):
     app, t = shop()
     boat = Boat(date(2030, 1, 1))
 
@@ -377,53 +377,25 @@ async def test_workflow_continues_and_keeps_its_results_after_a_task_is_renamed(
     def build() -> Boat:
         return boat
 
-    @app.task
-    def pair() -> object:
-        return (1, b"a")
-
-    @app.task
-    def inspect(boats: list[Boat | TaskFailed]) -> bool:
-        return boats == [boat, boat]
-
-    @app.task
-    def day() -> date:
-        return boat.launched
-
-    @app.task
-    def compare(both: tuple[date, Boat] | None) -> bool:
-        return list(both) == [boat.launched, boat]
-
+    later = app.task(name="describe")(lambda value: repr(value)).using(delay=60)
     async with InMemoryCluster(app, worker=False) as client:
-        by_position = await app.group([day, build]).then(compare.using(delay=60)).aenqueue()
-        finished = await app.group([t.add.bind(3, 4), pair, build]).aenqueue()
-        hinted = await app.group([build, build]).then(inspect.using(delay=60)).aenqueue()
-        plain = await app.chain(t.add.bind(3, 4), t.same.using(delay=60)).aenqueue()
+        finished, chained = await app.chain(build).aenqueue(), await app.chain(build, later).aenqueue()
+        grouped = await app.group([build, t.add.bind(3, 4)]).then(later).aenqueue()
+        unrelated = await app.chain(build, later.bind(7)).aenqueue()
         await client.run_until_idle()
-        for name in ("add", "pair", "build", "day"):
-            del app.tasks[name]
+        app.tasks["renamed"] = app.tasks.pop("build")
         await client.advance_time(60)
         await client.run_until_idle()
-        assert (await hinted.result(0), await by_position.result(0), await plain.result(0)) == (True, True, 7)
-        assert await finished.result(0) == [7, (1, b"a"), {"launched": "2030-01-01"}]
-        app.task(name="build")(build.function)
-        assert (await finished.result(0))[2] == boat
-
-
-async def test_workflow_result_with_a_class_needs_some_task_that_has_it(has_record):
-    app = App()
-
-    @app.task
-    def launch(unused: Boat | None = None):
-        return Boat(date(2030, 1, 1))
-
-    async with InMemoryCluster(app) as client:
-        job = await app.chain(launch.bind()).aenqueue()
-        await client.run_until_idle()
-        app.tasks["renamed"] = app.tasks.pop("launch")
-        assert await job.result(0) == Boat(date(2030, 1, 1))
-        del app.tasks["renamed"]
-        with pytest.raises(TaskFailed, match="launch is not registered.*Boat"):
-            await job.result(0)
+        assert (await unrelated.result(0), await chained.status(), await grouped.status()) == (
+            "7",
+            "running",
+            "running",
+        )
+        with pytest.raises(TaskFailed, match="build is not registered"):
+            await finished.result(0)
+        app.tasks["build"] = app.tasks.pop("renamed")
+        await client.run_until_idle(delayed=True)
+        assert [await job.result(0) for job in (finished, chained, grouped)] == [boat, repr(boat), repr([boat, 7])]
 
 
 async def test_previous_result_can_be_an_item_of_variadic_arguments(has_record):
@@ -443,11 +415,27 @@ async def test_previous_result_can_be_an_item_of_variadic_arguments(has_record):
             await app.chain(t.same.bind(7), t.same.bind([PREVIOUS])).aenqueue()
 
 
-async def test_workflow_fallback_can_be_refused(without_record):
-    app = App(workflow_fallback=False)
+@pytest.mark.parametrize("options", [{}, {"workflow_fallback": True}], ids=["default", "fallback"])
+async def test_workflow_that_the_cluster_cannot_store_is_refused_unless_the_fallback_is_chosen(options):
+    app = App(**options)
     step = app.task(name="step")(lambda: None)
-    async with InMemoryCluster(app) as client:
-        await client.queue("tasks").create()
-        with pytest.raises(AccessDenied, match="allow this access key"):
-            await app.chain(step.bind(), step.bind()).aenqueue()
-        assert await client.queue("tasks").peek() == []
+    workflow = app.chain(step.bind(), step.using(queue="private").bind())
+    async with InMemoryCluster(app, worker=False, grants=["manager:tasks"]) as client:
+        with nullcontext() if options else pytest.raises(AccessDenied, match="allow this access key"):
+            await workflow.aenqueue()
+        assert len(await client.queue("tasks").peek()) == len(options)
+
+
+async def test_workflow_with_an_id_of_its_sender_has_a_handle():
+    app = App()
+    async with InMemoryCluster(app, worker=False) as client:
+        images = await client.queue("images").create()
+        for name in ("w7", "order-1234560b0c-for-ann"):
+            job = app.aworkflow(f"{name}:images")
+            await job.cancel()
+            await client.request("POST", f"{images.path}/workflows/{name}", {"nodes": [{"message": {"body": ""}}]})
+            assert await job.status() == "running"
+            (message,) = await images.receive_batch()
+            await client.request("POST", f"{images.path}/complete", {"receipt": message.receipt, "result": "resized"})
+            with pytest.raises(TaskFailed, match="not a task's"):
+                await job.result(0)

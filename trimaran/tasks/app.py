@@ -86,9 +86,8 @@ class App:
         strict_names: Whether registering two functions with the same name raises `ValueError`. By default, the second
             function replaces the first, and a warning is logged. Reloading a module or rerunning a notebook cell does
             not count as a second registration.
-        workflow_fallback: What to do if the cluster refuses to store the state of a workflow, for example because a
-            quota is too small. If true, a warning is logged, and the workflow runs with its state carried in its own
-            messages. If false, `enqueue` raises the cluster's error.
+        workflow_fallback: Whether a workflow that the cluster refuses to store runs with its state in its own
+            messages, for example if the access key may not send to all its queues. By default, `enqueue` raises.
         outbox: A database with an outbox table, given as an SQLAlchemy URL or a synchronous `Engine`. `trimaran work`
             then sends the rows of that table to the cluster. `Task.enqueue` still sends directly to the cluster.
     """
@@ -105,7 +104,7 @@ class App:
         enqueue_timeout: Duration | None = None,
         unique_per_task: bool = False,
         strict_names: bool = False,
-        workflow_fallback: bool = True,
+        workflow_fallback: bool = False,
         outbox: str | URL | Engine | Database | None = None,
     ) -> None:
         self.enqueue_timeout_s = None if enqueue_timeout is None else milliseconds(enqueue_timeout) / 1000

@@ -13,7 +13,7 @@ from trimaran.client.client import AsyncClient
 from trimaran.client.errors import APIError
 from trimaran.tasks.app import App
 from trimaran.tasks.middleware import Call
-from trimaran.tasks.signature import NoResult, read_body
+from trimaran.tasks.signature import NoResult, UnknownCall, read_body
 from trimaran.tasks.workflows import plan, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTROL_TASK
 from trimaran.tasks.workflows.inputs import give_inputs
@@ -82,7 +82,7 @@ class JobLog:
                 names = {name.partition("[")[0] for name in inputs}
                 arguments |= {name: value for name, value in message["arguments"].items() if name in names}
             elif inputs:
-                with suppress(APIError, NoResult):
+                with suppress(APIError, NoResult, UnknownCall):
                     path = f"{client.queue(queue).path}/messages/{message['message_id']}/input"
                     give_inputs(arguments, inputs, await results.fetch(client, path, self._app.tasks))
         else:

@@ -1,4 +1,4 @@
 """Chains and groups. The cluster keeps their state and enqueues their steps (`docs/internals/workflow-engine.md`).
 
-A workflow that the cluster cannot store runs on the engine in `fallback`, which keeps the state in messages.
+With `App(workflow_fallback=True)`, a workflow that the cluster cannot store runs on the engine in `fallback`.
 """

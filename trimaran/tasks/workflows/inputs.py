@@ -33,11 +33,6 @@ def read_arguments(signature: Signature, call: CallBody, inputs: list[str]) -> A
     return signature.read(call)
 
 
-def input_hint(signature: Signature, inputs: list[str]) -> Any:
-    """Return the type hint of the first input, or `Any`."""
-    return signature.hint(inputs[0].partition("[")[0]) if inputs else Any
-
-
 def give_inputs(arguments: dict[str, Any], inputs: list[str], value: Any) -> None:
     """Put the previous result in the place of each input."""
     for name in inputs:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import re
 from typing import Any
 
 from trimaran.client.background import in_background
 from trimaran.client.client import AsyncClient
-from trimaran.client.errors import AccessDenied, NotFound, TaskFailed
+from trimaran.client.errors import NotFound, TaskFailed
 from trimaran.client.leases import now_s
 from trimaran.client.options import Duration
 from trimaran.tasks.deadlocks import check_wait
@@ -21,7 +20,7 @@ from trimaran.tasks.workflows.fallback.ref import FallbackRef
 from trimaran.tasks.workflows.ids import outbox_age_s
 from trimaran.tasks.workflows.results import TaskRegistry
 
-_ID = re.compile(r"([0-9a-f]{32}):([\w-]{1,80}(?:\.fifo)?)", re.ASCII)
+_ID = re.compile(r"([\w-]{1,64}):([\w-]{1,80}(?:\.fifo)?)", re.ASCII)
 """The id of a handle: the workflow's id in the cluster, and its queue."""
 _NOT_STORED = ("queue-not-found", "workflow-not-found")
 """The errors for a workflow that the cluster does not have. Another 404, such as a proxy's, says nothing about it."""
@@ -33,15 +32,8 @@ CANCEL_WAIT_S = 10.0
 
 A relay process sends the outbox's rows. If that relay dies, another relay takes over within about half of this time.
 """
-RELAY_LAG_S = 60.0
-"""If a workflow was written to an outbox less than this long ago, `cancel` always waits for it to reach the cluster.
-
-For an older workflow, `cancel` waits only if the workflow's age is less than its queue's `history` setting. Beyond that
-age, the cluster may have finished and forgotten the workflow, so the wait could be in vain.
-"""
 RESULT_WAIT_S = 24 * 3600.0
 """An older workflow from an outbox may have finished and been forgotten, so `result` stops waiting for a relay."""
-log = logging.getLogger("trimaran")
 
 
 class WorkflowRef:
@@ -100,22 +92,10 @@ class WorkflowRef:
                     raise
                 if not self._may_be_in_outbox():
                     return
-                may_have_finished = not self._may_be_in_outbox(await self._history_s(client))
-                is_late = now_s() >= until_s
-                if may_have_finished and (is_late or not self._may_be_in_outbox(RELAY_LAG_S)):
-                    log.warning("workflow %s was not cancelled: unless it has finished, %s", self.id, IN_OUTBOX)
-                    return
-                if is_late:
-                    error.remedy = f"It was not cancelled. Unless its queue was deleted, {IN_OUTBOX}"
+                if now_s() >= until_s:
+                    error.remedy = f"It was not cancelled: {FORGOTTEN}; or {IN_OUTBOX}"
                     raise
             await asyncio.sleep(RELAY_POLL_S)
-
-    async def _history_s(self, client: AsyncClient) -> float:
-        """Return how long the cluster remembers this workflow after the workflow has finished, in seconds."""
-        try:
-            return float((await client.queue(self._queues[0]).info())["settings"]["history_ms"] / 1000) or RESULT_WAIT_S
-        except (NotFound, AccessDenied):
-            return RESULT_WAIT_S
 
     async def _observe(self, client: AsyncClient, wait_s: float) -> JobState:
         try:
@@ -178,9 +158,8 @@ class WorkflowJob:
         The messages of all its steps are removed, including the steps that were dead-lettered.
 
         Raises:
-            NotFound: The workflow was written to an outbox, and has still not reached the cluster after a wait of ten
-                seconds. If the workflow is older than its queue's `history` setting, a warning is logged instead of
-                this error, because the cluster may have finished and forgotten the workflow.
+            NotFound: The workflow was written to an outbox, and the cluster still lacks it after a wait of ten
+                seconds. It may run later, unless it has finished and been forgotten.
         """
         in_background(self._ref.cancel(self._ref.app.client.core))
 

@@ -18,7 +18,7 @@ from trimaran.tasks.workflows.application import WorkflowApp
 from trimaran.tasks.workflows.commit import TEMPORARY, commit_when_possible
 from trimaran.tasks.workflows.fallback import steps as fallback
 from trimaran.tasks.workflows.fallback.messages import Run
-from trimaran.tasks.workflows.inputs import give_inputs, input_hint, read_arguments
+from trimaran.tasks.workflows.inputs import give_inputs, read_arguments
 from trimaran.tasks.workflows.plan import ARGUMENT, StepInfo
 
 RETRY_S = 1.0
@@ -42,8 +42,7 @@ async def start_step(
     path = f"{message.queue.path}/messages/{message.id}/input"
     try:
         if step.inputs:
-            value = await results.fetch(client, path, app.tasks, input_hint(task.signature, step.inputs))
-            give_inputs(arguments, step.inputs, value)
+            give_inputs(arguments, step.inputs, await results.fetch(client, path, app.tasks))
         else:
             await client.nodes.request("GET", path + "?check_only=true")
     except NoResult as error:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from contextlib import suppress
-from functools import lru_cache
 from typing import Any
 
 from trimaran.client.client import AsyncClient
@@ -13,8 +11,6 @@ from trimaran.client.errors import APIError, NotFound, TooLarge, TrimaranError
 from trimaran.tasks.sending import Producer, transact, within_timeout
 from trimaran.tasks.workflows.fallback.planner import first_message
 from trimaran.tasks.workflows.plan import Plan
-
-log = logging.getLogger("trimaran")
 
 
 async def upload(app: Producer, client: AsyncClient, plan: Plan) -> str:
@@ -32,7 +28,6 @@ async def upload(app: Producer, client: AsyncClient, plan: Plan) -> str:
             await within_timeout(app, transact(app, client, [message]))
         except TooLarge:
             raise rejection from None
-        _warn_once(remedy)
         return handle_id
     return plan.handle_id
 
@@ -84,8 +79,3 @@ def _remedy(rejection: APIError) -> str | None:
     if rejection.error_type == "workflow-invalid" and rejection.problem.get("subtype") != "bytes-max":
         return rejection.remedy
     return None
-
-
-@lru_cache
-def _warn_once(remedy: str) -> None:
-    log.warning("enqueued a workflow without a record in the cluster, so the fallback engine runs it. %s", remedy)

@@ -1,7 +1,7 @@
 """The fallback engine, which runs workflows that have no record in the cluster.
 
-`workflows.upload` falls back to it when the cluster rejects a workflow: because the access key does not cover all its
-queues, a quota is too small, or the workflow is too large for a record.
+If the application allows it, `workflows.upload` falls back to it when the cluster rejects a workflow: because the
+access key does not cover all its queues, a quota is too small, or the workflow is too large for a record.
 
 Such a workflow's whole state is in its messages, and every transition is one transaction.
 

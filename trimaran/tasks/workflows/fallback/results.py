@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from trimaran.tasks.signature import NO_RESULT, NoResult, limit_note
-from trimaran.tasks.workflows.notes import Tasks, member_hint, read_result
+from trimaran.tasks.workflows.results import Tasks, read_result
 
 PREFIX = "workflow result: "
 """The beginning of the note with which a workflow ends."""
@@ -51,15 +51,15 @@ def from_note(note: str) -> Result:
     return msgspec.json.decode(note[len(PREFIX) :], type=Result) if note.startswith(PREFIX) else Result("", note)
 
 
-def read(result: Result, tasks: Tasks, hint: Any = Any, previous: str = "") -> Any:
-    """Decode a result with the return types of its tasks. `read_result` describes `hint` and the errors."""
+def read(result: Result, tasks: Tasks, previous: str = "") -> Any:
+    """Decode a result with the return types of its tasks. `read_result` describes the errors."""
     if isinstance(result.value, list):
         values = []
         name = ""
-        for position, member in enumerate(result.value):
+        for member in result.value:
             name = member.task or name
-            values.append(read(member, tasks, member_hint(hint, position), name))
+            values.append(read(member, tasks, name))
         return values
     if result.value.startswith(NO_RESULT):
         raise NoResult(result.value.removeprefix(NO_RESULT))
-    return read_result(tasks, result.task or previous, result.value, hint)
+    return read_result(tasks, result.task or previous, result.value)

@@ -18,7 +18,7 @@ from trimaran.tasks.workflows.commit import TEMPORARY, Completion, commit
 from trimaran.tasks.workflows.fallback import messages, results
 from trimaran.tasks.workflows.fallback.messages import ARGUMENT, CONTINUATION, Arrival, Continuation, Done, Run, Start
 from trimaran.tasks.workflows.fallback.results import Result
-from trimaran.tasks.workflows.inputs import give_inputs, input_hint, read_arguments
+from trimaran.tasks.workflows.inputs import give_inputs, read_arguments
 from trimaran.tasks.workflows.plan import Use
 
 RETRY_S = 5.0
@@ -33,7 +33,7 @@ def read_call(app: WorkflowApp, task: Task[Any, Any, Any], body: CallBody) -> tu
     run = messages.read_run(body.arguments.pop(ARGUMENT))
     arguments = read_arguments(task.signature, body, run.inputs)
     if run.input is not None:
-        give_inputs(arguments, run.inputs, results.read(run.input, app.tasks, input_hint(task.signature, run.inputs)))
+        give_inputs(arguments, run.inputs, results.read(run.input, app.tasks))
     return arguments, run
 
 
