@@ -122,6 +122,9 @@ CONTINUING_LOSSES_LEVEL = 12
 
 # --- level 13: release 0.7.0 ------------------------------------------------------------------------------------------
 
+SENDERS_LEVEL = 13
+"""A message and its note record the access key that sent the message (`storage.records.messages.ChunkWithSender`)."""
+
 
 # --- the level record -------------------------------------------------------------------------------------------------
 

@@ -32,7 +32,7 @@ import msgspec
 
 from trimaran.storage import keys
 from trimaran.storage.base.protocols import State
-from trimaran.storage.levels import STORED_REFUSALS_LEVEL
+from trimaran.storage.levels import SENDERS_LEVEL, STORED_REFUSALS_LEVEL
 from trimaran.storage.operations.aws import AddSigningKey, CreateSigningKey
 from trimaran.storage.operations.backup import ForgetBackups, MarkRestored, RecordBackup, ResumeCluster
 from trimaran.storage.operations.command import Done
@@ -115,6 +115,9 @@ from trimaran.storage.rules.workflows import operations as workflows
 from trimaran.storage.work.calendar_time import set_calendar
 from trimaran.storage.work.unit_of_work import UnitOfWork
 
+SCHEDULE_SENDER = "(schedule)"
+"""The recorded sender of a schedule's messages. No access key has this id."""
+
 
 class Applied(msgspec.Struct, frozen=True):
     """An operation of the entry, with its outcome in both decoded and encoded form."""
@@ -168,8 +171,12 @@ def apply(state: State, index: int, entry: bytes | memoryview) -> EntryResult:
     )
 
 
+def _block_of(work: UnitOfWork, item: Item) -> EntryBlock:
+    return EntryBlock(item.block, item.offset, item.operation.sender)
+
+
 def _apply_sessionless(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
-    outcome = _dispatch(work, item.operation, EntryBlock(item.block, item.offset))
+    outcome = _dispatch(work, item.operation, _block_of(work, item))
     return outcome, encode_outcome(outcome)
 
 
@@ -194,7 +201,7 @@ def _apply_once(work: UnitOfWork, item: Item) -> tuple[Outcome, bytes]:
     # Ownership is checked after the stored outcomes, and its refusal is stored too. So `MOVED` proves that no copy of
     # the operation has taken effect in this shard, or ever will, and the gateway may submit it to another one.
     if work.ownership is None or work.ownership.owns_all(operation.resource_names):
-        outcome = _dispatch(work, operation, EntryBlock(item.block, item.offset))
+        outcome = _dispatch(work, operation, _block_of(work, item))
     else:
         outcome = Refused(MOVED)
     encoded = encode_outcome(outcome)
@@ -240,6 +247,8 @@ def _dispatch(work: UnitOfWork, operation: AnyOperation, bodies: EntryBlock) -> 
         case CompleteStep() | UploadWorkflow() | CancelWorkflow():
             return workflows.apply(work, operation, bodies)
         case FireSchedule():
+            if work.level >= SENDERS_LEVEL:
+                bodies = msgspec.structs.replace(bodies, sender=SCHEDULE_SENDER)
             return schedules.fire_schedule(work, operation, bodies)
         case StepRedrive():
             return redrive.step_redrive(work, operation)

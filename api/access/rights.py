@@ -15,6 +15,7 @@ import msgspec
 
 from trimaran.api.access.request_rates import Excess, Throttle
 from trimaran.cluster.client.errors import ClusterError
+from trimaran.storage.operations.command import Command
 from trimaran.storage.operations.entry import Operation
 from trimaran.storage.operations.receive import Receive
 from trimaran.storage.operations.topics import PutSubscription
@@ -211,6 +212,11 @@ class Grant(NamedTuple):
         """Whether the caller has `right` on the resource `name`."""
         return self.allows(Need(right, name, kind))
 
+    def only_sender(self, *queues: str) -> str:
+        """Return the key's id if it is limited to the results of its own messages in any of the queues; else ""."""
+        is_limited = any(self.may(Right.SEND, name) and not self.may(Right.READ, name) for name in queues)
+        return self.owner if is_limited else ""
+
     def patterns(self, right: Right) -> list[str]:
         """Return the patterns of the resources on which the caller has `right`. An empty list means all resources."""
         if self.key is None:
@@ -236,7 +242,8 @@ class Grant(NamedTuple):
         """Return the operation restricted to this key.
 
         The field `patterns` of listings, searches and redrives gets the patterns on which the key has the operation's
-        `patterns_right`. The field `owner` of operations that count towards a per-key limit gets its id.
+        `patterns_right`. The field `owner` of operations that count towards a per-key limit gets its id,
+        and so does the field `sender` of commands that add messages.
         """
         if self.key is None:
             return operation
@@ -244,6 +251,8 @@ class Grant(NamedTuple):
         if isinstance(operation, Receive):
             return msgspec.structs.replace(operation, owner=self.key.id) if operation.filter else operation
         fields = operation.__struct_fields__
+        if "sender" in fields and isinstance(operation, Command):
+            return msgspec.structs.replace(operation, sender=self.key.id)
         # Resources that an admin key creates count towards no quota, so they get no owner.
         if "owner" in fields and not self.allows(Need(Right.ADMINISTER)):
             operation = msgspec.structs.replace(operation, owner=self.key.id)

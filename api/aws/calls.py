@@ -169,6 +169,7 @@ _NON_SQS_REFUSALS = (
     refusals.WORKFLOW_INVALID,
     refusals.WORKFLOW_CANCELLED,
     refusals.WORKFLOW_HAS_NO_RESULT,
+    refusals.RESULT_FORBIDDEN,
     *(
         refusals.QUOTA_NOT_FOUND,
         refusals.QUOTA_LIMIT,

@@ -211,6 +211,11 @@ REFUSALS: dict[str, tuple[int, str, str]] = {
         "It was never dead-lettered, or was already retried. To deliver a delayed message now, set its delay to 0. "
         "To take a leased one from its consumer: trimaran message release QUEUE ID.",
     ),
+    refusals.RESULT_FORBIDDEN: (
+        403,
+        "The result belongs to a message that this access key has not sent",
+        "Use the key that sent the message, or a key that has the role viewer on the queue.",
+    ),
     refusals.RETRY_FORBIDDEN: (
         403,
         "The access key does not cover the dead letter's source queue",

@@ -38,7 +38,7 @@ from trimaran.cluster.network.connection import Connection
 from trimaran.cluster.network.tls import Tls
 from trimaran.cluster.network.wire import CANCEL, CANCEL_PAYLOAD, FRAME_BYTES_MAX, OPERATIONS
 from trimaran.cluster.runtime.time_slices import time_slice
-from trimaran.storage.levels import LEVEL_MAX
+from trimaran.storage.levels import LEVEL_MAX, LEVEL_SERVED
 from trimaran.storage.limits import WAIT_MS_MAX
 from trimaran.storage.operations.command import Returns, level_of
 from trimaran.storage.operations.entry import (
@@ -250,9 +250,10 @@ class ShardClient(ControlClient):
     def _drop_unsupported_values(self, call: _Call) -> None:
         """Remove the optional values of an operation if the shard's level lacks them."""
         inner = call.operation.inner
-        plain = inner.without_optional_values()
-        if plain is inner or any(report.level >= level_of(inner) for report in self.links.reports().values()):
+        level = inner.level_required_by_values
+        if level <= LEVEL_SERVED or any(report.level >= level for report in self.links.reports().values()):
             return
+        plain = inner.without_optional_values()
         call.receive = plain if type(plain) is Receive else None
         call.operation = call.operation.with_inner(plain)
         call.item = encode_item(self._session, call.seq, call.operation, block_of(call.item))

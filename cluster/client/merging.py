@@ -254,7 +254,7 @@ class Merging:
 def _merge_key(operation: Mergeable) -> tuple[object, ...]:
     """Return the key of an operation's merge queue. Operations with the same key can be merged."""
     if type(operation) is Send:
-        return (Send, operation.queue, bool(operation.counted), operation.dedup_window_ms)
+        return (Send, operation.queue, bool(operation.counted), operation.dedup_window_ms, operation.sender)
     if type(operation) is Receive:
         return (Receive, operation.queue, operation.lease_ms)
     assert type(operation) is Ack
@@ -297,7 +297,7 @@ def _merge(parts: list[MergePart]) -> tuple[Mergeable, bytes]:
         keys += [SendKey(count + each.first, each.count, each.key, each.fingerprint, each.owner) for each in send.keys]
         count += send.count
     block = join_blocks([(part.messages, part.block) for part in parts])
-    return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys), block
+    return Send(first.queue, count, runs, counted, first.dedup_window_ms, keys, first.sender), block
 
 
 def _split(parts: list[MergePart], outcome: Outcome) -> Iterator[Outcome]:

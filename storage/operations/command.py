@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Generic, Self, TypeVar, cast
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
+from trimaran.storage.levels import LEVEL_MIN, SENDERS_LEVEL
 from trimaran.storage.operations.traits import CommandTraits, QueueLayout, Traits
 from trimaran.storage.rights import Need, Right
 
@@ -32,6 +32,14 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
         """Replace the inner operation with a changed copy, and keep the idempotency key if there is one."""
         return cast("Self", inner)
 
+    @property
+    def sender(self) -> str:
+        """The id of the producer's access key, in an operation that has a field of this name; otherwise empty.
+
+        A command records it with the messages that it adds. A query refuses the results of another sender's messages.
+        """
+        return ""
+
     def awaited_id(self, outcome: Any) -> int | None:
         """Return None if a query with the trait `waits` has its final outcome, or else the id that it waits for.
 
@@ -43,14 +51,14 @@ class Returns(msgspec.Struct, Generic[_OutcomeT_co], array_like=True, frozen=Tru
     @property
     def level_required_by_values(self) -> int:
         """The level that its values need. Override it for a field or a value that the last release lacks."""
-        return LEVEL_MIN
+        return SENDERS_LEVEL if self.sender else LEVEL_MIN
 
     def without_optional_values(self) -> Self:
         """Return the operation without the values that a shard of a lower level can do without; itself if it has none.
 
         A gateway drops them instead of refusing the operation, so that clients keep working during an upgrade.
         """
-        return self
+        return msgspec.structs.replace(self, sender="") if self.sender else self
 
     @property
     def resource_names(self) -> tuple[str, ...]:

@@ -147,6 +147,10 @@ class Keyed(Command[Any], frozen=True, tag=11):
     def inner(self) -> ClientOperation:
         return self.operation
 
+    @property
+    def sender(self) -> str:
+        return self.operation.sender
+
     def with_inner(self, inner: Any) -> Self:
         return msgspec.structs.replace(self, operation=inner)
 

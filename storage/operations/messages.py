@@ -125,6 +125,7 @@ class AwaitCompletion(Returns["MessageStatus"], frozen=True, tag=56):
     """If 0, the last message that was sent with `key`."""
     key: str = ""
     wait_ms: int = 0
+    sender: str = ""
 
     def awaited_id(self, outcome: MessageStatus) -> int | None:
         return None if outcome.is_end else outcome.message_id

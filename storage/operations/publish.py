@@ -58,6 +58,7 @@ class Publish(Command["Published"], frozen=True, tag=19):
     """The id that the gateway gave each message, such as the `MessageId` of SNS; empty if they have none. A fifo topic
     returns it for duplicates.
     """
+    sender: str = ""
 
     @property
     def is_valid(self) -> bool:

@@ -57,6 +57,7 @@ class Send(Command["Sent"], frozen=True, tag=4):
 
     If one of them has been used, the send is refused. The gateway then submits each request alone, as `Keyed`.
     """
+    sender: str = ""
 
     @property
     def is_valid(self) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from trimaran.storage.levels import LEVEL_MIN
 from trimaran.storage.limits import TRANSACTION_MESSAGES_MAX, TRANSACTION_STEPS_MAX
 from trimaran.storage.operations.command import Command, distinct, level_of
 from trimaran.storage.operations.send import Send, Sent
@@ -40,6 +39,8 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
     steps: list[Step]
     block_bytes: list[int] = []
     """The size of each send's block. The item's block is their concatenation."""
+    sender: str = ""
+    """The sender of all its sends."""
 
     @property
     def sends(self) -> list[Send]:
@@ -57,11 +58,12 @@ class Transaction(Command["Committed"], frozen=True, tag=14):
 
     @property
     def level_required_by_values(self) -> int:
-        return max(map(level_of, self.steps), default=LEVEL_MIN)
+        return max([super().level_required_by_values, *map(level_of, self.steps)])
 
     def without_optional_values(self) -> Transaction:
+        plain = super().without_optional_values()
         steps = [step.without_optional_values() for step in self.steps]
-        return self if steps == self.steps else msgspec.structs.replace(self, steps=steps)
+        return plain if steps == self.steps else msgspec.structs.replace(plain, steps=steps)
 
     @property
     def resource_names(self) -> tuple[str, ...]:

@@ -13,8 +13,8 @@ from trimaran.storage.operations.messages import (
     MessageHistory,
     MessageStatus,
 )
-from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, Refused
-from trimaran.storage.records import DEAD, Chunk, Event, History, Note, Queue, Segment
+from trimaran.storage.operations.refusals import MESSAGE_NOT_FOUND, QUEUE_NOT_FOUND, RESULT_FORBIDDEN, Refused
+from trimaran.storage.records import DEAD, Chunk, Event, History, NoteWithSender, Queue, Segment
 from trimaran.storage.work import history, tracebacks
 from trimaran.storage.work.backup import is_skipped
 
@@ -55,6 +55,8 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
         return Refused(MESSAGE_NOT_FOUND)
     found = find_message(state, queue, message_id)
     note = _find_note(state, queue, message_id)
+    if note is not None and is_foreign(note.sender, query.sender):
+        return Refused(RESULT_FORBIDDEN)
     text = None if note is None else note.text
     if found is None:
         final_state = _final_state(state, queue, message_id)
@@ -65,6 +67,11 @@ def status_of(state: State, query: AwaitCompletion) -> MessageStatus | Refused:
     return MessageStatus(message_id, state_of(found[2]), "" if dead is None else dead.reason, text)
 
 
+def is_foreign(sender: str, asking: str) -> bool:
+    """Whether a result with this recorded `sender` is hidden from a producer. If either is empty, nothing is hidden."""
+    return bool(sender and asking and sender != asking)
+
+
 def _last_with_key(state: State, queue: Queue, key: str) -> int:
     """Return the id of the last known message with a producer-assigned key, or 0."""
     ends = keys.u64(ID_END)
@@ -73,7 +80,7 @@ def _last_with_key(state: State, queue: Queue, key: str) -> int:
     return max((keys.read_u64(each[0][-8:]) for each in found if each is not None), default=0)
 
 
-def _find_note(state: State, queue: Queue, message_id: int) -> Note | None:
+def _find_note(state: State, queue: Queue, message_id: int) -> NoteWithSender | None:
     found = state.get(keys.note_key(queue.number, message_id)) if queue.notes_bytes else None
     return None if found is None else records.decode_note(found)
 

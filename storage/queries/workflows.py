@@ -25,6 +25,7 @@ from trimaran.storage.operations.workflows.queries import (
     WorkflowQuery,
 )
 from trimaran.storage.placement import find_ownership
+from trimaran.storage.queries.final_states import is_foreign
 from trimaran.storage.records import workflows as stored
 from trimaran.storage.records.workflows import NO_NODE, STATUSES, NodeState, Workflow
 from trimaran.storage.work.workflow_steps import find_step, is_cancelled
@@ -55,7 +56,7 @@ def answer(state: State, query: WorkflowQuery) -> tuple[Outcome, bytes]:
         return _list_steps(state, workflow, query), b""
     if workflow.status != "succeeded":
         return Refused(refusals.WORKFLOW_HAS_NO_RESULT), b""
-    return _read_result(state, workflow, 0, query.start, only_final=True)
+    return _read_result(state, workflow, 0, query.start, only_final=True, sender=query.sender)
 
 
 def _describe(state: State, workflow: Workflow) -> WorkflowInfo:
@@ -113,8 +114,8 @@ def _read_input(state: State, query: ReadStepInput) -> tuple[Outcome, bytes]:
 
 
 def _read_result(
-    state: State, workflow: Workflow, root: int, start: int, *, only_final: bool
-) -> tuple[ResultPage, bytes]:
+    state: State, workflow: Workflow, root: int, start: int, *, only_final: bool, sender: str = ""
+) -> tuple[ResultPage | Refused, bytes]:
     """Read the result of a node that has succeeded. That of a chain is the result of its last member."""
     number = max(start, root)
     end = read_node(state, workflow, root).end
@@ -138,6 +139,8 @@ def _read_result(
             number = node.number + 1
         else:
             chunk = find_content(state, workflow, node)
+            if chunk is not None and is_foreign(chunk.sender, sender):
+                return Refused(refusals.RESULT_FORBIDDEN), b""
             read = () if chunk is None else read_messages(state, chunk, 0, 1)
             intact = [each for each in read if type(each) is not block.GarbledMessage]
             items.append(ResultItem(has_value=bool(intact)))

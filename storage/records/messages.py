@@ -139,6 +139,21 @@ class Chunk(msgspec.Struct, array_like=True):
         """How many messages the chunk had when it was sent."""
         return len(self.sizes) // 4
 
+    @property
+    def sender(self) -> str:
+        """The id of the access key that sent the messages; empty if that is not recorded."""
+        return ""
+
+    def sent_by(self, sender: str) -> Chunk:
+        """Return this new chunk with its sender, if it has one."""
+        return ChunkWithSender(*msgspec.structs.astuple(self), sender) if sender else self  # type: ignore[call-arg]
+
+
+class ChunkWithSender(Chunk):
+    """A chunk that records its sender, so that no other producer can read its results. Written from level 13 on."""
+
+    sender: str = ""
+
 
 class RetentionStart(msgspec.Struct, array_like=True, frozen=True):
     """The retention of the messages at positions `first` to `end - 1` of a chunk counts from `at_ms`."""
@@ -229,9 +244,24 @@ class Note(msgspec.Struct, array_like=True, frozen=True):
     """When the message was acked with this note; 0 if the note was attached during a lease."""
 
 
-decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
+class NoteWithSender(Note, frozen=True):
+    """The note of a message whose sender is recorded. It outlasts the message's chunk."""
+
+    sender: str = ""
+
+
+_decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
+_decode_chunk_with_sender = msgspec.msgpack.Decoder(ChunkWithSender).decode
+_HEADER_WITH_SENDER = msgspec.msgpack.encode([None] * len(ChunkWithSender.__struct_fields__))[:1]
+
+
+def decode_chunk(record: bytes | memoryview) -> Chunk:
+    """Decode a chunk as the class that wrote it, so that it is written back in the same format."""
+    return _decode_chunk_with_sender(record) if record[:1] == _HEADER_WITH_SENDER else _decode_chunk(record)
+
+
 decode_lifetime = msgspec.msgpack.Decoder(AgedLifetime).decode
 decode_origin = msgspec.msgpack.Decoder(Origin).decode
 decode_forward = msgspec.msgpack.Decoder(Forward).decode
 decode_history = msgspec.msgpack.Decoder(History).decode
-decode_note = msgspec.msgpack.Decoder(Note).decode
+decode_note = msgspec.msgpack.Decoder(NoteWithSender).decode

@@ -17,10 +17,11 @@ PLAIN = Options()
 
 
 class EntryBlock(msgspec.Struct, frozen=True):
-    """The block of a send, and its offset in the log entry."""
+    """The block of a send, its offset in the log entry, and its sender if that is recorded."""
 
     block: memoryview
     offset: int
+    sender: str = ""
 
 
 class ParsedBlock(msgspec.Struct, frozen=True):

@@ -201,7 +201,7 @@ def move(
         [Segment(0, count, due_ms=due_ms, dead=dead, redriven=redriven)],
         rank_of(settings, extras.priority, work.now_ms),
         None if extras == NO_EXTRAS else extras,
-    )
+    ).sent_by(record.sender)
     link(work, (queue.name, target.name))
     activity.touch(work, target)
     target.next_id += count

@@ -174,7 +174,8 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
     is_plain = extras is None and not due_ms
     tail_id = work.tails.get(queue.number) if is_plain else None
     tail = None if tail_id is None else work.chunk(queue, tail_id)
-    if tail is not None and tail.record.count + count <= CHUNK_MESSAGES_MAX:
+    sender = block.bodies.sender
+    if tail is not None and tail.record.count + count <= CHUNK_MESSAGES_MAX and tail.record.sender == sender:
         with tail:
             _extend(tail.segments, message_id - tail.id, count)
             tail.record.blocks.append(blocks)
@@ -186,7 +187,8 @@ def _add_chunk(work: UnitOfWork, queue: Queue, batch: Batch, block: ParsedBlock,
     at_ms = batch.options.at_ms
     if (ttl_ms or at_ms) and work.level >= LIFETIMES_LEVEL:
         lifetimes.write(work, queue.number, message_id, lifetime_for(work, ttl_ms, at_ms, due_ms))
-    work.add_chunk(queue, message_id, Chunk(work.index, work.now_ms, [blocks], sizes, [segment], rank, extras))
+    chunk = Chunk(work.index, work.now_ms, [blocks], sizes, [segment], rank, extras)
+    work.add_chunk(queue, message_id, chunk.sent_by(sender))
     if is_plain:
         work.tails[queue.number] = message_id
     if not queue.retention_due_ms:
@@ -206,7 +208,7 @@ def send_stored(work: UnitOfWork, queue: Queue, stored: Chunk, options: Options)
     rank = rank_of(queue.settings, options.priority, work.now_ms)
     extras = _extras(work, queue, Batch(0, 1, options), due_ms, None)
     chunk = Chunk(stored.index, work.now_ms, stored.blocks, stored.sizes, segments, rank, extras)
-    work.add_chunk(queue, message_id, chunk)
+    work.add_chunk(queue, message_id, chunk.sent_by(stored.sender))
     if not queue.retention_due_ms:
         work.schedule_retention(queue)
     activity.touch(work, queue)

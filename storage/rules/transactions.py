@@ -102,7 +102,7 @@ def transact(
         blocks = iter(operation.block_bytes)
         for number, step in enumerate(operation.steps):
             size = next(blocks) if isinstance(step, Send) else 0
-            block = EntryBlock(bodies.block[offset : offset + size], bodies.offset + offset)
+            block = EntryBlock(bodies.block[offset : offset + size], bodies.offset + offset, bodies.sender)
             offset += size
             outcome = do(work, step, block)
             if isinstance(outcome, Refused):

@@ -15,7 +15,7 @@ from __future__ import annotations
 from trimaran.storage import keys, records
 from trimaran.storage.keys import PRESENT
 from trimaran.storage.limits import EVENTS_MAX, HISTORIES_MAX, HISTORY_MS, NOTES_BYTES_MAX
-from trimaran.storage.records import Event, History, Note, Queue, Segment
+from trimaran.storage.records import Event, History, Note, NoteWithSender, Queue, Segment
 from trimaran.storage.work import notes, tracebacks
 from trimaran.storage.work.interfaces import ChunkHandle, Work
 
@@ -84,6 +84,8 @@ def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, 
     left = [message_id for message_id in range(start, start + segment.count) if message_id in texts]
     if left:
         _open(chunk)  # notes are deleted with the history, so one must exist
+    acked_ms = work.now_ms if is_acked else 0
+    sender = chunk.record.sender
     for message_id in left:
         while queue.notes_bytes >= NOTES_BYTES_MAX and work.forgets_left > 0:
             oldest = work.state.first(keys.gone_prefix(queue.number))
@@ -92,7 +94,9 @@ def store_notes(chunk: ChunkHandle, segment: Segment, texts: dict[int, str], *, 
             _forget(work, queue, oldest[0])
             work.forgets_left -= 1
         if queue.notes_bytes < NOTES_BYTES_MAX:
-            notes.put(work, queue, message_id, Note(texts[message_id], work.now_ms if is_acked else 0))
+            text = texts[message_id]
+            record = NoteWithSender(text, acked_ms, sender) if sender else Note(text, acked_ms)
+            notes.put(work, queue, message_id, record)
 
 
 def _open(chunk: ChunkHandle) -> History:

@@ -80,7 +80,7 @@ def _piece(record: Chunk, first: int, count: int) -> Chunk:
         extras,
         bitmaps.cut(record.matches, first, count),
         record.place,
-    )
+    ).sent_by(record.sender)
 
 
 # --- requeueing -------------------------------------------------------------------------------------------------------

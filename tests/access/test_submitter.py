@@ -67,7 +67,7 @@ async def test_submitter_checks_rights_then_rates_and_restricts_to_the_key(node)
     with pytest.raises(Problem, match="quota of q"):
         await producer.submit(None, SEND, b"", None)
     await producer.submit(None, ListQueues(), b"", None)
-    assert node.asked == [SEND, SEND, ListQueues(patterns=["q"])]
+    assert node.asked == [*[replace(SEND, sender="ID")] * 2, ListQueues(patterns=["q"])]
     assert await node.cache.uses.last_used() == ({"ID": NOW_S * 1000}, [])
 
 
@@ -91,13 +91,13 @@ async def test_submitter_ends_a_long_poll_when_its_temporary_key_expires(node, c
     clock.advance(20 - left_s)
     for operation in (SEND, *(replace(RECEIVE, wait_ms=each) for each in (-1, 0, 9000))):
         await submitter(node, TEMPORARY).submit(None, operation, b"", None)
-    assert node.asked == [SEND, *(replace(RECEIVE, wait_ms=each) for each in waits_ms)]
+    assert node.asked == [replace(SEND, sender=ADMIN), *(replace(RECEIVE, wait_ms=each) for each in waits_ms)]
 
 
 async def test_idempotency_key_belongs_to_the_holder_except_when_it_creates_an_access_key(node):
     for operation in (SEND, CREATE):
         await submitter(node, TEMPORARY).submit(None, operation, b"", idempotency_key())
-    assert node.asked == [Keyed(PRINCIPAL, b"new", SEND, ADMIN), Keyed(b"", b"new", CREATE, "")]
+    assert node.asked == [Keyed(PRINCIPAL, b"new", replace(SEND, sender=ADMIN), ADMIN), Keyed(b"", b"new", CREATE, "")]
 
 
 async def test_idempotency_key_gives_a_receive_the_same_lease_token_in_every_release(node):

@@ -125,6 +125,7 @@ def scripts() -> list[Script]:
     cases += (_key_edits, _tracebacks)
     cases += (_all_owners, _appended_ids)
     cases += (_losses, _ages_and_continuing_losses)
+    cases += (_senders,)
     return [case().script for case in cases]
 
 
@@ -785,6 +786,20 @@ def _tracebacks() -> Writer:
     return log
 
 
+def _senders() -> Writer:
+    log, step = Writer("senders"), PlannedNode("step", queue="q", name="task")
+    log.do(RaiseLevel(13))
+    log.queue("dead")
+    log.queue("q", dead_letter_queue="dead")
+    log.do(Send("q", 2, sender="A"), Send("q", 1, sender="A"), Send("q", 1, sender="B"), Send("q", 1))
+    log.do(Receive("q", 5, 1000, 1), Ack("q", [Claim(1, 1, 1), Claim(1, 4, 2)], notes={1: "a", 4: "b", 5: "c"}))
+    log.do(Nack("q", [Claim(1, 2, 1)], give_up=True), Receive("dead", 1, 1000, 2))
+    log.do(Ack("dead", [Claim(2, 1, 1)], notes={1: "d"}))
+    log.do(msgspec.structs.replace(_upload("w", step), sender="B"), Receive("q", 1, 0, 3))
+    log.do(CompleteStep("q", 6, 3, True))
+    return log
+
+
 def _key_edits() -> Writer:
     admin, other, edit = "A" * 16, "B" * 16, access_keys.EditAccessKey
     narrow, wide = records.Trust("ci", "project*ref", "7*main"), records.Trust("ci", "project", "7")
@@ -839,6 +854,7 @@ def _queries(state: dict[bytes, bytes]) -> Iterator[msgspec.Struct]:
         yield from (queues.GetQueue(queue), messages.Browse(queue, 0, 20), messages.FindMessages(queue, "k", 0, 5))
         for query in (messages.GetMessage, messages.GetHistory, messages.ExplainMessage, messages.AwaitCompletion):
             yield query(queue, 1)
+        yield messages.AwaitCompletion(queue, 1, sender="B")
         yield from (redrive.GetRedrive(queue, 1), redrive.ListRedrives(queue), redrive.PreviewRedrive(queue))
         yield from (redrive.GroupDeadLetters(queue), search.SearchContent(queue, "1"), search.ListHolders(queue))
         yield from (search.ListWaiting(queue), search.BrowseByState(queue), search.BrowseByState(queue, "leased"))

@@ -146,6 +146,13 @@ class AllRules(ModelComparison):
     def send_plainly(self, queue: str, bodies: list[Body], more: bool) -> None:
         self.add(1, Send(queue, len(bodies)), bodies, more=more)
 
+    @rule(queue=QUEUES, senders=st.lists(st.sampled_from(["A", "B", ""]), min_size=1, max_size=3))
+    def send_with_access_keys(self, queue: str, senders: list[str]) -> None:
+        if self.model.level >= 13:
+            for sender in senders:
+                self.add(1, Send(queue, 2, sender=sender), [(b"a", b"")] * 2, more=True)
+            self.propose()
+
     @rule(queue=QUEUES, groups=st.lists(st.sampled_from("ghi"), min_size=1, max_size=12))
     def send_to_groups(self, queue: str, groups: list[str]) -> None:
         operation, bodies = sending(queue, [(Options(group=group), [(b"", b"")]) for group in groups])

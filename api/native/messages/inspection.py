@@ -226,14 +226,15 @@ async def await_message(request: web.Request) -> web.Response:
     if bool(key) == bool(message_id):
         raise invalid("message_id", "exactly one of message_id and key is required", "Send one of them.")
     check_text(key, KEY_BYTES_MAX, "key", empty=True)
-    operation = AwaitCompletion(name, message_id, key, integer(request, "wait_ms", 0, 0, WAIT_MS_MAX))
+    wait_ms = integer(request, "wait_ms", 0, 0, WAIT_MS_MAX)
+    operation = AwaitCompletion(name, message_id, key, wait_ms, request[GRANT].only_sender(name))
     as_problem = _not_found(request)
     reply = await request.config_dict[DRAIN].poll(
         operation, lambda attempt: submit(request, attempt, as_problem=as_problem)
     )
     found = reply.outcome
     out = CompletionOut(found.message_id, found.state or "gone", found.reason or UNSET)
-    # A note may hold the message's result, so it is for the producer and for keys that can read the message.
+    # A note may hold the message's result, so it is for its sender and for keys that can read the message.
     may_read = any(request[GRANT].may(right, name) for right in (Right.SEND, Right.READ))
     if may_read and found.note is not None and not found.note.startswith(failed_responses.PREFIX):
         out.note = found.note

@@ -122,13 +122,14 @@ async def read_small_input(submit_operation: Submit, queue: str, params: StepInp
 
 
 async def get_workflow_result(request: web.Request) -> web.Response:
-    """Return the result of a workflow that has succeeded. It needs the right to send or to read on each queue."""
+    """Return the result of a workflow that has succeeded. It is for its sender, and for readers of its queues."""
     start = integer(request, "start", 0, 0, START_MAX)
     found = await find_authorized(request, Right.LOOK)
     for name in found.workflow.queues:
         if not request[GRANT].may(Right.SEND, name):
             submitter_of(request).require(Need(Right.READ, name))
-    query = ReadWorkflowResult(queue_name(request), found.workflow.id, start)
+    sender = request[GRANT].only_sender(*found.workflow.queues)
+    query = ReadWorkflowResult(queue_name(request), found.workflow.id, start, sender)
     return respond(request, _page(await submit(request, query, is_counted=True), request[GRANT]))
 
 

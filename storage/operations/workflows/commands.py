@@ -84,6 +84,7 @@ class UploadWorkflow(Command["WorkflowUploaded"], frozen=True, tag=160):
     name: str = ""
     total_bytes: int = 0
     """An estimate of the size of all its messages, so that a quota can refuse the first part."""
+    sender: str = ""
 
     @property
     def steps(self) -> list[PlannedNode]:

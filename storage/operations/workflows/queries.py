@@ -42,6 +42,7 @@ class ReadWorkflowResult(Returns["ResultPage"], frozen=True, tag=165):
     queue: str
     workflow: str
     start: int = 0
+    sender: str = ""
 
 
 class ReadStepInput(Returns["ResultPage"], frozen=True, tag=166):

@@ -15,13 +15,13 @@ from trimaran.storage.rules.batches import ParsedBlock
 from trimaran.storage.work.workflows import OpenWorkflow, find_content
 
 
-def hold(workflow: OpenWorkflow, step: Node, block: ParsedBlock, position: int) -> None:
-    """Keep one message of a block of the current entry for a step."""
+def hold(workflow: OpenWorkflow, step: Node, block: ParsedBlock, position: int, sender: str) -> None:
+    """Keep one message of a block of the current entry for a step that `sender` has uploaded."""
     work = workflow.work
     number = workflow.record.number
     size = block.sizes[position]
     place = BlockSlice(block.bodies.offset, len(block.sizes), position, 1, block.places[position], size)
-    chunk = Chunk(work.index, work.now_ms, [place], struct.pack("<I", size), [Segment(0, 1)])
+    chunk = Chunk(work.index, work.now_ms, [place], struct.pack("<I", size), [Segment(0, 1)]).sent_by(sender)
     work.state.put(keys.chunk_key(number, step.number), records.encode(chunk))
     work.state.put(keys.entry_key(work.index, number, step.number), work.fingerprint_of(work.index))
     workflow.record.bytes += size

@@ -93,6 +93,7 @@ def _check_quota(work: UnitOfWork, workflow: OpenWorkflow, result: ParsedBlock |
 def _succeed(
     work: UnitOfWork, workflow: OpenWorkflow, step: Node, operation: CompleteStep, result: ParsedBlock | None
 ) -> Refused | None:
+    sender = _sender_of(work, step)
     work.follows_steps = False
     refused = _ack(work, operation)
     work.follows_steps = True
@@ -100,10 +101,18 @@ def _succeed(
         return refused
     step.queue_number = 0
     if result is not None:
-        contents.hold(workflow, step, result, 0)
+        contents.hold(workflow, step, result, 0, sender)
     workflow.end_node(step)
     progress.advance(work, workflow)
     return None
+
+
+def _sender_of(work: UnitOfWork, step: Node) -> str:
+    """Return the sender of a step whose message is in a queue."""
+    queue = work.queue_by_number(step.queue_number)
+    chunk = None if queue is None else work.find_chunk(queue, step.message_id)
+    assert chunk is not None, "the step was found through its message"
+    return chunk.record.sender
 
 
 def _ack(work: UnitOfWork, operation: CompleteStep) -> Refused | None:

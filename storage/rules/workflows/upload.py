@@ -59,7 +59,7 @@ def upload(work: UnitOfWork, operation: UploadWorkflow, bodies: EntryBlock) -> W
         for node in tree.changed.values():
             workflow.put(node)
         for position, step in enumerate(node for node in tree.changed.values() if node.kind == "step"):
-            contents.hold(workflow, step, block, position)
+            contents.hold(workflow, step, block, position, bodies.sender)
             if step.options is not None and step.options.producer:
                 record_seen(work, "producer", step.options.producer)
         if record.uploaded == record.size:

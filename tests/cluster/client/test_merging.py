@@ -27,12 +27,14 @@ from trimaran.storage.levels import LEVEL_MAX
 from trimaran.storage.limits import BACKLOG_MESSAGES, CHUNK_MESSAGES_MAX
 from trimaran.storage.lookup import find_queue
 from trimaran.storage.operations.entry import ITEM_HEADER, Item, Keyed, Operation, Outcome, encode_outcome
+from trimaran.storage.operations.messages import AwaitCompletion
 from trimaran.storage.operations.queues import PutQueue
 from trimaran.storage.operations.receive import Receive, Received
 from trimaran.storage.operations.refusals import BODY_TOO_LARGE, IDEMPOTENCY_MISMATCH, QUEUE_NOT_FOUND, Refused
 from trimaran.storage.operations.send import Send, SendKey, Sent, SentRun
 from trimaran.storage.operations.settle import SPANS_MAX, Ack, Claim, Nack, Settled
 from trimaran.storage.options import Options, Run
+from trimaran.storage.queries.answer import answer
 from trimaran.storage.settings import QueueSettings
 
 IN_FLIGHT_MAX = 2
@@ -260,6 +262,20 @@ async def test_sends_are_merged_only_with_the_same_dedup_window(shard: RulesShar
     await eventually(lambda: len(shard.held) == 2, poll_s=0)
     shard.release()
     assert [each.count for each in await outcomes(sent) if isinstance(each, Sent)] == [1, 1, 1, 0]
+
+
+async def test_merged_sends_each_keep_their_sender(shard: RulesShard, client: ShardClient) -> None:
+    shard.is_holding = True
+    block = encode_block([(b"x", b"")])
+    sends = [client.submit(Send("q", 1, sender=sender), block, timeout_ms=5000) for sender in "ABAB"]
+    sent = list(map(asyncio.create_task, sends))
+    await eventually(lambda: len(shard.held) == 2, poll_s=0)
+    shard.release()
+    ids = [each.message_id for each in await outcomes(sent)]
+    await ask(client, Receive("q", 4, 1000, 7))
+    await ask(client, Ack("q", [Claim(7, 1, 4)], notes=dict.fromkeys(ids, "done")))
+    found = [answer(shard.store, AwaitCompletion("q", each, sender="A"))[0] for each in ids]
+    assert [isinstance(each, Refused) for each in found] == [False, True, False, True]
 
 
 async def test_merged_sends_each_keep_their_keys(shard: RulesShard, client: ShardClient) -> None:

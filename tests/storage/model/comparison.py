@@ -53,7 +53,7 @@ from trimaran.storage.operations.push.queries import GetPushVersion, ListOrigins
 from trimaran.storage.operations.queues import GetQueue, ListQueues, QueueInfo, QueueList
 from trimaran.storage.operations.receive import MessageMetadata, Receive, Received
 from trimaran.storage.operations.redrive import ListRedrives, RedriveTasks
-from trimaran.storage.operations.refusals import Refused
+from trimaran.storage.operations.refusals import RESULT_FORBIDDEN, Refused
 from trimaran.storage.operations.registrations import Kind, ListRegistrations, RegistrationList
 from trimaran.storage.operations.retries import FindRetries
 from trimaran.storage.operations.schedules import ListSchedules, ScheduleList
@@ -432,7 +432,7 @@ class ModelComparison(RuleBasedStateMachine):
     def compare_notes(self, store: Store, queue: Queue, name: str) -> None:
         """A note is returned while its message exists, and then as long as the history does."""
         states = {message.message_id: message.state for message in queue.messages}
-        for message_id, note in [*queue.notes.items()][-8:]:
+        for message_id, (note, sender) in [*queue.notes.items()][-8:]:
             reported, _ = answer(store, AwaitCompletion(name, message_id))
             assert isinstance(reported, MessageStatus)
             assert reported.state == states.get(message_id, "")
@@ -440,6 +440,9 @@ class ModelComparison(RuleBasedStateMachine):
                 assert isinstance(answer(store, GetHistory(name, message_id))[0], Refused), "history outlives notes"
             else:
                 assert reported.note == note
+                for key in "AB":
+                    asked, _ = answer(store, AwaitCompletion(name, message_id, sender=key))
+                    assert asked == (reported if sender in ("", key) else Refused(RESULT_FORBIDDEN))
         live = [message.message_id for message in queue.messages if message.options.key == "k"]
         last, _ = answer(store, AwaitCompletion(name, 0, "k"))
         if isinstance(last, MessageStatus) and last.state:

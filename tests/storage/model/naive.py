@@ -92,6 +92,7 @@ class Naive:
         self.owners = Owners(self)
         self.restores = Restores(self)
         self.access_keys = AccessKeys(self, access_keys_max)
+        self.sender = ""
 
     # --- dispatch ---
 
@@ -115,7 +116,11 @@ class Naive:
         return session.outcomes[seq]
 
     def do(self, operation: Operation, bodies: list[Body], actual: Outcome) -> Outcome:
+        outer = self.sender  # a transaction's sender is that of its steps
+        is_scheduled = isinstance(operation, FireSchedule) and self.level >= 13
+        self.sender = "a schedule" if is_scheduled else operation.sender or outer
         outcome = self.dispatch(operation, bodies, actual)
+        self.sender = outer
         if not isinstance(outcome, Refused):
             self.links.succeeded(operation)
             self.owners.update(operation)
@@ -376,7 +381,7 @@ class Naive:
                 stale.append(message_id)
                 continue
             if not isinstance(operation, Nack) and message_id in operation.notes:
-                queue.notes[message_id] = operation.notes[message_id]
+                queue.notes[message_id] = operation.notes[message_id], message.sender
             match operation:
                 case Ack():
                     queue.counts.acked += 1
@@ -428,7 +433,7 @@ class Naive:
         if destination is None or receipt != token or until_ms <= self.now_ms or moved.attempts:
             return False
         if message_id in operation.notes:
-            destination.notes[moved.message_id] = operation.notes[message_id]
+            destination.notes[moved.message_id] = operation.notes[message_id], moved.sender
         destination.counts.acked += 1
         self.remove(destination, moved, "acked")
         return True
@@ -532,7 +537,7 @@ class Naive:
         if self.level >= 10:
             moved.origin = message.origin_in(next(name for name, each in self.queues.items() if each is queue))
         moved.topic, moved.publish_id = message.topic, message.publish_id
-        moved.traceback = message.traceback
+        moved.traceback, moved.sender = message.traceback, message.sender
         moved.rank = rank(destination.settings, kept.priority, self.now_ms)
         self.arrive(destination, moved)
         self.links.join(*(name for name, each in self.queues.items() if each is queue or each is destination))

@@ -145,6 +145,7 @@ class Sending:
     def add(self, queue: Queue, option: Options, content: Body) -> int:
         settings, now_ms = queue.settings, self._naive.now_ms
         message = Message(queue.next_id, content, now_ms, option, due_ms=self.due_ms(queue, option))
+        message.sender = self._naive.sender
         self._naive.calendar.delayed(message, option.at_ms)
         self._naive.lifetimes.sent(queue, message)
         message.rank = rank(settings, option.priority, now_ms)

@@ -63,6 +63,7 @@ class Message:
     seen: set[int] = field(default_factory=set)
     """The filter indexes that it has been matched against."""
     traceback: str = ""
+    sender: str = ""
 
     def origin_in(self, queue: str) -> Origin:
         if self.origin is None and self.dead is not None and not self.redriven:
@@ -134,8 +135,8 @@ class Queue:
     """The ids that restores have skipped. Their final state is unknown."""
     acks_known_from_id: int = 0
     """Up to level 8, a restore forgets the acks of all messages before this one, even their later acks."""
-    notes: dict[int, str] = field(default_factory=dict)
-    """Consumer notes by message id, including those of removed messages."""
+    notes: dict[int, tuple[str, str]] = field(default_factory=dict)
+    """Consumer notes and the senders of their messages, by message id, including those of removed messages."""
     had_key: dict[int, str] = field(default_factory=dict)
     """The producer-assigned keys of removed messages."""
     number: int = field(default_factory=itertools.count(1).__next__)
